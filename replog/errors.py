@@ -177,6 +177,13 @@ class SessionExpired(ReplogError):
     exit_code = 6
 
 
+COMMAND_ADVICE = (
+    " Resubmitting could apply it twice, unless it has its own id. First check with a query through the same client, "
+    "which waits until the outcome is final."
+)
+"""The end of an ``OutcomeUnknown`` message for programs. Command-line tools print their own advice instead."""
+
+
 class OutcomeUnknown(ReplogError):
     """The command was sent but not answered. It may be applied, now or later.
 
@@ -185,6 +192,11 @@ class OutcomeUnknown(ReplogError):
     """
 
     exit_code = 6
+
+    @classmethod
+    def of_command(cls, message: str) -> OutcomeUnknown:
+        """Create the error for a command, with the next step at the end of its message."""
+        return cls(message.rstrip(". ") + "." + COMMAND_ADVICE)
 
     @classmethod
     def of_request(cls, message: str) -> OutcomeUnknown:

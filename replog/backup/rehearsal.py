@@ -9,11 +9,12 @@ contacted.
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
 import tempfile
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing
 from itertools import zip_longest
 from pathlib import Path
@@ -32,6 +33,7 @@ from .restore import segments_after
 from .segment_file import digests_of
 
 _ERROR_BYTES_MAX: Final = 2000
+_WAIT_S_MAX: Final = 2e6  # poll takes milliseconds as a 32-bit integer
 
 
 @attrs.frozen(kw_only=True)
@@ -42,11 +44,13 @@ class OldCode:
         state_machine: Its class, as ``module:Class``.
         path: A directory to import it from, ahead of the installed packages.
         python: The interpreter to run it with. This release of replog must be installed there.
+        timeout_s: How long its process may make no progress before it is killed.
     """
 
     state_machine: str
     path: Path | None = None
     python: Path | None = None
+    timeout_s: float = 60.0
 
 
 @attrs.frozen(kw_only=True)
@@ -118,7 +122,7 @@ def rehearse(
 
     Raises:
         Refused: There is nothing to replay or to compare with, or ``old`` is not the code that the cluster ran.
-        ConfigError: The old code cannot be run, or a state machine lacks a version that was in force.
+        ConfigError: The old code cannot be run or hangs, or a state machine lacks a version that was in force.
         Damaged, StorageError, OSError: A file is corrupt, or cannot be read or written.
     """
     with BackupFile(backup) as opened:
@@ -218,7 +222,7 @@ def _trace_in_child(backup: Path, archive: Path, old: OldCode) -> Generator[Slot
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="replog-rehearse-"))
         errors = stack.enter_context(tempfile.TemporaryFile())
         reading, writing = os.pipe()
-        pipe = stack.enter_context(open(reading, "rb"))
+        stack.callback(os.close, reading)
         python = old.python or sys.executable
         arguments = (writing, backup, archive, old.state_machine, old.path or "")
         try:
@@ -236,9 +240,33 @@ def _trace_in_child(backup: Path, archive: Path, old: OldCode) -> Generator[Slot
             os.close(writing)
         stack.enter_context(child)
         stack.callback(child.kill)
-        while (size := int.from_bytes(pipe.read(LENGTH_BYTES), "big")) and len(data := pipe.read(size)) == size:
-            yield decode(data)
-        code = child.wait()
+        place = "before its first slot"
+        try:
+            for message in _messages(reading, old.timeout_s):
+                trace = decode(message)
+                place = f"after slot {trace.slot:,}"
+                yield trace
+            code = child.wait(min(old.timeout_s, _WAIT_S_MAX))
+        except (TimeoutError, subprocess.TimeoutExpired):
+            raise ConfigError(
+                f"the replay with the old code made no progress for {old.timeout_s:g} s {place}, and was killed. If it "
+                "is only slow, raise --old-timeout."
+            ) from None
         errors.seek(0)
         text = errors.read()[-_ERROR_BYTES_MAX:].decode(errors="replace").strip()
         raise ConfigError(f"the replay with the old code ended early (exit code {code}): {text}")
+
+
+def _messages(pipe: int, timeout_s: float) -> Iterator[bytes]:
+    """Yield the child's messages until it closes ``pipe``. Raise ``TimeoutError`` if it is silent for ``timeout_s``."""
+    poller, received = select.poll(), bytearray()
+    poller.register(pipe, select.POLLIN)
+    while poller.poll(min(timeout_s, _WAIT_S_MAX) * 1000):
+        if not (chunk := os.read(pipe, 65_536)):
+            return
+        received += chunk
+        while len(received) >= (end := LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES], "big")):
+            if end > LENGTH_BYTES:  # not a heartbeat
+                yield bytes(received[LENGTH_BYTES:end])
+            del received[:end]
+    raise TimeoutError

@@ -28,7 +28,10 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from .restore import archived_slots, load_into, segments_after, session_options
 
 LENGTH_BYTES: Final = 8
-"""The size of the length that precedes each encoded ``SlotTrace`` in the program's output."""
+"""The size of the length that precedes each encoded ``SlotTrace`` in the program's output.
+
+A length of 0 is a heartbeat, which shows progress while the backup loads.
+"""
 
 _T = TypeVar("_T")
 
@@ -126,9 +129,14 @@ def _main(descriptor: str, backup: str, archive: str, state_machine: str, path: 
     sys.path[:] = [*([os.path.abspath(path)] if path else []), *sys.path, os.getcwd()]
     try:
         with open(int(descriptor), "wb") as pipe:
-            for trace in trace_replay(Path(backup), Path(archive), load_state_machine(state_machine)):
-                data = msgspec.msgpack.encode(trace)
+
+            def send(data: bytes) -> None:
                 pipe.write(len(data).to_bytes(LENGTH_BYTES, "big") + data)
+                pipe.flush()
+
+            machine = load_state_machine(state_machine)
+            for trace in trace_replay(Path(backup), Path(archive), machine, lambda _done, _all: send(b"")):
+                send(msgspec.msgpack.encode(trace))
     except ReplogError as error:
         sys.exit(str(error))
 

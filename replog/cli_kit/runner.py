@@ -22,7 +22,7 @@ from typing import Any, TypeGuard
 
 import cyclopts
 
-from replog.errors import ReplogError, leaves
+from replog.errors import COMMAND_ADVICE, ReplogError, leaves
 from replog.process.operating_system import set_soft_limit
 from replog.process.resources import exhaustion_errno, remedy_of
 
@@ -190,7 +190,8 @@ def _report(error: BaseException, *, is_json: bool) -> int:
         case BrokenPipeError():
             return ExitCode.PIPE_CLOSED
         case ReplogError():
-            return _report_error(type(error).__name__, str(error), next_step(error), error.exit_code, is_json=is_json)
+            message = str(error).removesuffix(COMMAND_ADVICE)
+            return _report_error(type(error).__name__, message, next_step(error), error.exit_code, is_json=is_json)
         case cyclopts.CycloptsError():
             return _report_error("Usage", *_usage(error), ExitCode.USAGE, is_json=is_json)
         case UnicodeEncodeError() if _is_invalid_utf8(error):

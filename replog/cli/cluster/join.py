@@ -204,7 +204,7 @@ async def _join(wanted: _JoinRequest, is_learner: bool) -> _Joined:
         there = await submit_change(client, moving({joined.name: wanted.address}), timeout_s=deadline.left_s)
         joined = attrs.evolve(joined, members=there.after)  # a rerun may have changed the address
         if not await _is_running(joined, deadline):
-            _print_start_instructions(joined, wanted.directory)
+            _print_start_instructions(joined, wanted.directory, await _state_machine_of(wanted.endpoints, deadline))
         return joined if is_learner else await _promote(client, joined, wanted, deadline)
 
 
@@ -341,8 +341,18 @@ def _print_certificate_hint(name: str) -> None:
     note(f"{name} needs a certificate: run `replog cert node DIR {name}` on the CA's host, and copy DIR/{name} here.")
 
 
-def _print_start_instructions(joined: _Joined, directory: Path) -> None:
-    """Print a configuration file for the new node, with a placeholder for the state machine, which is unknown here."""
+async def _state_machine_of(endpoints: tuple[str, ...], deadline: Deadline) -> str:
+    """Return the members' state machine as ``module:Class``, or "" unless they report one name that can be imported."""
+    from replog.client.admin.status_poll import look
+
+    observation = await look(endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
+    names = {status.versions.machine for status in observation.statuses.values()} - {""}
+    name = names.pop() if len(names) == 1 else ""
+    return "" if name.startswith("__main__:") or "<locals>" in name else name
+
+
+def _print_start_instructions(joined: _Joined, directory: Path, state_machine: str) -> None:
+    """Print a configuration file for the new node, with a placeholder if ``state_machine`` is empty."""
     from json import dumps
 
     from replog.net.tls.credentials import FOLDER_FILES
@@ -356,7 +366,10 @@ def _print_start_instructions(joined: _Joined, directory: Path) -> None:
     note(("  replog serve --config replica.toml", "bold"))
     note("with this in replica.toml, in addition to the settings that the other nodes have:")
     note(f"  data_dir = {dumps(str(directory.resolve()), ensure_ascii=False)}")
-    note('  state_machine = "module:Class"   # the one that the others run')
+    if state_machine:
+        note(f"  state_machine = {dumps(state_machine, ensure_ascii=False)}")
+    else:
+        note('  state_machine = "module:Class"   # copy this line from another node')
     note("  [members]")
     for name, address in addresses.items():
         if address and (name == joined.name or address != addresses[joined.name]):  # skip the node being replaced

@@ -11,7 +11,7 @@ from replog.cli.support.backup_streams import PathOrDash, readable_backup
 from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.progress import bytes_progress
 from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.options import AsJson
+from replog.cli_kit.options import AsJson, Seconds
 from replog.cli_kit.printing import note, print_json, print_line
 from replog.cli_kit.signals import cleaning_up_on_termination
 
@@ -32,6 +32,7 @@ def rehearse(
     old_state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
     old_path: Path | None = None,
     old_python: Path | None = None,
+    old_timeout: Seconds = 60.0,
     json: AsJson = False,
 ) -> int:
     """Replay real history with new code, offline, and check that it gives the same results.
@@ -50,12 +51,15 @@ def rehearse(
             name as the new code.
         old_path: The directory to import the old code from, such as a checkout of the deployed commit.
         old_python: The Python that runs the old code. The same release of replog must be installed for it.
+        old_timeout: Kill the old code if it makes no progress for this many seconds.
     """
     from replog.backup import rehearsal
 
     machine, old = load_machine(state_machine), None
     if old_state_machine or old_path or old_python:
-        old = rehearsal.OldCode(state_machine=old_state_machine or state_machine, path=old_path, python=old_python)
+        old = rehearsal.OldCode(
+            state_machine=old_state_machine or state_machine, path=old_path, python=old_python, timeout_s=old_timeout
+        )
     with readable_backup(backup) as file, bytes_progress("replaying") as progress:
         result = rehearsal.rehearse(file, archive, machine, old, progress)
     if json:

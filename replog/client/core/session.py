@@ -432,7 +432,9 @@ class ClientSession:
         for call in reversed(calls):
             if call.first_sequence < refused[0] or call.left < len(call.payloads):
                 self._pending.abandon_call(call)
-                self._end(call, OutcomeUnknown(f"only some of these commands were accepted: {message.reason}"))
+                self._end(
+                    call, OutcomeUnknown.of_command(f"only some of these commands were accepted: {message.reason}")
+                )
             elif final is not None and (final is not CommandTooLarge or call is calls[0]):
                 self._end(call, final(message.reason))
             else:
@@ -480,7 +482,7 @@ class ClientSession:
     def _stop_resending_all(self, why: str) -> None:
         """Stop resending all in-flight commands and fail their calls with ``OutcomeUnknown``."""
         for call in self._pending.calls_of(self._pending.calls):
-            self._end(call, OutcomeUnknown(why))
+            self._end(call, OutcomeUnknown.of_command(why))
         self._pending.stop_resending(list(self._pending.calls))
 
     def _end(self, call: Call, error: ReplogError) -> None:
@@ -499,7 +501,9 @@ class ClientSession:
 def _gave_up(call: Call, last_refusal: SubmissionRefused | None, why: str, *, is_replaced: bool) -> ReplogError:
     """Return the error for a call that ends without a reply: ``OutcomeUnknown`` if sent, else a definite failure."""
     if call.is_sent:
-        return OutcomeUnknown(f"the command may be applied, now or later: it was sent but not answered {why}")
+        return OutcomeUnknown.of_command(
+            f"the command may be applied, now or later: it was sent but not answered {why}"
+        )
     if is_replaced:  # A blind retry would write to a state that the caller has never seen.
         return ClusterReplaced(f"definitely not done: the command was not sent {why}")
     if last_refusal is not None:

@@ -57,7 +57,7 @@ class Identity:
     def lost(self) -> ReplogError:
         """Return the error for a call whose session no longer exists in the log."""
         if self.retired:
-            return OutcomeUnknown(f"the command was sent, and its outcome is unknown: {self.retired}.")
+            return OutcomeUnknown.of_command(f"the command was sent, and its outcome is unknown: {self.retired}.")
         return SessionExpired(
             f"session {self.number} has expired: it was idle for too long, or too many other sessions were opened. "
             "Its unanswered commands may have been applied; query the state before resubmitting them"

@@ -237,6 +237,7 @@ async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, mo
         assert "the configuration file that it had and n4's certificate under [tls]" in told
         told = (await operator("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--timeout", "5")).err
         assert all(word in told for word in ("`replog cert node DIR n5`", "[tls]", 'key = "n5/tls.key"')), told
+        assert f'state_machine = "{MACHINE}"' in told
 
 
 async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog: Replog) -> None:

@@ -138,3 +138,11 @@ def test_unusable_old_code_is_an_error(replog: Replog, tmp_path: Path, flags: li
     history(tmp_path)
     done = rehearse(replog, tmp_path, "ChangedReply", *flags)
     assert (done.code, words in " ".join(done.err.split())) == (code, True), done.err
+
+
+def test_old_code_that_hangs_is_killed(replog: Replog, tmp_path: Path) -> None:
+    history(tmp_path)
+    (tmp_path / "stuck.py").write_text("import threading\nthreading.Event().wait()\n")
+    flags = ("--old-state-machine", "stuck:Accounts", "--old-path", tmp_path, "--old-timeout", "0.5")
+    done = rehearse(replog, tmp_path, "ChangedReply", *flags)
+    assert (done.code, "made no progress for 0.5 s" in " ".join(done.err.split())) == (2, True), done.err

@@ -379,6 +379,7 @@ def test_a_session_that_a_node_calls_malformed_is_given_up(opened: Bench) -> Non
     (message,) = opened.take()
     opened.session.on_message(SubmissionRefused(message.session, 0, "malformed", "because"), 0.0)
     assert isinstance(call.error, OutcomeUnknown)
+    assert "query through the same client" in str(call.error)
     opened.call(b"b")
     opened.rest()
     closing, opening = opened.take()

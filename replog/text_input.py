@@ -1,7 +1,7 @@
 """Read the text files that users write, however their editor, shell or spreadsheet saved them.
 
 The encoding is UTF-8, UTF-16 or UTF-32 with a byte order mark, or UTF-8 or UTF-16 without one. Lines end with LF, CRLF
-or CR. Byte order marks and empty lines at the end are dropped. Anything else is an error that names the line.
+or CR. Byte order marks and blank lines at the end are dropped. Anything else is an error that names the line.
 
 ``LineSplitter`` converts chunks of bytes to lines of UTF-8, in linear time and in memory bounded by the line limit.
 ``read_lines`` and ``read_text`` feed it from a file and decode its lines.
@@ -16,6 +16,7 @@ import select
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, nullcontext
+from itertools import groupby
 from typing import IO, Final, TypeAlias
 
 from replog.errors import ConfigError
@@ -41,7 +42,7 @@ class TextError(ConfigError):
 
 
 def read_text(source: TextSource, *, name: str | None = None, bytes_max: int = FILE_BYTES_MAX) -> str:
-    """Return the whole text of a small file, with LF line endings and without empty lines at the end.
+    """Return the whole text of a small file, with LF line endings and without blank lines at the end.
 
     Args:
         source: A path, "-" for standard input, or an open binary file, which is left open.
@@ -68,7 +69,7 @@ def read_lines(
 ) -> Generator[str, None, None]:
     """Yield the lines of a file of any size, in constant memory.
 
-    Empty lines are yielded, except at the end of the file, so counting the lines gives their line numbers.
+    Blank lines are yielded, except at the end of the file, so counting the lines gives their line numbers.
 
     Args:
         source: A path, "-" for standard input, or an open binary file, which is left open.
@@ -125,8 +126,7 @@ class LineSplitter:
         self._splits_at_cr = True
         self._partial = bytearray()  # the unfinished line
         self._line_count = 0
-        self._empty_count = 0  # empty lines that are held back until another line follows
-        self._empty_line = b""
+        self._blank_runs: list[tuple[bytes, int]] = []  # blank lines and their repeats, held until other text follows
 
     def feed(self, chunk: bytes) -> Iterator[list[bytes]]:
         """Yield the lines that ``chunk`` completes, in batches. An empty chunk ends the input.
@@ -152,7 +152,7 @@ class LineSplitter:
         long_at = None
         if len(block) > self._line_bytes_max:
             long_at = next((at for at, line in enumerate(lines) if self._is_too_long(line)), None)
-        yield from self._without_empty_end(lines[:long_at])
+        yield from self._without_blank_end(lines[:long_at])
         if long_at is not None or len(self._partial) > self._line_bytes_max + len(codecs.BOM_UTF8 + b"\r"):
             raise TextError(
                 f"line {self._line_count + 1:,} of {self.name} is longer than the limit of {self._line_bytes_max:,} "
@@ -235,20 +235,21 @@ class LineSplitter:
     def _is_too_long(self, line: bytes) -> bool:
         return len(line.rstrip(b"\r\n") if self._keep_newlines else line) > self._line_bytes_max
 
-    def _without_empty_end(self, lines: list[bytes]) -> Iterator[list[bytes]]:
+    def _without_blank_end(self, lines: list[bytes]) -> Iterator[list[bytes]]:
         self._line_count += len(lines)
         end = len(lines)
-        while end and lines[end - 1] in ((b"", b"\n", b"\r\n", b"\r") if self._keep_newlines else (b"",)):
+        while end and not lines[end - 1].strip(b" \t\r\n"):
             end -= 1
+        if end or sum(len(line) + 1 for line, _ in self._blank_runs) > CHUNK_BYTES:  # bounds the memory
+            for line, count in self._blank_runs:
+                for start in range(0, count, CHUNK_BYTES):
+                    yield [line] * min(count - start, CHUNK_BYTES)
+            self._blank_runs.clear()
         if end:
-            while self._empty_count:
-                count = min(self._empty_count, CHUNK_BYTES)
-                self._empty_count -= count
-                yield [self._empty_line] * count
             yield lines[:end]
-        if end < len(lines):
-            self._empty_count += len(lines) - end
-            self._empty_line = lines[-1]
+        for line, run in groupby(lines[end:]):
+            earlier = self._blank_runs.pop()[1] if self._blank_runs and self._blank_runs[-1][0] == line else 0
+            self._blank_runs.append((line, earlier + len(list(run))))
 
 
 def _marked_encoding(data: bytes) -> str | None:

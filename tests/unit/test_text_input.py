@@ -38,6 +38,11 @@ def test_every_encoding_and_line_ending_gives_the_same_lines(mark: str, encoding
                 assert split(chunks, may_be_binary=may_be_binary) == [line.encode() for line in LINES]
 
 
+def test_blank_lines_are_dropped_only_at_the_end() -> None:
+    chunks = [b"a \n \n", b"\n", b"\n", b"b\n\t\n", b"\n  "]
+    assert split(chunks, may_be_binary=True) == [b"a ", b" ", b"", b"", b"b"]
+
+
 def test_joined_files_lose_every_byte_order_mark() -> None:
     assert list(read_lines(io.BytesIO("a\n".encode("utf-8-sig") * 2))) == ["a", "a"]
 

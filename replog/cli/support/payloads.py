@@ -65,7 +65,7 @@ def check_no_word(word: str | None) -> None:
 
 
 async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes], None]:
-    """Yield the lines of standard input in batches as they arrive, without line endings or empty lines at the end.
+    """Yield the lines of standard input in batches as they arrive, without line endings or blank lines at the end.
 
     Raises:
         ConfigError: A line is too long or malformed. The lines before it are yielded first.

@@ -134,8 +134,12 @@ class NodeOptions:
     command_bytes_max: int = attrs.field(default=1 * MIB - 64 * KIB, validator=ge(1))
     """The maximum size of a command. A larger one raises ``CommandTooLarge``. Must be below ``batch_bytes_max``."""
     wait_for_commit_s_max: float = attrs.field(default=0.01, validator=ge(0.0))
-    """A follower writes its log on the event loop's thread while commits take less than this, and on a separate thread
+    """A node writes its log on the event loop's thread while commits take less than this, and on a separate thread
     otherwise. With 0 it always uses the separate thread.
+    """
+    leader_wait_for_commit_s_max: float = attrs.field(default=0.0015, validator=ge(0.0))
+    """A lower ``wait_for_commit_s_max`` for a leader's writes, other than a single small command. A disk that hangs
+    during a write on the event loop stops the leader's heartbeats, so an election replaces it instead of a handover.
     """
     thrift_s: float = attrs.field(default=0.005, validator=ge(0.0))
     """At low load, the delay before a command is sent to the peers that are not needed for its quorum. The delay is
@@ -176,6 +180,12 @@ class NodeOptions:
     """This node's preference as the leader. Leadership moves to the healthy voter with the highest
     priority. A node with a lower priority still leads while no such voter is available.
     """
+
+
+def inline_commit_limit_s(options: NodeOptions, *, may_wait: bool) -> float:
+    """Return the commit time below which a log write runs on the event loop. See ``LogPort.write`` for ``may_wait``."""
+    limit_s = options.wait_for_commit_s_max
+    return limit_s if may_wait else min(limit_s, options.leader_wait_for_commit_s_max)
 
 
 def _check_admin_address(_options: object, _attribute: object, address: str | None) -> None:

@@ -27,7 +27,7 @@ class LogPort(Protocol):
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
         """Write to the log, in order. Return True if the write is already durable; otherwise ``Written`` follows.
 
-        With ``may_wait`` the node has no other work, so the port may block on a fast disk.
+        The port may block on a fast disk. With ``may_wait`` the node has no other work, so it may block for longer.
         """
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:

@@ -14,7 +14,7 @@ import trio
 from replog.errors import Damaged
 from replog.node.event_log import EventLog
 from replog.node.interface.events import Compacted, Event, FloorInstalled, LogFull, SlotDamaged, SlotsRead, Written
-from replog.node.settings import ReplicaConfig
+from replog.node.settings import ReplicaConfig, inline_commit_limit_s
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
@@ -123,11 +123,11 @@ class LogPort:
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
         """Start a log write, and return whether it is already durable.
 
-        With ``may_wait``, a write to a fast disk runs on the calling thread, and raises ``StorageError`` if it fails.
+        A write to a fast disk runs on the calling thread, and raises ``StorageError`` if it fails.
         """
         if self._is_forked_off:
             return False
-        if may_wait and self._writer.write_inline(write, is_fast_below_s=self._options.wait_for_commit_s_max):
+        if self._writer.write_inline(write, is_fast_below_s=inline_commit_limit_s(self._options, may_wait=may_wait)):
             return True
         self._writer.submit(ticket, write)
         return False

@@ -22,6 +22,7 @@ from replog.node.interface.events import (
     Written,
 )
 from replog.node.interface.state_store_jobs import BeginInstall, CompactState, Flush, Job, PrepareInstall, StoreChunk
+from replog.node.settings import inline_commit_limit_s
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.describe import describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
@@ -88,14 +89,15 @@ class SimLogPort:
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
         host = self._host
         host.trace_line(lambda: describe_write(host.node, write))
-        if may_wait and self._may_write_here() and self._run_checked(lambda: self._group_commit.write_inline(write)):
+        if self._may_write_here(may_wait) and self._run_checked(lambda: self._group_commit.write_inline(write)):
             self._advance()
             return True
         self._submit(Submitted(ticket, write))
         return False
 
-    def _may_write_here(self) -> bool:
-        is_idle = self._in_flight is None and self._group_commit.can_write_inline(math.inf)
+    def _may_write_here(self, may_wait: bool) -> bool:
+        limit_s = inline_commit_limit_s(self._host.options.node, may_wait=may_wait)
+        is_idle = self._in_flight is None and self._group_commit.can_write_inline(limit_s)
         return is_idle and self._inline_random.random() < self._host.options.durable_here_rate
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:

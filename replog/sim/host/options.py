@@ -79,7 +79,7 @@ class HostOptions:
     memory_error_rate: float = 0.0
     """The probability that a command raises ``MemoryError`` the first time a replica applies it."""
     durable_here_rate: float = 0.0
-    """The probability that a log write completes synchronously within the turn, when the driver allows that."""
+    """The probability that a log write completes synchronously within the turn, if the log writer is idle."""
     slow_reader_s: float = 0.0
     """The time that a client connection needs to drain each frame."""
     client_buffer_bytes_max: int = 2**26

@@ -195,7 +195,7 @@ class GroupCommit:
 
     def can_write_inline(self, is_fast_below_s: float) -> bool:
         """Return whether the caller's thread may write directly: no job is pending, and recent commits were fast."""
-        return self._submitted == self._finished and self._recent_s <= is_fast_below_s
+        return self._submitted == self._finished and self._recent_s < is_fast_below_s
 
     # --- scheduling ---
 

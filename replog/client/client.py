@@ -284,6 +284,10 @@ class Client(AsyncCalls):
         Close the iterator when done (``contextlib.aclosing``), or trio emits a ``ResourceWarning``. If you put a
         timeout around each step, allow enough time to connect and get a reply; otherwise no entry ever arrives.
 
+        Entries show what was proposed, not what ran. A command can appear several times, and the first copy is not
+        always the one that ran. It matches its ``Receipt`` by ``session`` and ``sequence``. A timer's command does not
+        appear. After ``Compacted``, get the state with ``read`` and follow from its ``applied_through + 1``.
+
         Args:
             from_slot: The first slot to read. Slots are numbered from 1.
             genesis: To resume reading, the saved ``FollowedLog.genesis``. The iterator then rejects any other log.

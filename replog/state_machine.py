@@ -256,6 +256,15 @@ class StateMachine(abc.ABC):
 
         Returns:
             The cursor for the next step, of at most 4,096 bytes, or None when all rows are converted.
+
+        Example:
+            ```python
+            def migrate_step(self, state, migration):
+                rows = list(itertools.islice(state.scan(b"account/", start=migration.cursor + bytes(1)), 500))
+                for key, value in rows:
+                    state.put(key, encode_v2(decode_any(value)))
+                return rows[-1][0] if rows else None
+            ```
         """
         return None
 

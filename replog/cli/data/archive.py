@@ -44,8 +44,8 @@ def archive(
         folder: The archive directory, created if absent. Use one per cluster.
         command: A command to run on each closed segment, such as an upload. The segment's path replaces {} or is
             appended. Older segments are then deleted locally.
-        command_timeout: Kill and retry a command that runs for this long. By default, the limit is five times `--every`
-            and at least 20 s, and it doubles after each timeout.
+        command_timeout: Kill a command that runs for this long, with its process group, and retry it. By default, the
+            limit is five times `--every` and at least 20 s, and it doubles after each timeout.
         every: Close a segment at this age, or at 32 MiB. This bounds the data lost if the whole cluster is lost.
         begin_anew: Continue even if there is a gap after the archive's last slot. Take a new backup afterwards.
         check: Verify all existing segments and exit, with code 5 if the archive is corrupt.

@@ -44,6 +44,9 @@ def create(
     The cluster keeps serving. The file appears only when it is complete and a quorum has confirmed the same state. An
     interrupted backup leaves no partial file and starts over when run again.
 
+    A named file can overwrite only another backup. A pipe receives nothing until the backup is confirmed, and the
+    summary then goes to stderr. SIGTERM stops the command like Ctrl-C.
+
     Example: `replog backup create backups --endpoints 10.0.0.1:7101`
 
     Args:
@@ -191,6 +194,8 @@ def prune(
     json: AsJson = False,
 ) -> int:
     """Delete old backups according to a retention policy. The newest intact backup of each cluster is always kept.
+
+    Each cluster is pruned separately, and its backups are ranked by their state, not by the host's date.
 
     The backups to keep are verified before any other is deleted. Corrupt backups are listed and left in place, and the
     exit code is then 5.

@@ -143,7 +143,7 @@ class _Shop:
         from rich.live import Live
 
         print_text(("Leaf & Clay", "bold"), f" is open at http://127.0.0.1:{self._plan.port}/")
-        print_text(f"the merchant's desk: /desk, as {MERCHANT} with the password {PASSWORD}")
+        print_text(f"the back office is at /desk; log in as {MERCHANT} with the password {PASSWORD}")
         print_text("the replicas, in another terminal:")
         print_text((typed("export", **{name: text for name, text in self._cluster.variables.items() if text}), "cyan"))
         print_text(("replog top", "cyan"))

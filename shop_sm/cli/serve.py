@@ -9,7 +9,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, note
+from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, note, read_text
 from replog.errors import ConfigError
 
 SECRET_CHARS_MIN = 32
@@ -56,8 +56,8 @@ def read_secret(path: Path | None) -> str:
     if path is None:
         return secrets.token_hex(32)
     try:
-        text = path.read_text("utf-8").strip()
-    except (OSError, UnicodeDecodeError) as error:
+        text = read_text(path).strip()
+    except OSError as error:
         raise ConfigError(f"--secret-file {path} can't be read: {error}") from None
     if len(text) < SECRET_CHARS_MIN:
         raise ConfigError(

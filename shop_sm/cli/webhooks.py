@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import re
+from fnmatch import filter as matching
 from pathlib import Path
 from typing import Annotated
 
 import anyio
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, note
-from replog.errors import ConfigError
+from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, note, print_line
+from replog.errors import ConfigError, Refused
 
 from .serve import read_secret
+
+REPLAY = re.compile(r"failed|([1-9][0-9]{0,14})(-([1-9][0-9]{0,14})?)?")
+REPLAY_TRIES = 3
 
 
 def webhooks(
@@ -20,7 +24,9 @@ def webhooks(
     *,
     secret_file: Annotated[Path, Parameter(metavar="FILE")],
     state: Annotated[Path, Parameter(metavar="FILE")],
-    tries: WholeNumber = 10,
+    tries: WholeNumber | None = None,
+    events: Annotated[str, Parameter(metavar="TYPES")] = "*",
+    replay: Annotated[str | None, Parameter(metavar="EVENTS")] = None,
     endpoints: Endpoints = DEV_ENDPOINTS,
 ) -> None:
     """Send the shop's events to a URL as signed webhooks, in order and at least once, until Ctrl-C.
@@ -28,30 +34,60 @@ def webhooks(
     Example: `shop webhooks https://example.com/events --secret-file hook-secret --state hook-state`
 
     Args:
-        url: The URL to POST each event to. Any status below 300 counts as delivered.
-        secret_file: A file with the signing key that the receiver shares, at least 32 characters. Standard Webhooks
-            libraries expect `whsec_` followed by base64.
+        url: The URL to POST each event to. A 2xx status counts as delivered, and 410 disables delivery.
+        secret_file: A file with the secret that the receiver shares: `whsec_` followed by base64, at least 32
+            characters in all. During a rotation, put the new and the old secret on separate lines.
         state: The file that stores the delivery position. Undeliverable events are appended to FILE.dead as JSON lines.
-        tries: The number of delivery attempts before an event is skipped.
+        tries: The number of delivery attempts before an event is skipped. The default is 28, which takes three days,
+            or 3 with --replay.
+        events: The event types to send, separated by commas, such as `order.*,stock.adjusted`.
+        replay: Send events again and exit: `failed` for those in FILE.dead, or numbers such as `17`, `17-20` or `17-`.
     """
+    from replog.client import connect
     from shop_sm.replicas import wait_for_replicas
+    from shop_sm.web.services.event_watch import watch_events
     from shop_sm.web.services.retrying_client import RetryingShop
-    from shop_sm.web.services.webhook_sender import WebhookSender, signing_key
+    from shop_sm.web.services.webhook_requests import EVENT_TYPES, signing_keys
+    from shop_sm.web.services.webhook_sender import TRIES, WebhookSender
 
-    if not re.match("https?://[^/]", url):
+    if not re.fullmatch(r"https?://[^/\s]\S*", url):
         raise ConfigError(f"{url!r} is not an HTTP or HTTPS URL; write it like https://example.com/events")
-    if tries < 1:
+    if tries is not None and tries < 1:
         raise ConfigError(f"--tries must be 1 or more, not {tries}")
-    secret = signing_key(read_secret(secret_file))
+    types = [pattern.strip() for pattern in events.split(",")]
+    for pattern in types:
+        if not matching(EVENT_TYPES, pattern):
+            raise ConfigError(f"--events {pattern!r} matches no event type; the types are {', '.join(EVENT_TYPES)}")
+    span = None if replay is None else parse_replay(replay)
+    keys = signing_keys(read_secret(secret_file))
 
     async def run() -> None:
-        from replog.client import connect
-
         async with connect(endpoints, name="shop webhooks") as log:
+            sender = WebhookSender(
+                RetryingShop(log), url, keys, state, tries or (REPLAY_TRIES if replay else TRIES), types
+            )
+            sender.check_not_gone()
+            if replay:
+                again = sender.events_between(*span) if span else sender.failed_events()
+                delivered, failed = await sender.replay(again)
+                print_line(f"{delivered:,} delivered, {failed:,} failed")
+                if failed:
+                    raise Refused(f"{url} did not accept every event; fix the receiver and run this command again")
+                return
             await wait_for_replicas(log)
-            courier = WebhookSender(RetryingShop(log), url, secret, state, tries)
-            courier.begin()
+            sender.begin()
             note(f"events go to {url}; the delivery position is stored in {state}")
-            await courier.deliver_forever()
+            await sender.deliver_forever(watch_events(log))
 
     anyio.run(run, backend="trio")
+
+
+def parse_replay(text: str) -> tuple[int, int | None] | None:
+    """Parse ``--replay`` into its first and last event, where None is the newest. Return None for ``failed``."""
+    found = REPLAY.fullmatch(text)
+    if found is None or (found[3] and int(found[3]) < int(found[1])):
+        raise ConfigError(f"--replay must be `failed` or event numbers such as 17, 17-20 or 17-, not {text!r}")
+    if found[1] is None:
+        return None
+    last = found[3] if found[2] else found[1]
+    return int(found[1]), int(last) if last else None

@@ -24,15 +24,17 @@ from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 from replog import Client, __version__, connect
 from shop_sm.replicas import wait_for_replicas
 
-from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode
+from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
 from .pages import back_office, storefront
 from .pages.images import picture
 from .pages.rendering import error_page, page_endpoint
+from .preconditions import check_preconditions, etag_for
 from .problems import RETRY_AFTER_S, Problem
 from .services.authentication import Authenticator
 from .services.event_feed import Feed, expire_forever
+from .services.event_watch import watch_events
 from .services.payments import PaymentProvider
 from .services.retrying_client import RetryingShop
 
@@ -124,7 +126,7 @@ class Shopfront:
         shop = RetryingShop(log)
         service = Service(shop, Authenticator(shop, self._options.secret), self._options.provider)
         feed = Feed(shop, self._options.provider)
-        tasks.start_soon(feed.follow)
+        tasks.start_soon(feed.follow, watch_events(log))
         tasks.start_soon(expire_forever, shop)
         app = web_app(service, feed, is_https=self._options.is_https)
         trusted = os.environ.get("FORWARDED_ALLOW_IPS", "127.0.0.1")
@@ -175,7 +177,7 @@ def routes(service: Service, feed: Feed, *, is_https: bool) -> list[BaseRoute]:
 
 def described(description: bytes) -> Answers:
     async def openapi(request: Request) -> Response:
-        return Response(description, media_type="application/json")
+        return conditional(request, description, "application/json", {"cache-control": "no-cache"})
 
     return openapi
 
@@ -185,7 +187,7 @@ def file(name: str) -> Answers:
     content = (Path(__file__).parent / "static" / name).read_bytes()
 
     async def show(request: Request) -> Response:
-        return Response(content, headers=CACHED, media_type=guess_type(name)[0])
+        return conditional(request, content, guess_type(name)[0], CACHED)
 
     return show
 
@@ -194,7 +196,19 @@ async def show_picture(request: Request) -> Response:
     drawn = picture(request.path_params["name"])
     if drawn is None:
         return Response("there is no such picture", 404)
-    return Response(drawn, headers=CACHED, media_type="image/svg+xml")
+    return conditional(request, drawn.encode(), "image/svg+xml", CACHED)
+
+
+def conditional(request: Request, content: bytes, media_type: str | None, headers: dict[str, str]) -> Response:
+    """Respond with fixed content and its ETag, or with 304 or 412 if the request's preconditions say so."""
+    etag = etag_for(content)
+    headers = headers | {"etag": etag.decode()}
+    try:
+        if check_preconditions(headers_of(request.scope), etag, is_read=True):
+            return Response(status_code=304, headers=headers)
+    except Problem as problem:
+        return problem_response(problem)
+    return Response(content, headers=headers, media_type=media_type)
 
 
 def events_endpoint(service: Service, feed: Feed) -> Answers:
@@ -213,7 +227,11 @@ def events_endpoint(service: Service, feed: Feed) -> Answers:
             return problem_response(Problem(422, "InvalidRequest", "after must be an event number"))
         if request.method == "HEAD":
             return Response(media_type="text/event-stream")  # a HEAD response must not start the endless stream
-        return StreamingResponse(event_lines(feed, int(after), may_listen), media_type="text/event-stream")
+        return StreamingResponse(
+            event_lines(feed, int(after), may_listen),
+            headers={"cache-control": "no-store"},
+            media_type="text/event-stream",
+        )
 
     return events
 

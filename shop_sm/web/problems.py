@@ -10,13 +10,14 @@ from shop_sm.answers import NotFound
 from shop_sm.results import Refusal
 
 RETRY_AFTER_S = 1
+KEY_PROBLEMS = ("EmptyKey", "InvalidKey", "KeyReused")
+"""The errors about an Idempotency-Key. The IETF draft requires that they link to the documentation."""
 
 NOT_FOUND = (results.UnknownSku, results.UnknownCustomer, results.UnknownOrder)
 UNPROCESSABLE = (
     results.InvalidField,
     results.DuplicateSku,
     results.MixedCurrencies,
-    results.KeyReused,
     results.AmountTooLarge,
 )
 
@@ -55,12 +56,15 @@ class Problem(Exception):
             found.append((b"retry-after", str(self.retry_after_s).encode()))
         if self.status == 401:
             found.append((b"www-authenticate", b"Bearer"))
+        if self.code in KEY_PROBLEMS:
+            found.append((b"link", b'</api/openapi.json>; rel="describedby"; type="application/json"'))
         return found
 
 
 TITLES = {
     400: "Bad request",
     401: "Log in first",
+    402: "Payment declined",
     403: "Not allowed",
     404: "Not found",
     405: "Method not allowed",
@@ -82,8 +86,12 @@ def refused(refusal: Refusal | NotFound) -> Problem:
     """Convert a shop refusal to a ``Problem`` whose code is the refusal's class name."""
     if isinstance(refusal, (*NOT_FOUND, NotFound)):
         return Problem(404, type(refusal).__name__, str(refusal))
-    if isinstance(refusal, results.ProductChanged):
-        return Problem(412, "ProductChanged", str(refusal))
+    if isinstance(refusal, results.ProductChanged | results.CartDiffers):
+        return Problem(412, type(refusal).__name__, str(refusal))
+    if isinstance(refusal, results.KeyReused):  # its text names the stored form of the key, which may be a digest
+        return Problem(
+            422, "KeyReused", "This Idempotency-Key was already used for a different request; use a new key."
+        )
     status = 422 if isinstance(refusal, UNPROCESSABLE) else 409
     return Problem(status, type(refusal).__name__, str(refusal))
 

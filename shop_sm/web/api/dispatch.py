@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any
 from urllib.parse import parse_qs
@@ -17,7 +18,9 @@ from starlette.types import Receive, Scope, Send
 
 from replog.errors import OutcomeUnknown, ReplogError
 from shop_sm.commands import Once, SingleCommand
+from shop_sm.model.validation import is_identifier
 from shop_sm.results import Refusal, SingleResult
+from shop_sm.web.preconditions import check_preconditions, etag_for
 from shop_sm.web.problems import Problem, failed, refused
 from shop_sm.web.services.authentication import Authenticator, User
 from shop_sm.web.services.payments import PaymentProvider
@@ -27,6 +30,9 @@ BODY_BYTES_MAX = 64 * 1024
 WITHIN_S_MAX = 60.0
 JSON = b"application/json"
 PROBLEM_JSON = b"application/problem+json"
+KEY_CHARS_MAX = 255
+QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"(?:;.*)?')
+"""A structured field string (RFC 8941), whose parameters are ignored."""
 
 HANDLED_ERRORS = (Problem, ReplogError, msgspec.MsgspecError, RecursionError, UnicodeError)
 """The exceptions that map to a specific problem document. Any other exception is a bug and causes a 500."""
@@ -53,11 +59,11 @@ class Service:
 
 @attrs.frozen
 class Reply:
-    """An API response whose ``value`` is encoded as JSON. ``status`` 0 selects the operation's default status."""
+    """An API response whose ``value`` is encoded as JSON. The ``etag`` of a GET defaults to a digest of the body."""
 
     value: msgspec.Struct
     headers: tuple[tuple[bytes, bytes], ...] = ()
-    status: int = 0
+    etag: bytes = b""
 
 
 @attrs.frozen
@@ -67,7 +73,7 @@ class Call:
     Attributes:
         client: The client's network address.
         is_once: Whether the operation is safe to retry only with an Idempotency-Key.
-        key: The request's Idempotency-Key, or an empty string.
+        key: The request's Idempotency-Key in the form that the shop stores, or an empty string.
         request: A digest of the request's path and body.
         within_s: How long the client is willing to wait (``Prefer: wait=5``).
         done: URLs of the resources changed so far. After the first change, a failure is reported as an unknown outcome.
@@ -135,6 +141,7 @@ class Operation:
         query: The type of the query parameters.
         status: The HTTP status on success.
         is_once: Whether the operation accepts an Idempotency-Key.
+        is_conditional: Whether the handler of a write evaluates If-Match and If-None-Match against an ETag.
     """
 
     method: str
@@ -146,6 +153,7 @@ class Operation:
     query: type[msgspec.Struct] | None = None
     status: int = 200
     is_once: bool = False
+    is_conditional: bool = False
 
     @property
     def summary(self) -> str:
@@ -162,9 +170,16 @@ class Endpoint:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
-            reply = await self._reply(scope, receive)
-            status, headers, body = reply.status or self._operation.status, list(reply.headers), encode(reply.value)
-            kind = JSON
+            sent = headers_of(scope)
+            reply = await self._reply(scope, receive, sent)
+            status, headers, body, kind = self._operation.status, list(reply.headers), encode(reply.value), JSON
+            if self._operation.method == "GET":
+                etag = reply.etag or etag_for(body)
+                headers.append((b"etag", etag))
+                if check_preconditions(sent, etag, is_read=True):
+                    status = 304
+            elif reply.etag:
+                headers.append((b"etag", reply.etag))
         except HANDLED_ERRORS as error:
             problem = problem_of(error)
             status, headers, body = problem.status, problem.headers(), encode(problem.document())
@@ -176,10 +191,11 @@ class Endpoint:
         await send({"type": "http.response.start", "status": status, "headers": headers})
         await send({"type": "http.response.body", "body": body})
 
-    async def _reply(self, scope: Scope, receive: Receive) -> Reply:
+    async def _reply(self, scope: Scope, receive: Receive, headers: dict[bytes, bytes]) -> Reply:
         operation = self._operation
-        headers = dict(scope["headers"])
         visitor = await self._authenticate(headers)
+        if operation.method != "GET" and not operation.is_conditional:
+            check_preconditions(headers, b"")  # refuse a condition that cannot be met, instead of ignoring it
         arguments: list[Any] = []
         raw = b""
         if self._decode is not None:
@@ -222,13 +238,36 @@ class Endpoint:
         return found.visitor
 
 
+def headers_of(scope: Scope) -> dict[bytes, bytes]:
+    """Return a request's headers. The values of a repeated header are joined with commas (RFC 9110, section 5.3)."""
+    pairs = scope["headers"]
+    headers = dict(pairs)
+    if len(headers) < len(pairs):
+        values: dict[bytes, list[bytes]] = {}
+        for name, value in pairs:
+            values.setdefault(name, []).append(value)
+        headers = {name: b", ".join(found) for name, found in values.items()}
+    return headers
+
+
 def key_of(headers: dict[bytes, bytes]) -> str:
-    """Return the Idempotency-Key header, if sent. Raises ``Problem`` 400 if the header is present but empty."""
-    sent = headers.get(b"idempotency-key")
-    key = (sent or b"").decode("latin-1").strip('" ')
-    if sent is not None and not key:
+    """Return the Idempotency-Key as an ID that the shop can store, or an empty string if none was sent.
+
+    The key may be a quoted string, as the IETF draft specifies, or bare. Raises ``Problem`` 400 if it is invalid.
+    """
+    if b"idempotency-key" not in headers:
+        return ""
+    key = headers[b"idempotency-key"].decode("latin-1").strip(" \t")
+    quoted = QUOTED_KEY.fullmatch(key)
+    is_one_value = quoted is not None or not (key.startswith('"') or ", " in key)
+    if quoted:
+        key = re.sub(r"\\(.)", r"\1", quoted[1])
+    if not key.strip():
         raise Problem(400, "EmptyKey", "The Idempotency-Key must not be empty; nothing was done.")
-    return key
+    if not (is_one_value and key.isascii() and key.isprintable() and len(key) <= KEY_CHARS_MAX):
+        detail = f"Send one Idempotency-Key of at most {KEY_CHARS_MAX} printable ASCII characters; nothing was done."
+        raise Problem(400, "InvalidKey", detail)
+    return key if is_identifier(key) else hashlib.sha256(key.encode()).hexdigest()
 
 
 async def read_body(receive: Receive) -> bytes:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import secrets
 import time
+import zlib
 from typing import TypeVar
 
 from replog.errors import ReplogError
@@ -25,22 +25,21 @@ from shop_sm.commands import (
     WithdrawProduct,
 )
 from shop_sm.order_status import Status
-from shop_sm.results import LinesCancelled, OrderPlaced, ProductChanged, RefundOwed, Refusal, StockAdjusted
+from shop_sm.results import LinesCancelled, OrderPlaced, RefundOwed, Refusal, StockAdjusted
 from shop_sm.web.forms import parse_product_name
+from shop_sm.web.preconditions import has_preconditions, required_revision
 from shop_sm.web.problems import Problem, refused
 from shop_sm.web.services.authentication import network_of
 from shop_sm.web.services.idempotent_transitions import Step, refusal_of
 from shop_sm.web.services.payments import pay
 
 from . import schemas
-from .dispatch import Call, Operation, Reply, Role
+from .dispatch import Call, Operation, Reply, Role, encode
 
 Kind = TypeVar("Kind")
 LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 PAIRS = [first + second for first in LETTERS for second in LETTERS]
 """All pairs of base32 characters. Each pair encodes ten bits."""
-TAG = re.compile(rb'(?<!W/)"([0-9]{1,16})\.[0-9]+"')
-"""Matches a product's strong ETag and captures its first part, the revision."""
 
 
 async def ask(call: Call, query: queries.Query, kind: type[Kind]) -> Kind:
@@ -88,58 +87,36 @@ async def list_products(call: Call, asked: schemas.ProductsAsked) -> Reply:
     return Reply(schemas.Products([schemas.product_view(one) for one in page.products], page.next_after))
 
 
-async def show_product(call: Call, *, is_conditional: bool = True) -> Reply:
+async def show_product(call: Call) -> Reply:
     """Get a product and its stock. The ETag changes when either changes."""
     product = await ask(call, queries.ProductQuery(call.parameters["sku"]), answers.ProductAnswer)
-    tag = etag_of(product)
-    known = {one.strip().removeprefix(b"W/") for one in call.headers.get(b"if-none-match", b"").split(b",")}
-    is_known = is_conditional and (tag in known or b"*" in known)
-    return Reply(schemas.product_view(product), ((b"etag", tag),), status=304 if is_known else 200)
+    return Reply(schemas.product_view(product), etag=product_etag(product))
 
 
-def etag_of(product: answers.ProductAnswer) -> bytes:
+def product_etag(product: answers.ProductAnswer) -> bytes:
     return f'"{product.revision}.{product.on_hand}"'.encode()
 
 
 async def put_product(call: Call, new: schemas.NewProduct) -> Reply:
-    """Create or replace a product and put it on sale. Supports If-Match, and If-None-Match: * to create only."""
+    """Create or replace a product and put it on sale."""
     sku = call.parameters["sku"]
     put = PutProduct(sku, parse_product_name(new.name), new.price_minor, new.currency, new.picture_url)
-    revision = await seen_revision(call, sku)
-    await call.run(put if revision is None else ChangeProduct(put, revision), f"/api/products/{sku}")
-    return await show_product(call, is_conditional=False)
-
-
-async def seen_revision(call: Call, sku: str) -> int | None:
-    """Return the product revision required by If-Match or If-None-Match: 0 for "must not exist", None for any.
-
-    The ETag covers the product's revision and its stock, but only the revision is compared. Sales change the stock, and
-    they do not conflict with a merchant's edit.
-    """
-    if call.headers.get(b"if-none-match", b"").strip() == b"*":
-        return 0
-    seen = call.headers.get(b"if-match")
-    if seen is None:
-        return None
-    revisions = [int(digits) for digits in TAG.findall(seen)]
-    if len(revisions) == 1:
-        return revisions[0]
-    current = await revision_of(call, sku)
-    if not current or (current not in revisions and seen.strip() != b"*"):
-        raise refused(ProductChanged(sku, current))
-    return current
-
-
-async def revision_of(call: Call, sku: str) -> int:
-    answer = await call.service.shop.ask(queries.ProductQuery(sku), within_s=call.within_s)
-    return answer.revision if isinstance(answer, answers.ProductAnswer) else 0
+    revision = -1
+    if has_preconditions(call.headers):
+        found = await call.service.shop.ask(queries.ProductQuery(sku), within_s=call.within_s)
+        etag = product_etag(found) if isinstance(found, answers.ProductAnswer) else None
+        revision = required_revision(call.headers, etag, "ProductChanged")
+    await call.run(put if revision < 0 else ChangeProduct(put, revision), f"/api/products/{sku}")
+    return await show_product(call)
 
 
 async def withdraw_product(call: Call) -> Reply:
     """Stop accepting new orders for a product."""
     sku = call.parameters["sku"]
-    seen = await seen_revision(call, sku)
-    await call.run(WithdrawProduct(sku, -1 if seen is None else seen), f"/api/products/{sku}")
+    revision = -1
+    if has_preconditions(call.headers):
+        revision = required_revision(call.headers, (await show_product(call)).etag, "ProductChanged")
+    await call.run(WithdrawProduct(sku, revision), f"/api/products/{sku}")
     return Reply(schemas.Done())
 
 
@@ -167,12 +144,16 @@ async def list_adjustments(call: Call, asked: schemas.AdjustmentsAsked) -> Reply
 
 async def show_cart(call: Call) -> Reply:
     """Get the customer's cart and its price."""
-    return Reply(schemas.cart_view(await ask(call, queries.CartQuery(call.customer), answers.CartAnswer)))
+    cart = schemas.cart_view(await ask(call, queries.CartQuery(call.customer), answers.CartAnswer))
+    return Reply(cart, etag=f'"{cart.revision}.{zlib.crc32(encode(cart))}"'.encode())
 
 
 async def set_cart(call: Call, new: schemas.NewQuantity) -> Reply:
-    """Set the quantity of a product in the cart. A quantity of 0 removes it."""
-    await call.run(SetCart(call.customer, call.parameters["sku"], new.quantity), "/api/cart")
+    """Set the quantity of a product in the cart. A quantity of 0 removes it. Conditions refer to the cart's ETag."""
+    revision = -1
+    if has_preconditions(call.headers):
+        revision = required_revision(call.headers, (await show_cart(call)).etag, "CartDiffers")
+    await call.run(SetCart(call.customer, call.parameters["sku"], new.quantity, revision), "/api/cart")
     return await show_cart(call)
 
 
@@ -341,8 +322,16 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation("POST", "/api/orders/{order}/return", take_back, schemas.Standing, Role.MERCHANT, schemas.NewReturn),
     Operation("GET", "/api/products", list_products, schemas.Products, query=schemas.ProductsAsked),
     Operation("GET", "/api/products/{sku}", show_product, schemas.Product),
-    Operation("PUT", "/api/products/{sku}", put_product, schemas.Product, Role.MERCHANT, schemas.NewProduct),
-    Operation("DELETE", "/api/products/{sku}", withdraw_product, schemas.Done, Role.MERCHANT),
+    Operation(
+        "PUT",
+        "/api/products/{sku}",
+        put_product,
+        schemas.Product,
+        Role.MERCHANT,
+        schemas.NewProduct,
+        is_conditional=True,
+    ),
+    Operation("DELETE", "/api/products/{sku}", withdraw_product, schemas.Done, Role.MERCHANT, is_conditional=True),
     Operation(
         "POST",
         "/api/products/{sku}/adjustments",
@@ -360,7 +349,9 @@ OPERATIONS: tuple[Operation, ...] = (
         query=schemas.AdjustmentsAsked,
     ),
     Operation("GET", "/api/cart", show_cart, schemas.Cart, Role.CUSTOMER),
-    Operation("PUT", "/api/cart/{sku}", set_cart, schemas.Cart, Role.CUSTOMER, schemas.NewQuantity),
+    Operation(
+        "PUT", "/api/cart/{sku}", set_cart, schemas.Cart, Role.CUSTOMER, schemas.NewQuantity, is_conditional=True
+    ),
     Operation("POST", "/api/customers", sign_up, schemas.Session, body=schemas.Login, status=201),
     Operation("POST", "/api/sessions", log_in, schemas.Session, body=schemas.Login, status=201),
     Operation("DELETE", "/api/sessions", log_out, schemas.Done, Role.CUSTOMER),

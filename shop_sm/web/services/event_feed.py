@@ -8,13 +8,14 @@ and its capture, another one completes the capture.
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
 import anyio
 
-from replog.errors import ReplogError
+from replog.errors import Overloaded, ReplogError, Unavailable
 from shop_sm.answers import EventAnswer, EventsPage, OrderAnswer, OrdersPage
 from shop_sm.commands import ExpireOrders, MarkRead, OpenFeed, RefundLines, RefundOrder
 from shop_sm.model.refunds_due import MAY_OWE
@@ -22,17 +23,20 @@ from shop_sm.order_status import Status
 from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
 from shop_sm.results import OrdersExpired
 
+from .event_watch import WaitForEvents, poll
 from .payments import PaymentProvider, is_of_provider, unused_references
 from .retrying_client import WITHIN_S, RetryingShop
 
 LOGGER = logging.getLogger(__name__)
-FEED_INTERVAL_S = 0.25
 RETRY_INTERVAL_S = 2.0
 EXPIRE_INTERVAL_S = 20.0
 MONEY = "money"
 """The reader name under which the shop stores how far payments have been settled."""
 MARKED_EACH = 200
 """The settled position is saved after this many events, which bounds the work repeated after a restart."""
+MARKED_AFTER_S = 1.0
+"""The settled position is also saved after this long without events."""
+KEEP_ALIVE_S = 15.0
 THE_REST = "~rest"
 """The refund reference for the remainder of an order. It cannot clash: other references never start with ``~``."""
 SETTLED_AT_ONCE = 16
@@ -74,7 +78,7 @@ class Feed:
         self._marked = 0
         self.last = 0
 
-    async def follow(self) -> None:
+    async def follow(self, wait_for_events: WaitForEvents = poll) -> None:
         """Process new events and retry failed settlements until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._retry_forever)
@@ -83,9 +87,10 @@ class Feed:
                     await self._begin()
                     while True:
                         if await self._process_next_page() < PAGE:
-                            await anyio.sleep(FEED_INTERVAL_S)
+                            with anyio.move_on_after(MARKED_AFTER_S if self._marked < self.last else math.inf):
+                                await wait_for_events()
                 except ReplogError:
-                    await anyio.sleep(FEED_INTERVAL_S)
+                    await poll()
 
     async def _retry_forever(self) -> None:
         """Retry failed captures, releases and refunds in a separate task, so that they do not delay new orders."""
@@ -109,18 +114,18 @@ class Feed:
 
     async def _process_next_page(self) -> int:
         """Process the next page of change feed events and return their count. Queue failed payment calls for retry."""
-        page = await self.page(self.last)
-        if page.next_event <= self.last:  # the replica lags, or a recreated shop restarted its numbering
+        page = await self._page(self.last)
+        if page.next_event <= self.last:  # a restored or recreated shop has restarted its numbering
             await self._begin()
-            return 0
+            page = await self._page(self.last)
         events = page.events
         if events and events[0].number > self.last + 1:  # the events in between are no longer retained
             await self._settle_all()
-        orders = {event.subject: event.number for event in reversed(events) if event.kind in SETTLED}
-        await self._settle_some(orders, FIRST_TRY_WITHIN_S)
         if events:
             self._news.set()
             self._news = anyio.Event()
+            orders = {event.subject: event.number for event in reversed(events) if event.kind in SETTLED}
+            await self._settle_some(orders, FIRST_TRY_WITHIN_S)
             self.last = events[-1].number
         settled = min([*self._unsettled.values(), *self._retrying.values()], default=self.last + 1) - 1
         if settled >= self._marked + MARKED_EACH or (not events and settled > self._marked):
@@ -167,22 +172,23 @@ class Feed:
                 LOGGER.warning("the payment of order %s is not settled and will be retried: %r", name, error)
             self._unsettled.setdefault(name, number)
 
-    async def page(self, after: int, limit: int = PAGE) -> EventsPage:
-        """Return a page of the events after ``after``, using a stale read from the nearest replica."""
-        page = await self._shop.ask(EventsQuery(after, limit), within_s=WITHIN_S, consistency="stale")
+    async def _page(self, after: int) -> EventsPage:
+        """Return a page of the events after ``after``. A stale read could miss the event that a watch has announced."""
+        page = await self._shop.ask(EventsQuery(after, PAGE), within_s=WITHIN_S)
         assert isinstance(page, EventsPage), page
         return page
 
     async def events(self, after: int) -> AsyncGenerator[EventAnswer | None, None]:
-        """Yield the events after ``after`` indefinitely. Yield None after 15 idle seconds, for keep-alives."""
+        """Yield the events after ``after`` indefinitely. Yield None after ``KEEP_ALIVE_S`` without one."""
         while True:
-            news = self._news
-            events = (await self.page(after)).events
+            news, events = self._news, []
+            with suppress(Unavailable, Overloaded):  # the stream outlasts a failover
+                events = (await self._page(after)).events
             for event in events:
                 yield event
                 after = event.number
-            if not events:
-                with anyio.move_on_after(15.0):
+            if len(events) < PAGE:
+                with anyio.move_on_after(KEEP_ALIVE_S):
                     await news.wait()
                 if not news.is_set():
                     yield None

@@ -1,102 +1,70 @@
 """Deliver the shop's events as signed webhooks, in order and at least once.
 
-Signatures follow Standard Webhooks (``webhook-id``, ``webhook-timestamp``, ``webhook-signature``), which has libraries
-for most languages. The delivery position is stored in a file. Delivery resumes there only if the shop still has the
-same event at that position, because a recreated or restored shop reuses event numbers.
+The delivery position is stored in a file. Delivery resumes there only if the shop still has the same event at that
+position, because a recreated or restored shop reuses event numbers. A failing event holds back the later ones until it
+is delivered or its attempts are used up. It then goes to a dead-letter file, from which it can be replayed.
 """
 
 from __future__ import annotations
 
-import base64
 import hashlib
-import hmac
 import json
+import logging
 import os
+import random
 import re
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable
-from http.client import HTTPException
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from http import HTTPStatus
 from pathlib import Path
 
 import anyio
 import anyio.to_thread
 import attrs
+import msgspec
 
-from replog.cli_kit import fsync_file
-from replog.errors import ClusterReplaced, ConfigError, ReplogError
+from replog.cli_kit import fsync_file, read_text
+from replog.errors import ClusterReplaced, ConfigError, Refused, ReplogError
 from shop_sm.answers import EventAnswer, EventsPage
 from shop_sm.commands import OpenFeed
 from shop_sm.queries import EventsQuery
 
+from .event_watch import WaitForEvents, poll
 from .json_lines import append_line, open_lines
 from .retrying_client import WITHIN_S, RetryingShop
+from .webhook_requests import Failure, post, signed_headers, webhook_of
 
-TIMEOUT_S = 10.0
-LETTERS_MAX = 100
-KEY_PREFIX = "whsec_"
+LOGGER = logging.getLogger(__name__)
+PAGE = 100
+FIRST_DELAY_S = 0.5
+DELAY_S_MAX = 6 * 3_600.0
+RETRY_AFTER_S_MAX = 24 * 3_600.0
+TRIES = 28
+"""The default number of attempts per event. Their delays add up to 75 hours, plus jitter."""
 DONE = re.compile(r"([0-9]{1,16})(?: ([0-9a-f]{16}))?")
 """The state file's format: the last event's number and, optionally, its fingerprint (``fingerprint_of``)."""
 
 
-def body_of(event: EventAnswer) -> bytes:
-    fields = {"subject": event.subject, "customer": event.customer, "at_ms": event.at_ms}
-    return json.dumps({"number": event.number, "type": event.kind, "data": fields}).encode()
+class EndpointGone(Refused):
+    """The receiver has responded with 410 Gone, which asks the sender to stop."""
 
 
 def fingerprint_of(event: EventAnswer) -> str:
-    """Return a hash of an event, to distinguish it from another shop's event with the same number."""
-    return hashlib.sha256(body_of(event)).hexdigest()[:16]
+    """Return a hash of an event, to distinguish it from another shop's event with the same number.
 
-
-def signed_headers(secret: bytes, number: int, body: bytes, at_s: int) -> dict[str, str]:
-    """Return the signed headers of a webhook. The ID contains the event ``number``, so receivers can deduplicate."""
-    name = f"event-{number}"
-    signature = hmac.digest(secret, f"{name}.{at_s}.".encode() + body, "sha256")
-    return {
-        "content-type": "application/json",
-        "webhook-id": name,
-        "webhook-timestamp": str(at_s),
-        "webhook-signature": f"v1,{base64.b64encode(signature).decode()}",
-    }
-
-
-def signing_key(secret: str) -> bytes:
-    """Return the signing key for a secret: base64-decoded if it starts with ``whsec_``, and otherwise its UTF-8 bytes.
-
-    Raises ``ConfigError`` if the base64 is invalid.
+    State files hold this hash, so its input must not change.
     """
-    if not secret.startswith(KEY_PREFIX):
-        return secret.encode()
-    try:
-        return base64.b64decode(secret.removeprefix(KEY_PREFIX), validate=True)
-    except ValueError:
-        raise ConfigError(f"the secret begins with {KEY_PREFIX}, but the rest is not valid base64") from None
+    data = {"subject": event.subject, "customer": event.customer, "at_ms": event.at_ms}
+    text = json.dumps({"number": event.number, "type": event.kind, "data": data})
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-class _NoRedirectHandler(urllib.request.HTTPRedirectHandler):
-    """Disables redirects. A redirected POST would become a GET without the event, yet count as delivered."""
-
-    def redirect_request(self, *where: object) -> None:
-        """Return None, which makes urllib treat the redirect as an HTTP error."""
-
-
-OPENER = urllib.request.build_opener(_NoRedirectHandler)
-
-
-def post(url: str, body: bytes, headers: dict[str, str]) -> str:
-    """POST a webhook. Return an error message, or an empty string on success."""
-    try:
-        request = urllib.request.Request(url, body, headers, method="POST")
-        with OPENER.open(request, timeout=TIMEOUT_S):
-            return ""
-    except urllib.error.HTTPError as error:  # a status of 300 and more
-        with error:
-            moved_to = error.headers.get("location", "")
-            return f"{error}{f'; send to {moved_to}' if moved_to else ''}"
-    except (OSError, ValueError, HTTPException) as error:
-        return str(error) or type(error).__name__
+def retry_delay_s(failures: int, failure: Failure) -> float:
+    """Return the delay before the next attempt: exponential backoff or ``Retry-After``, plus up to 10% of jitter."""
+    backoff_s = min(FIRST_DELAY_S * 2.0 ** min(failures - 1, 32), DELAY_S_MAX)
+    return max(backoff_s, min(failure.retry_after_s, RETRY_AFTER_S_MAX)) * random.uniform(1.0, 1.1)
 
 
 @attrs.define
@@ -104,22 +72,28 @@ class WebhookSender:
     """Delivers the events of one shop to one URL.
 
     Attributes:
+        keys: The signing keys.
         state: The file that stores the number and fingerprint of the last processed event.
         tries: The number of attempts before an event is appended to the dead-letter file ``STATE.dead`` and skipped.
-        pause_s: The delay before the first retry. It doubles with each retry, up to one minute.
+        types: Shell-style patterns for the types of the events to send.
     """
 
     shop: RetryingShop
     url: str
-    secret: bytes
+    keys: Sequence[bytes]
     state: Path
-    tries: int = 10
-    pause_s: float = 0.5
-    send: Callable[[str, bytes, dict[str, str]], str] = post
+    tries: int = TRIES
+    types: Sequence[str] = ("*",)
+    send: Callable[[str, bytes, dict[str, str]], Failure | None] = post
 
     @property
     def dead_letters(self) -> Path:
         return self.state.with_name(f"{self.state.name}.dead")
+
+    @property
+    def gone_marker(self) -> Path:
+        """The file that holds the URL that responded with 410, so that a restart does not send to it again."""
+        return self.state.with_name(f"{self.state.name}.gone")
 
     def done_through(self) -> tuple[int, str]:
         """Return the last processed event's number and fingerprint. Raises ``ConfigError`` for a bad state file."""
@@ -136,46 +110,56 @@ class WebhookSender:
 
     def _text(self) -> str:
         """Return the state file's content. It is empty on the first run, which starts at the oldest event."""
-        return self.state.read_text("utf-8", "replace").strip() if self.state.exists() else ""
+        return read_text(self.state).strip() if self.state.exists() else ""
 
     def begin(self) -> None:
         """Check that the state file is valid and writable before sending. Raises ``ConfigError`` or ``OSError``."""
         self.done_through()
         self._write(self._text())
 
-    async def deliver_forever(self, look_interval_s: float = 0.5) -> None:
+    def check_not_gone(self) -> None:
+        """Raise ``EndpointGone`` if this URL has responded with 410."""
+        if self.gone_marker.exists() and read_text(self.gone_marker).strip() == self.url:
+            raise EndpointGone(
+                f"{self.url} responded with 410 Gone, so delivery is disabled; to resume where it stopped, pass "
+                f"another URL or delete {self.gone_marker}"
+            )
+
+    async def deliver_forever(self, wait_for_events: WaitForEvents = poll) -> None:
         """Deliver events until cancelled, and keep retrying while the shop is unavailable.
 
-        Raises ``ConfigError`` or ``ClusterReplaced`` if the shop was restored or replaced since the last delivery.
+        Raises ``EndpointGone`` after a 410, and ``ConfigError`` or ``ClusterReplaced`` if the shop was restored or
+        replaced since the last delivery.
         """
-        is_open = False
         while True:
             try:
-                if not is_open:
-                    await self.shop.run(OpenFeed(), within_s=WITHIN_S)
-                    is_open = True
-                done = await self.deliver_some()
-            except (ConfigError, ClusterReplaced):
+                await self.shop.run(OpenFeed(), within_s=WITHIN_S)
+                while True:
+                    if await self.deliver_some() < PAGE:
+                        await wait_for_events()
+            except (ConfigError, ClusterReplaced, EndpointGone):
                 raise
             except ReplogError:
-                done = 0
-            if done < LETTERS_MAX:
-                await anyio.sleep(look_interval_s)
+                await poll()
 
     async def deliver_some(self) -> int:
         """Deliver the next page of events and return their count. Raises ``ConfigError`` if the shop was replaced."""
         after, fingerprint = self.done_through()
-        page = await self.shop.ask(EventsQuery(max(after - 1, 0), LETTERS_MAX + 1), within_s=WITHIN_S)
+        page = await self.shop.ask(EventsQuery(max(after - 1, 0), PAGE + 1), within_s=WITHIN_S)
         assert isinstance(page, EventsPage), page
         self._check_same(after, fingerprint, page)
         if not self._text():
             self._save_position(max(page.first - 1, 0))
         elif after < page.first - 1:
-            await self._write_dead_letter(f"events {after + 1} to {page.first - 1} are no longer retained", None)
+            problem = f"events {after + 1} to {page.first - 1} are no longer retained"
+            LOGGER.warning("%s, so they cannot be delivered", problem)
+            await self._record({"problem": problem, "event": None})
             self._save_position(page.first - 1)
-        events = [event for event in page.events if event.number > after][:LETTERS_MAX]
+        events = [event for event in page.events if event.number > after][:PAGE]
         for event in events:
-            await self._deliver(event)
+            if self._is_wanted(event) and (failure := await self._deliver(event)):
+                await self._record({"problem": failure.problem, "event": msgspec.to_builtins(webhook_of(event))})
+                LOGGER.warning("event %d is kept in %s; send it with --replay failed", event.number, self.dead_letters)
             self._save_position(event.number, fingerprint_of(event))
         return len(events)
 
@@ -189,21 +173,37 @@ class WebhookSender:
                 "then write the number to resume after into the file (0 for all retained events)"
             )
 
-    async def _deliver(self, event: EventAnswer) -> None:
-        body, problem = body_of(event), ""
-        for number in range(self.tries):
-            headers = signed_headers(self.secret, event.number, body, int(time.time()))
-            problem = await anyio.to_thread.run_sync(self.send, self.url, body, headers)
-            if not problem:
-                return
-            if number + 1 < self.tries:
-                await anyio.sleep(min(self.pause_s * 2**number, 60.0))
-        await self._write_dead_letter(problem, json.loads(body))
+    def _is_wanted(self, event: EventAnswer) -> bool:
+        return any(fnmatchcase(event.kind, pattern) for pattern in self.types)
 
-    async def _write_dead_letter(self, problem: str, event: object) -> None:
+    async def _deliver(self, event: EventAnswer) -> Failure | None:
+        """Send an event up to ``tries`` times. Return the last failure, or None if the receiver accepted it."""
+        body, failures = msgspec.json.encode(webhook_of(event)), 0
+        while True:
+            headers = signed_headers(self.keys, event.number, body, int(time.time()))
+            failure = await anyio.to_thread.run_sync(self.send, self.url, body, headers, abandon_on_cancel=True)
+            if failure is None:
+                return None
+            if failure.status == HTTPStatus.GONE:
+                self.gone_marker.write_text(self.url, "utf-8")
+                self.check_not_gone()
+            failures += 1
+            is_last = failures == self.tries
+            # Retry-After also applies to the next event.
+            delay_s = retry_delay_s(failures, failure) if failure.retry_after_s or not is_last else 0.0
+            LOGGER.warning(
+                "event %d: attempt %d of %d failed (%s)%s",
+                *(event.number, failures, self.tries, failure.problem, f"; waiting {delay_s:.1f} s" * bool(delay_s)),
+            )
+            await anyio.sleep(delay_s)
+            if is_last:
+                return failure
+
+    async def _record(self, line: object) -> None:
+        """Append a line to the dead-letter file. It must be durable before the position moves past the event."""
         async with open_lines(self.dead_letters) as file:
-            append_line(file, {"problem": problem, "event": event})
-            fsync_file(file)  # must be durable before the position moves past this event
+            append_line(file, line)
+            fsync_file(file)
 
     def _save_position(self, number: int, fingerprint: str = "") -> None:
         self._write(f"{number} {fingerprint}".strip())
@@ -215,3 +215,48 @@ class WebhookSender:
             file.write(text)
             fsync_file(file)
         os.replace(new, self.state)
+
+    # --- replay ---
+
+    async def replay(self, events: AsyncGenerator[EventAnswer, None]) -> tuple[int, int]:
+        """Send events again under their original IDs. Return how many were delivered and how many failed.
+
+        The delivery position does not change, so this can run beside ``deliver_forever``.
+        """
+        dead = {event async for event in self.failed_events()}
+        delivered = failed = 0
+        async for event in events:
+            if not self._is_wanted(event):
+                continue
+            if await self._deliver(event):
+                failed += 1
+                continue
+            delivered += 1
+            if event in dead:
+                await self._record({"problem": "", "event": msgspec.to_builtins(webhook_of(event))})
+        return delivered, failed
+
+    async def failed_events(self) -> AsyncGenerator[EventAnswer, None]:
+        """Yield the events in the dead-letter file, except those that a later line without a problem has cleared."""
+        problems: dict[EventAnswer, str] = {}
+        for line in self.dead_letters.read_bytes().splitlines() if self.dead_letters.exists() else ():
+            with suppress(ValueError, TypeError, KeyError):  # a torn line, or a note about a gap
+                letter = json.loads(line)
+                body = letter["event"]
+                problems[EventAnswer(body["number"], body["type"], **body["data"])] = letter["problem"]
+        for event, problem in problems.items():
+            if problem:
+                yield event
+
+    async def events_between(self, first: int, last: int | None) -> AsyncGenerator[EventAnswer, None]:
+        """Yield the events from ``first`` to ``last``, or to the newest. Raises ``ConfigError`` if some are missing."""
+        while last is None or first <= last:
+            page = await self.shop.ask(EventsQuery(first - 1, PAGE), within_s=WITHIN_S)
+            assert isinstance(page, EventsPage), page
+            last = page.next_event - 1 if last is None else last
+            if not page.first <= first <= last < page.next_event:
+                kept = f"events {page.first} to {page.next_event - 1}" if page.next_event > 1 else "no events"
+                raise ConfigError(f"cannot replay these events: the shop holds {kept}")
+            for event in page.events[: last - first + 1]:
+                yield event
+            first += len(page.events)

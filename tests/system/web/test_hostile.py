@@ -124,7 +124,7 @@ def test_the_description_holds_together() -> None:
     references = {part.partition('"')[0] for part in text.split('"#/components/schemas/')[1:]}
     assert references == set(described["components"]["schemas"])
     found = {(method.upper(), path) for path, methods in described["paths"].items() for method in methods}
-    assert found == {(one.method, one.path) for one in OPERATIONS}
+    assert found == {(one.method, one.path) for one in OPERATIONS} | {("GET", "/events")}
     assert all(one["summary"] for methods in described["paths"].values() for one in methods.values())
 
 

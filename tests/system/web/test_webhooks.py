@@ -1,62 +1,146 @@
-"""Events reach another program in order, at least once, and can be checked; what can't be delivered is kept."""
+"""Webhooks follow Standard Webhooks: signatures, retries, ``Retry-After``, 410 and replay."""
 
 from __future__ import annotations
 
 import base64
 import hmac
 import json
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from itertools import pairwise
 from pathlib import Path
 from threading import Thread
 
+import attrs
 import pytest
+import trio
 import trio.testing
 
 from replog.errors import ConfigError
-from shop_sm.commands import AdjustStock, OpenFeed
+from shop_sm.answers import EventAnswer
+from shop_sm.cli.serve import read_secret
+from shop_sm.cli.webhooks import parse_replay
+from shop_sm.commands import AdjustStock, OpenFeed, RegisterCustomer
 from shop_sm.web.server import listening
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
-from shop_sm.web.services.webhook_sender import WebhookSender, post, signing_key
+from shop_sm.web.services.webhook_requests import Failure, parse_retry_after, post, signed_headers, signing_keys
+from shop_sm.web.services.webhook_sender import EndpointGone, WebhookSender, fingerprint_of
 
 from .visiting import Town
 
 SECRET = b"s" * 32
+ENCODED = base64.b64encode(SECRET).decode()
 
 
-async def test_each_event_is_delivered_and_the_hopeless_kept(
-    town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
-) -> None:
-    """A receiver that fails now and then gets all of them; one event that it never takes holds up no other."""
-    town.log.shop.do(OpenFeed())
-    for number in range(1, 6):
-        town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
-    got: list[int] = []
-    calls = 0
+@attrs.define
+class Endpoint:
+    """A fake receiver that records each attempt. ``respond`` gets the event's number."""
 
-    def receive(url: str, body: bytes, headers: dict[str, str]) -> str:
-        nonlocal calls
-        calls += 1
+    respond: Callable[[int], Failure | None] = lambda number: None
+    numbers: list[int] = attrs.field(factory=list)
+    times_s: list[float] = attrs.field(factory=list)
+
+    def __call__(self, url: str, body: bytes, headers: dict[str, str]) -> Failure | None:
         signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
         assert headers["webhook-signature"] == "v1," + base64.b64encode(hmac.digest(SECRET, signed, "sha256")).decode()
-        number = json.loads(body)["number"]
-        if number == 3 or calls % 3 == 0:
-            return "503"
-        got.append(number)
-        return ""
+        event = json.loads(body)
+        assert (headers["webhook-id"], event["timestamp"]) == (f"event-{event['number']}", "2024-01-01T00:00:00.000Z")
+        self.numbers.append(event["number"])
+        self.times_s.append(trio.from_thread.run_sync(trio.current_time))
+        return self.respond(event["number"])
 
-    courier = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", 4, send=receive)
-    courier.dead_letters.write_text('{"problem": "50')  # the disk was full once
-    assert await courier.deliver_some() == 5
-    assert got == [1, 2, 4, 5]
-    _, dead = courier.dead_letters.read_text().splitlines()
-    assert json.loads(dead)["event"]["number"] == 3
-    town.log.shop.do(AdjustStock("sencha", 1, "d-6"))
-    again = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=receive)
-    assert await again.deliver_some() == 1
-    assert got[-1] == 6
+
+def sender_with_events(town: Town, folder: Path, endpoint: Endpoint, count: int) -> WebhookSender:
+    town.log.shop.do(OpenFeed())
+    for number in range(1, count + 1):
+        town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
+    return WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], folder / "state", send=endpoint)
+
+
+async def test_a_failing_event_is_retried_for_days_and_can_be_replayed(
+    town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    endpoint = Endpoint(lambda number: Failure("500", 500) if number == 2 else None)
+    sender = sender_with_events(town, tmp_path, endpoint, 3)
+    sender.dead_letters.write_text('{"problem": "50')  # the disk was full once
+    assert await sender.deliver_some() == 3
+    assert endpoint.numbers == [1, *[2] * 28, 3]
+    assert 75 <= (endpoint.times_s[-1] - endpoint.times_s[0]) / 3_600 <= 83
+    assert json.loads(sender.dead_letters.read_text().splitlines()[1])["event"]["number"] == 2
+
+    position, again = sender.state.read_text(), attrs.evolve(sender, tries=1)
+    assert await again.replay(again.failed_events()) == (0, 1)
+    again.send = repaired = Endpoint()
+    assert [await again.replay(again.failed_events()) for _ in range(2)] == [(1, 0), (0, 0)]
+    assert (repaired.numbers, sender.state.read_text()) == ([2], position)
+
+
+@pytest.mark.parametrize(
+    ("text", "numbers"), [("2", [2]), ("2-3", [2, 3]), ("2-", [2, 3, 4, 5]), ("4-6", None), ("6-", None)]
+)
+async def test_a_range_is_replayed(
+    town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, numbers: list[int] | None
+) -> None:
+    monkeypatch.setattr("shop_sm.web.services.webhook_sender.PAGE", 3)
+    sender, span = sender_with_events(town, tmp_path, endpoint := Endpoint(), 5), parse_replay(text)
+    assert span is not None
+    if numbers is None:
+        with pytest.raises(ConfigError, match="holds events 1 to 5"):
+            await sender.replay(sender.events_between(*span))
+    else:
+        await sender.replay(sender.events_between(*span))
+    assert (endpoint.numbers, sender.state.exists()) == (numbers or [], False)
+
+
+@pytest.mark.parametrize("text", ["", "0", "5-3", "-3", "all"])
+def test_an_invalid_range_is_refused(text: str) -> None:
+    with pytest.raises(ConfigError, match="--replay"):
+        parse_replay(text)
+
+
+async def test_retry_after_delays_the_next_request(
+    town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    """It also applies after an event's last attempt."""
+    endpoint = Endpoint(lambda number: Failure("429", 429, 120.0) if number == 1 else None)
+    await attrs.evolve(sender_with_events(town, tmp_path, endpoint, 2), tries=2).deliver_some()
+    assert endpoint.numbers == [1, 1, 2]
+    assert all(120 <= after - before <= 132 for before, after in pairwise(endpoint.times_s))
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("120", 120), ("Thu, 01 Jan 1970 00:02:00 GMT", 20), ("Thu Jan  1 00:00:01 1970", 0), ("soon", 0), ("-1", 0)],
+)
+def test_retry_after_is_a_number_or_a_date(text: str, seconds: float) -> None:
+    assert parse_retry_after(text, 100.0) == seconds
+
+
+async def test_410_disables_the_url_and_loses_no_event(town: Town, tmp_path: Path) -> None:
+    endpoint = Endpoint(lambda number: Failure("410", 410) if number == 2 else None)
+    sender = sender_with_events(town, tmp_path, endpoint, 3)
+    with pytest.raises(EndpointGone):
+        await sender.deliver_forever()
+    assert endpoint.numbers == [1, 2]
+    with pytest.raises(EndpointGone):
+        attrs.evolve(sender).check_not_gone()
+    moved = attrs.evolve(sender, url="http://moved.test", send=(other := Endpoint()))
+    moved.check_not_gone()
+    await moved.deliver_some()
+    assert other.numbers == [2, 3]
+
+
+async def test_only_the_chosen_types_are_sent(town: Town, tmp_path: Path) -> None:
+    sender = attrs.evolve(sender_with_events(town, tmp_path, endpoint := Endpoint(), 2), types=["customer.*"])
+    town.log.shop.do(RegisterCustomer("ann", "Ann"))
+    assert (await sender.deliver_some(), endpoint.numbers) == (3, [3])
+
+
+def test_the_fingerprint_in_an_existing_state_file_stays_valid() -> None:
+    assert fingerprint_of(EventAnswer(7, "order.paid", "o-1", "ann", 1_000)) == "0c2d94c38e8a388f"
 
 
 async def test_another_shops_events_do_not_follow(
@@ -66,12 +150,11 @@ async def test_another_shops_events_do_not_follow(
     one is sent or left out. A person says where to go on."""
     got: list[str] = []
 
-    def receive(url: str, body: bytes, headers: dict[str, str]) -> str:
+    def receive(url: str, body: bytes, headers: dict[str, str]) -> None:
         got.append(json.loads(body)["data"]["subject"])
-        return ""
 
     state = tmp_path / "state"
-    courier = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, state, send=receive)
+    courier = WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], state, send=receive)
     town.log.shop.do(OpenFeed())
     town.log.shop.do(AdjustStock("sencha", 1, "d-1"))
     assert await courier.deliver_some() == 1
@@ -107,33 +190,49 @@ def receiver(answer: bytes) -> Iterator[tuple[str, list[str]]]:
 
 
 @pytest.mark.parametrize(
-    ("answer", "problem"),
+    ("answer", "failure"),
     [
-        (b"HTTP/1.1 204 No Content\r\n\r\n", ""),
-        (b"HTTP/1.1 301 Moved\r\nLocation: /new\r\n\r\n", "HTTP Error 301: Moved; send to /new"),
-        (b"HTTP/1.1 500 Oh\r\n\r\n", "HTTP Error 500: Oh"),
-        (b"220 mail.other.test ready\r\n", "220 mail.other.test ready"),
+        (b"HTTP/1.1 204 No Content\r\n\r\n", None),
+        (b"HTTP/1.1 301 Moved\r\nLocation: /new\r\n\r\n", Failure("HTTP Error 301: Moved; send to /new", 301)),
+        (b"HTTP/1.1 503 Busy\r\nRetry-After: 7\r\n\r\n", Failure("HTTP Error 503: Busy", 503, 7.0)),
+        (b"220 mail.other.test ready\r\n", Failure("220 mail.other.test ready")),
     ],
 )
-def test_only_who_takes_an_event_has_got_it(answer: bytes, problem: str) -> None:
+def test_only_who_takes_an_event_has_got_it(answer: bytes, failure: Failure | None) -> None:
     """Not who leads on elsewhere, where a GET without the event would arrive, nor who speaks no HTTP."""
     with receiver(answer) as (url, methods):
-        assert post(url, b"{}", {}).strip() == problem
+        assert post(url, b"{}", {}) == failure
         assert methods == ["POST"]
 
 
 def test_a_url_that_is_none_is_a_problem_like_others() -> None:
     """The events wait in the dead letters, and the command goes on."""
-    assert post("http://other.test:port/", b"{}", {})
+    assert post("http://127.0.0.1:port/", b"{}", {})
     assert post("http://[::1/", b"{}", {})
 
 
-def test_a_secret_is_what_the_receivers_library_takes_it_for() -> None:
-    """``whsec_`` and base64; without that it is the text itself."""
-    assert signing_key("whsec_" + base64.b64encode(SECRET).decode()) == SECRET
-    assert signing_key(SECRET.decode()) == SECRET
-    with pytest.raises(ConfigError, match="base64"):
-        signing_key("whsec_***")
+def test_secrets_become_keys() -> None:
+    """A secret without the prefix signs both as text and as base64. Two secrets sign during a rotation."""
+    assert signing_keys(f"whsec_{ENCODED}") == signing_keys(f"whsec_{ENCODED.rstrip('=')}") == [SECRET]
+    assert signing_keys(ENCODED) == [ENCODED.encode(), SECRET]
+    wrapped = base64.encodebytes(b"n" * 64).decode()
+    assert signing_keys(f"whsec_{wrapped}whsec_{ENCODED}") == [b"n" * 64, SECRET]
+    for invalid in ("whsec_***", "whsec_", f"whsec_{ENCODED}\nwhsec_c2hvcnQ="):
+        with pytest.raises(ConfigError, match="base64"):
+            signing_keys(invalid)
+
+
+@pytest.mark.parametrize("secret", [f"whsec_{ENCODED}", ENCODED, "0f" * 32, "a secret with-spaces and more words too"])
+def test_the_reference_library_verifies_a_webhook(secret: str) -> None:
+    library = pytest.importorskip("standardwebhooks", reason="`make web` installs standardwebhooks")
+    headers = signed_headers(signing_keys(f"{secret}\nwhsec_{'A' * 32}"), 7, b'{"number":7}', int(time.time()))
+    assert library.Webhook(secret).verify(b'{"number":7}', headers) == {"number": 7}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_secret_file_may_come_from_any_editor(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "secret").write_bytes(f"whsec_{ENCODED}\r\n\r\n".encode(encoding))
+    assert read_secret(tmp_path / "secret") == f"whsec_{ENCODED}"
 
 
 async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Path) -> None:
@@ -141,11 +240,11 @@ async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Pat
     state = tmp_path / "state"
     state.write_text("yesterday")
     with pytest.raises(ConfigError, match="must hold an event number, not 'yesterday'"):
-        WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, state).begin()
+        WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], state).begin()
     with pytest.raises(ConfigError, match="is not a regular file"):
-        WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, Path("/dev/null")).begin()
+        WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], Path("/dev/null")).begin()
     with pytest.raises(OSError, match="No such file"):
-        WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "nowhere" / "state").begin()
+        WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "nowhere" / "state").begin()
 
 
 async def test_events_that_were_forgotten_meanwhile_are_told(
@@ -159,7 +258,7 @@ async def test_events_that_were_forgotten_meanwhile_are_told(
         town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
     (tmp_path / "state").write_text("2")
     courier = WebhookSender(
-        RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=lambda url, body, headers: ""
+        RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "state", send=lambda url, body, headers: None
     )
     assert await courier.deliver_some() == 3
     assert json.loads(courier.dead_letters.read_text())["problem"] == "events 3 to 5 are no longer retained"
@@ -176,11 +275,10 @@ async def test_what_a_courier_missed_before_its_first_delivery_is_told(
     town.log.shop.do(OpenFeed())
     got: list[str] = []
 
-    def receive(url: str, body: bytes, headers: dict[str, str]) -> str:
+    def receive(url: str, body: bytes, headers: dict[str, str]) -> None:
         got.append(headers["webhook-id"])
-        return ""
 
-    courier = WebhookSender(RetryingShop(town.log), "http://other.test", SECRET, tmp_path / "state", send=receive)
+    courier = WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "state", send=receive)
     courier.begin()
     if not is_new_to_the_shop:
         assert await courier.deliver_some() == 0

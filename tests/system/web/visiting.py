@@ -145,7 +145,11 @@ def _scope(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
         "path": parts.path,
         "raw_path": parts.path.encode(),
         "query_string": parts.query.encode(),
-        "headers": [(name.lower().encode(), value.encode("latin-1")) for name, value in headers.items()],
+        "headers": [
+            (name.lower().encode(), line.encode("latin-1"))
+            for name, value in headers.items()
+            for line in value.split("\n")  # a value with several lines becomes a repeated header
+        ],
         "server": ("shop.test", 80),
         "scheme": "http",
         "root_path": "",

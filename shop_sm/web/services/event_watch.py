@@ -1,0 +1,41 @@
+"""Wake the readers of the shop's events with ``Client.watch``.
+
+A watch may skip changes after a reset, so it serves only as a signal. The readers take the events from their durable
+rows, and therefore miss none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import anyio
+
+from replog import Client
+from replog.errors import ReplogError
+from shop_sm.model import keys
+
+POLL_INTERVAL_S = 0.25
+PAUSE_S = 0.02
+"""The least time between two wake-ups, so that a busy shop's events are read in pages."""
+
+WaitForEvents = Callable[[], Awaitable[None]]
+"""Returns when there may be new events. It is safe to cancel."""
+
+
+async def poll() -> None:
+    """Wait for a fixed interval. This is the fallback without a watch."""
+    await anyio.sleep(POLL_INTERVAL_S)
+
+
+def watch_events(log: Client) -> WaitForEvents:
+    """Return a function that waits for a write to the event counter. The watch ends with the client."""
+    watch = log.watch(keys.MOMENT)
+
+    async def wait() -> None:
+        await anyio.sleep(PAUSE_S)
+        try:
+            await anext(watch)
+        except ReplogError:  # there is no leader, or it serves no watch; the next step tries again
+            await poll()
+
+    return wait

@@ -27,16 +27,17 @@ from shop_sm.replicas import wait_for_replicas
 from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
-from .pages import back_office, storefront
+from .pages import back_office, desk_orders, storefront
 from .pages.images import picture
 from .pages.rendering import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
 from .problems import RETRY_AFTER_S, Problem
 from .services.authentication import Authenticator
-from .services.event_feed import Feed, expire_forever
+from .services.event_feed import Feed
 from .services.event_watch import watch_events
 from .services.payments import PaymentProvider
 from .services.retrying_client import RetryingShop
+from .urls import SegmentRoute, path_of
 
 Answers = Callable[[Request], Awaitable[Response]]
 CACHED = {"cache-control": "public, max-age=3600", "x-content-type-options": "nosniff"}
@@ -49,15 +50,29 @@ PAGES = (
     ("GET", "/sign-in", storefront.sign_in, Role.PUBLIC),
     ("POST", "/sign-in", storefront.do_sign_in, Role.PUBLIC),
     ("POST", "/sign-out", storefront.sign_out, Role.PUBLIC),
+    ("GET", "/account", storefront.show_account, Role.CUSTOMER),
+    ("POST", "/account", storefront.change_password, Role.CUSTOMER),
     ("GET", "/checkout", storefront.check_out, Role.CUSTOMER),
     ("POST", "/checkout", storefront.place_order, Role.CUSTOMER),
     ("GET", "/orders", storefront.list_orders, Role.CUSTOMER),
     ("GET", "/orders/{order}", storefront.show_order, Role.CUSTOMER),
     ("POST", "/orders/{order}/pay", storefront.pay_order, Role.CUSTOMER),
+    ("POST", "/orders/{order}/address", storefront.set_address, Role.CUSTOMER),
+    ("GET", "/orders/{order}/cancel", storefront.confirm_cancellation, Role.CUSTOMER),
     ("POST", "/orders/{order}/cancel", storefront.cancel_order, Role.CUSTOMER),
     ("GET", "/desk", back_office.desk, Role.MERCHANT),
-    ("POST", "/desk/orders/{order}", back_office.advance, Role.MERCHANT),
-    ("POST", "/desk/orders/{order}/return", back_office.take_back, Role.MERCHANT),
+    ("GET", "/desk/orders", desk_orders.list_orders, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}", storefront.show_order, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}", desk_orders.advance, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/address", storefront.set_address, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/cancel", storefront.confirm_cancellation, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/cancel", storefront.cancel_order, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/return", desk_orders.confirm_return, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/return", desk_orders.take_back, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/shipping-refund", desk_orders.confirm_shipping_refund, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/shipping-refund", desk_orders.refund_shipping, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/refund", desk_orders.confirm_manual_refund, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/refund", desk_orders.record_manual_refund, Role.MERCHANT),
     ("POST", "/desk/terms", back_office.set_terms, Role.MERCHANT),
     ("GET", "/desk/products", back_office.list_products, Role.MERCHANT),
     ("POST", "/desk/products", back_office.put_product, Role.MERCHANT),
@@ -127,7 +142,7 @@ class Shopfront:
         service = Service(shop, Authenticator(shop, self._options.secret), self._options.provider)
         feed = Feed(shop, self._options.provider)
         tasks.start_soon(feed.follow, watch_events(log))
-        tasks.start_soon(expire_forever, shop)
+        tasks.start_soon(service.version.follow, log, shop)
         app = web_app(service, feed, is_https=self._options.is_https)
         trusted = os.environ.get("FORWARDED_ALLOW_IPS", "127.0.0.1")
         self._app = cast(ASGIApp, ProxyHeadersMiddleware(cast(Any, app), trusted))
@@ -165,13 +180,14 @@ def direct(service: Service) -> dict[tuple[str, str], ASGIApp]:
 
 def routes(service: Service, feed: Feed, *, is_https: bool) -> list[BaseRoute]:
     found: list[BaseRoute] = [
-        Route(operation.path, Endpoint(operation, service), methods=[operation.method]) for operation in OPERATIONS
+        SegmentRoute(operation.path, Endpoint(operation, service), methods=[operation.method])
+        for operation in OPERATIONS
     ]
     found += [Route(path, file(name), methods=["GET"]) for path, name in FILES.items()]
     found += [Route("/pictures/{name}", show_picture), Route("/events", events_endpoint(service, feed))]
     found.append(Route("/api/openapi.json", described(json.dumps(describe(OPERATIONS, __version__)).encode())))
     for method, path, act, who in PAGES:
-        found.append(Route(path, page_endpoint(act, service, who, is_https=is_https), methods=[method]))
+        found.append(SegmentRoute(path, page_endpoint(act, service, who, is_https=is_https), methods=[method]))
     return found
 
 
@@ -271,14 +287,14 @@ async def internal_error(request: Request, error: Exception) -> Response:
 async def no_such_route(request: Request, error: Exception) -> Response:
     """Respond with 404, or with 405 and an ``Allow`` header that lists the path's methods."""
     status = getattr(error, "status_code", 404)
-    path = request.url.path[:200]
+    path = path_of(request.scope)[:200]
     places = [one for one in request.app.routes if one.matches(request.scope)[0] is not Match.NONE]
     allowed = ", ".join(sorted({method for one in places for method in one.methods or ()}))
     if path.startswith(("/api", "/events")):
         detail = f"{request.method} {path} is not an operation of this API; see /api/openapi.json."
         response = problem_response(Problem(status, "NoSuchOperation", detail))
     else:
-        detail = f"{path} accepts only {allowed}." if status == 405 else f"{path} is not a page of this shop"
+        detail = f"{path} accepts only {allowed}." if status == 405 else f"{path} is not a page of this shop."
         response = error_page(Problem(status, "NoSuchPage", detail), request)
     if status == 405:
         response.headers["allow"] = allowed

@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from shop_sm.limits import QUANTITY_MAX
+from shop_sm.limits import QUANTITY_MAX, SHIP_TO_BYTES_MAX
 from shop_sm.model.money import parse_money
 from shop_sm.model.validation import normalize_name
 
 from .problems import Problem
 
+INCOMPLETE = "The form is incomplete. Reload the page and try again."
 WHOLE = re.compile(r"[0-9]{1,16}")
 PIECES = re.compile(r"[+-]?[0-9]{1,10}")
 PERCENT = re.compile(r"([0-9]{1,3})(?:\.([0-9]{1,4}))?")
@@ -19,12 +20,22 @@ PERCENT = re.compile(r"([0-9]{1,3})(?:\.([0-9]{1,4}))?")
 def parse_product_name(text: str) -> str:
     """Return a product name unchanged. Raises ``Problem`` if it has no visible characters."""
     if not normalize_name(text):
-        raise Problem(422, "InvalidField", "The product name is blank. Write a name that customers can see.")
+        raise Problem(422, "InvalidField", "Enter a product name.")
     return text
 
 
+def parse_address(text: str) -> str:
+    """Return a shipping address without surrounding space. Raises ``Problem`` if it is blank or too long."""
+    address = text.strip()
+    if len(address.encode()) > SHIP_TO_BYTES_MAX:
+        raise Problem(422, "InvalidField", "This address is too long. Please shorten it.")
+    if not normalize_name(address):
+        raise Problem(422, "InvalidField", "Enter a shipping address.")
+    return address
+
+
 def parse_quantity(text: str) -> int:
-    if WHOLE.fullmatch(text) is None or int(text) > QUANTITY_MAX:
+    if WHOLE.fullmatch(text.strip()) is None or int(text) > QUANTITY_MAX:
         raise Problem(422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write 0 to {QUANTITY_MAX:,}.")
     return int(text)
 
@@ -32,7 +43,7 @@ def parse_quantity(text: str) -> int:
 def parse_hidden(text: str) -> int:
     """Parse a non-negative integer from a hidden form field."""
     if WHOLE.fullmatch(text) is None:
-        raise Problem(422, "InvalidField", "The form is not complete; load its page again.")
+        raise Problem(422, "InvalidField", INCOMPLETE)
     return int(text)
 
 
@@ -62,7 +73,7 @@ def parse_price(text: str, currency: str) -> int:
 
 def parse_percent(text: str) -> int:
     """Parse a percentage with up to four decimal places into parts per million."""
-    match = PERCENT.fullmatch(text.strip())
+    match = PERCENT.fullmatch(text.strip().removesuffix("%").rstrip())
     if match is None:
         detail = f"{text[:20]!r} is not a valid percentage; write 19 or 7.5, with four decimals at most."
         raise Problem(422, "InvalidField", detail)

@@ -25,6 +25,7 @@ from shop_sm.web.problems import Problem, failed, refused
 from shop_sm.web.services.authentication import Authenticator, User
 from shop_sm.web.services.payments import PaymentProvider
 from shop_sm.web.services.retrying_client import WITHIN_S, RetryingShop
+from shop_sm.web.services.shop_version import ShopVersion
 
 BODY_BYTES_MAX = 64 * 1024
 WITHIN_S_MAX = 60.0
@@ -55,6 +56,7 @@ class Service:
     shop: RetryingShop
     authenticator: Authenticator
     provider: PaymentProvider
+    version: ShopVersion = attrs.field(factory=ShopVersion)
 
 
 @attrs.frozen

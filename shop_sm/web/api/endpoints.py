@@ -18,7 +18,9 @@ from shop_sm.commands import (
     CheckOut,
     DeliverOrder,
     PutProduct,
+    RefundShipping,
     ReturnLines,
+    SetAddress,
     SetCart,
     ShipOrder,
     Wanted,
@@ -26,12 +28,13 @@ from shop_sm.commands import (
 )
 from shop_sm.order_status import Status
 from shop_sm.results import LinesCancelled, OrderPlaced, RefundOwed, Refusal, StockAdjusted
-from shop_sm.web.forms import parse_product_name
+from shop_sm.web.forms import parse_address, parse_product_name
 from shop_sm.web.preconditions import has_preconditions, required_revision
 from shop_sm.web.problems import Problem, refused
 from shop_sm.web.services.authentication import network_of
 from shop_sm.web.services.idempotent_transitions import Step, refusal_of
-from shop_sm.web.services.payments import pay
+from shop_sm.web.services.payments import SHIPPING_REFERENCE, pay
+from shop_sm.web.urls import segment
 
 from . import schemas
 from .dispatch import Call, Operation, Reply, Role, encode
@@ -106,7 +109,7 @@ async def put_product(call: Call, new: schemas.NewProduct) -> Reply:
         found = await call.service.shop.ask(queries.ProductQuery(sku), within_s=call.within_s)
         etag = product_etag(found) if isinstance(found, answers.ProductAnswer) else None
         revision = required_revision(call.headers, etag, "ProductChanged")
-    await call.run(put if revision < 0 else ChangeProduct(put, revision), f"/api/products/{sku}")
+    await call.run(put if revision < 0 else ChangeProduct(put, revision), f"/api/products/{segment(sku)}")
     return await show_product(call)
 
 
@@ -116,7 +119,7 @@ async def withdraw_product(call: Call) -> Reply:
     revision = -1
     if has_preconditions(call.headers):
         revision = required_revision(call.headers, (await show_product(call)).etag, "ProductChanged")
-    await call.run(WithdrawProduct(sku, revision), f"/api/products/{sku}")
+    await call.run(WithdrawProduct(sku, revision), f"/api/products/{segment(sku)}")
     return Reply(schemas.Done())
 
 
@@ -124,7 +127,7 @@ async def adjust_stock(call: Call, new: schemas.NewAdjustment) -> Reply:
     """Record goods received or lost. Each reference is applied only once."""
     sku = call.parameters["sku"]
     command = AdjustStock(sku, new.delta, new.reference, new.reason)
-    result = await call.run(command, f"/api/products/{sku}/adjustments")
+    result = await call.run(command, f"/api/products/{segment(sku)}/adjustments")
     assert isinstance(result, StockAdjusted), result
     return Reply(schemas.Stock(result.sku, result.on_hand))
 
@@ -189,14 +192,17 @@ def order_id(drawn: bytes) -> str:
     return f"{time.strftime('%y%m%d', time.gmtime())}-{letters}"
 
 
-async def list_orders(call: Call, asked: schemas.OrdersAsked) -> Reply:
-    """List your orders, newest first. A merchant can pass a status to list all such orders, oldest first."""
+async def list_orders(call: Call, asked: schemas.OrderSearch) -> Reply:
+    """List your orders, newest first. A merchant can search all orders with q, or list a status, oldest first."""
     cursor = bytes.fromhex(asked.cursor)
+    status = None if asked.status is None else Status[asked.status.upper()]
+    if (status, asked.q) != (None, None) and not (call.visitor and call.visitor.is_merchant):
+        raise Problem(403, "MerchantsOnly", "Only a merchant may search orders or list them by status.")
     query: queries.Query = queries.CustomerOrdersQuery(call.customer, cursor, asked.limit)
-    if asked.status is not None:
-        if call.visitor is None or not call.visitor.is_merchant:
-            raise Problem(403, "MerchantsOnly", "Only a merchant may list orders by status.")
-        query = queries.StatusOrdersQuery(Status[asked.status.upper()], cursor, asked.limit)
+    if asked.q is not None:
+        query = queries.OrdersQuery(status, asked.q, cursor, asked.limit)
+    elif status is not None:
+        query = queries.StatusOrdersQuery(status, cursor, asked.limit)
     page = await ask(call, query, answers.OrdersPage)
     return Reply(schemas.Orders([schemas.order_view(one) for one in page.orders], page.next_cursor.hex()))
 
@@ -223,7 +229,7 @@ async def order_summary(call: Call) -> Reply:
 async def pay_order(call: Call, new: schemas.NewPayment) -> Reply:
     """Pay an order by card. Repeating the same attempt does not charge the card again."""
     order = await own_order(call)
-    where = f"/api/orders/{order.order}"
+    where = f"/api/orders/{segment(order.order)}"
     try:
         result = await pay(call.service.shop, call.service.provider, order, new.card, new.attempt, call.within_s)
     except ReplogError as error:
@@ -236,6 +242,13 @@ async def pay_order(call: Call, new: schemas.NewPayment) -> Reply:
     return await order_summary(call)
 
 
+async def set_address(call: Call, new: schemas.NewAddress) -> Reply:
+    """Set or change the shipping address of an order that has not been shipped. Needs version 2 of the shop."""
+    order = await own_order(call)
+    await call.run(SetAddress(order.order, parse_address(new.ship_to)), f"/api/orders/{segment(order.order)}")
+    return await order_summary(call)
+
+
 async def cancel_order(call: Call, new: schemas.NewCancellation) -> Reply:
     """Cancel an order or part of it. Any amount already paid for it is refunded."""
     order = await own_order(call)
@@ -243,7 +256,7 @@ async def cancel_order(call: Call, new: schemas.NewCancellation) -> Reply:
         return await apply_transition(call, CancelOrder(order.order))
     lines = [Wanted(line.sku, line.quantity) for line in new.lines]
     result = await call.run(
-        CancelLines(order.order, new.reference, lines, tells_kinds=True), f"/api/orders/{order.order}"
+        CancelLines(order.order, new.reference, lines, tells_kinds=True), f"/api/orders/{segment(order.order)}"
     )
     assert isinstance(result, LinesCancelled), result
     return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], result.total_minor))
@@ -251,7 +264,7 @@ async def cancel_order(call: Call, new: schemas.NewCancellation) -> Reply:
 
 async def apply_transition(call: Call, step: Step) -> Reply:
     """Apply a status transition to an order and respond with the resulting status."""
-    refusal = refusal_of(step, await call.run(step, f"/api/orders/{step.order}", raises_refusal=False))
+    refusal = refusal_of(step, await call.run(step, f"/api/orders/{segment(step.order)}", raises_refusal=False))
     if refusal is not None:
         raise refused(refusal)
     return await order_summary(call)
@@ -275,9 +288,16 @@ async def take_back(call: Call, new: schemas.NewReturn) -> Reply:
     lines = [Wanted(line.sku, line.quantity) for line in new.lines]
     units = -1 if new.units is None else new.units
     command = ReturnLines(order.order, new.reference, lines, tells_kinds=True, units=units)
-    result = await call.run(command, f"/api/orders/{order.order}")
+    result = await call.run(command, f"/api/orders/{segment(order.order)}")
     assert isinstance(result, LinesCancelled), result
     return Reply(schemas.Standing(order.order, schemas.STATUS_NAMES[order.status], result.total_minor))
+
+
+async def refund_shipping(call: Call) -> Reply:
+    """Refund the shipping charge of a paid order, once. Needs version 2 of the shop."""
+    order = call.parameters["order"]
+    await call.run(RefundShipping(order, SHIPPING_REFERENCE), f"/api/orders/{segment(order)}")
+    return await order_summary(call)
 
 
 async def list_days(call: Call, asked: schemas.OrdersAsked) -> Reply:
@@ -304,7 +324,7 @@ OPERATIONS: tuple[Operation, ...] = (
         status=201,
         is_once=True,
     ),
-    Operation("GET", "/api/orders", list_orders, schemas.Orders, Role.CUSTOMER, query=schemas.OrdersAsked),
+    Operation("GET", "/api/orders", list_orders, schemas.Orders, Role.CUSTOMER, query=schemas.OrderSearch),
     Operation("GET", "/api/orders/{order}", show_order, schemas.Order, Role.CUSTOMER),
     Operation("POST", "/api/orders/{order}/payment", pay_order, schemas.Standing, Role.CUSTOMER, schemas.NewPayment),
     Operation(
@@ -320,6 +340,8 @@ OPERATIONS: tuple[Operation, ...] = (
     ),
     Operation("POST", "/api/orders/{order}/delivery", deliver_order, schemas.Standing, Role.MERCHANT),
     Operation("POST", "/api/orders/{order}/return", take_back, schemas.Standing, Role.MERCHANT, schemas.NewReturn),
+    Operation("POST", "/api/orders/{order}/shipping-refund", refund_shipping, schemas.Standing, Role.MERCHANT),
+    Operation("PUT", "/api/orders/{order}/address", set_address, schemas.Standing, Role.CUSTOMER, schemas.NewAddress),
     Operation("GET", "/api/products", list_products, schemas.Products, query=schemas.ProductsAsked),
     Operation("GET", "/api/products/{sku}", show_product, schemas.Product),
     Operation(

@@ -165,7 +165,7 @@ def _content(media_type: str, kind: type[msgspec.Struct]) -> dict[str, Any]:
 
 
 def _path_parameters(operation: Operation) -> list[dict[str, Any]]:
-    schema = {"type": "string", "minLength": 1, "maxLength": 64, "pattern": "^[A-Za-z0-9][A-Za-z0-9._~:@+-]*$"}
+    schema = {"type": "string", "minLength": 1, "maxLength": 64}
     return [
         {"name": name, "in": "path", "required": True, "schema": schema} for name in PARAMETER.findall(operation.path)
     ]

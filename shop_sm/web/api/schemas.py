@@ -28,6 +28,8 @@ from shop_sm.model.validation import IDENTIFIER
 from shop_sm.order_status import Status
 
 Identifier = Annotated[str, msgspec.Meta(pattern=f"^{IDENTIFIER.pattern}$", min_length=1, max_length=64)]
+StoredId = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+"""The ID of an existing record. Imported IDs need not follow the rules for new ones."""
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES_MAX)]
 Password = Annotated[str, msgspec.Meta(min_length=8, max_length=200)]
 Quantity = Annotated[int, msgspec.Meta(ge=1, le=QUANTITY_MAX)]
@@ -89,6 +91,12 @@ class OrdersAsked(msgspec.Struct):
     status: StatusName | None = None
     cursor: Cursor = ""
     limit: Limit = 100
+
+
+class OrderSearch(OrdersAsked):
+    """A merchant can also search all orders for the text ``q``. An empty ``q`` lists all orders, newest first."""
+
+    q: Annotated[str, msgspec.Meta(max_length=200)] | None = None
 
 
 class EventsAsked(msgspec.Struct):
@@ -154,7 +162,7 @@ class Adjustments(msgspec.Struct):
 
 
 class WantedLine(msgspec.Struct, forbid_unknown_fields=True):
-    sku: Identifier
+    sku: StoredId
     quantity: Quantity
 
 
@@ -235,6 +243,7 @@ class Order(msgspec.Struct):
     shipped_ms: int
     delivered_ms: int
     closed_ms: int
+    is_imported: bool
 
 
 class Orders(msgspec.Struct):
@@ -267,6 +276,10 @@ class NewCancellation(msgspec.Struct, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         if (self.lines is None) != (self.reference is None):
             raise ValueError("Pass both `lines` and `reference` to cancel part of an order, or neither to cancel all")
+
+
+class NewAddress(msgspec.Struct, forbid_unknown_fields=True):
+    ship_to: Annotated[str, msgspec.Meta(min_length=1, max_length=SHIP_TO_BYTES_MAX)]
 
 
 class Parcel(msgspec.Struct):

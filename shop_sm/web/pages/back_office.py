@@ -1,4 +1,4 @@
-"""The merchant's pages: orders to ship, low stock, sales, and catalogue management."""
+"""The merchant's dashboard, products, and tax and shipping settings. ``desk_orders`` has the orders."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import secrets
 import time
 from contextlib import aclosing
 from functools import partial
-from urllib.parse import quote
 
 import anyio
 from starlette.responses import Response
@@ -15,40 +14,33 @@ from shop_sm import answers, queries
 from shop_sm.commands import (
     AdjustStock,
     ChangeProduct,
-    DeliverOrder,
     PutProduct,
-    ReturnLines,
     SetTerms,
-    ShipOrder,
-    Wanted,
     WithdrawProduct,
 )
 from shop_sm.limits import PAGE_MAX
 from shop_sm.model.currencies import DECIMALS
 from shop_sm.model.refunds_due import find_debts
 from shop_sm.order_status import Status
-from shop_sm.results import InvalidField, Refusal, TermsDiffer, TransitionRefused
+from shop_sm.results import ProductChanged, Refusal, TermsDiffer
 from shop_sm.web.forms import (
     parse_hidden,
     parse_percent,
     parse_pieces,
     parse_price,
     parse_product_name,
-    parse_quantity,
-    parse_seen,
 )
 from shop_sm.web.problems import Problem, refused
-from shop_sm.web.services.idempotent_transitions import refusal_of
 from shop_sm.web.services.retrying_client import WITHIN_S
+from shop_sm.web.urls import segment
 
 from .charts import bars
-from .rendering import View
-from .storefront import show_order
+from .rendering import View, problem_for
+from .search import SEARCHED_S, collect, find_products
+from .wording import explain
 
 LOW = 5
 SHOWN = 50
-SEARCHED_S = 1.0
-"""The time limit for a search that has no index. It is enough to scan about a million products."""
 DAYS_SHOWN = 30
 ROWS_A_PAGE = 100
 SEEN_TERMS = ("seen_tax_ppm", "seen_shipping_minor", "seen_free_from_minor")
@@ -59,15 +51,12 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
 
     Sales, tax and shipping are shown for the requested currency, or else for the currency with the most orders.
     """
-    to_ship, on_the_way = [
-        await view.ask(queries.StatusOrdersQuery(status, view.cursor(name), SHOWN), answers.OrdersPage)
-        for status, name in ((Status.PAID, "to_ship"), (Status.SHIPPED, "on_the_way"))
-    ]
-    low = await running_low(view, view.request.query_params.get("low", ""))
+    to_ship = await view.ask(queries.StatusOrdersQuery(Status.PAID, view.cursor("to_ship"), SHOWN), answers.OrdersPage)
+    low, more_low = await collect(partial(low_stock, view), view.query("low"), SHOWN)
     totals = await view.ask(queries.TotalsQuery(), answers.Totals)
-    currency = asked = view.form.get("currency") or view.request.query_params.get("currency", "")
+    currency = currency_in(view.form) or view.query("currency")
     if currency not in DECIMALS:
-        currency = max(totals.currencies, key=lambda one: one.orders).currency if totals.currencies else "EUR"
+        currency = main_currency(totals)
     return await view.page(
         "desk.html",
         status,
@@ -75,36 +64,32 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
         to_ship=to_ship.orders,
         debts=await some_debts(view) if any(one.refund_due_minor for one in totals.currencies) else [],
         to_ship_count=sum(one.by_status[Status.PAID] for one in totals.currencies),
-        on_the_way=on_the_way.orders,
-        low=low.products,
-        more={
-            "to_ship": to_ship.next_cursor.hex(),
-            "on_the_way": on_the_way.next_cursor.hex(),
-            "low": low.next_after,
-        },
+        low=low,
+        more_to_ship=view.next_page("to_ship", to_ship.next_cursor.hex(), "/desk"),
+        more_low=view.next_page("low", more_low, "/desk"),
         products=await view.products({line.sku for order in to_ship.orders for line in order.lines}),
         totals=totals.currencies,
         plot=bars(await last_days(view, currency), currency),
         currency=currency,
         terms=await view.ask(queries.TermsQuery(currency), answers.TermsAnswer),
         all_terms=totals.terms,
-        is_asked=bool(asked),
     )
 
 
-async def running_low(view: View, after: str) -> answers.ProductsPage:
-    """Collect a page of low-stock products for the dashboard.
+def main_currency(totals: answers.Totals) -> str:
+    """Return the currency with the most orders or, in a new shop, one that has tax and shipping settings."""
+    if totals.currencies:
+        return max(totals.currencies, key=lambda one: one.orders).currency
+    return totals.terms[0].currency if totals.terms else "EUR"
 
-    Each query scans only part of the catalogue and may find none, so keep querying for up to ``SEARCHED_S`` seconds.
-    """
-    until_s = anyio.current_time() + SEARCHED_S
-    found: list[answers.ProductAnswer] = []
-    while True:
-        page = await view.ask(queries.LowStockQuery(LOW, after, SHOWN - len(found)), answers.ProductsPage)
-        found += page.products
-        after = page.next_after
-        if not after or len(found) == SHOWN or anyio.current_time() > until_s:
-            return answers.ProductsPage(found, after)
+
+def currency_in(form: dict[str, str]) -> str:
+    return form.get("currency", "").strip().upper()
+
+
+async def low_stock(view: View, after: str, count: int) -> tuple[list[answers.ProductAnswer], str]:
+    page = await view.ask(queries.LowStockQuery(LOW, after, count), answers.ProductsPage)
+    return page.products, page.next_after
 
 
 async def some_debts(view: View) -> list[answers.OrderAnswer]:
@@ -134,45 +119,15 @@ async def last_days(view: View, currency: str) -> list[tuple[int, int]]:
             return sorted(revenue.items())
 
 
-async def advance(view: View) -> Response:
-    """Mark an order as shipped or delivered, idempotently. Refuse to ship if its item count changed during packing."""
-    order = view.parameter("order")
-    step = ShipOrder(order, parse_hidden(view.form.get("units", ""))) if "ship" in view.form else DeliverOrder(order)
-    refusal = refusal_of(step, await view.run(step))
-    if refusal is None:
-        return view.go("/desk")
-    if isinstance(refusal, TransitionRefused) and refusal.status in (Status.REFUND_DUE, Status.REFUNDED):
-        return await desk(view, 409, f"Order {order} was cancelled and is being refunded: do not ship it.")
-    return await desk(view, 409, f"{refusal}.")
-
-
-async def take_back(view: View) -> Response:
-    """Record returned goods from the return form.
-
-    The form carries a reference, so a double click records one return. It also carries the order's unit count, so goods
-    that another user has recorded meanwhile are not returned twice.
-    """
-    order, form = view.parameter("order"), view.form
-    came = {name[6:]: parse_quantity(text or "0") for name, text in form.items() if name.startswith("units-")}
-    lines = [Wanted(sku, units) for sku, units in came.items() if units]
-    if not lines:
-        return await show_order(view, 422, "Enter how many items were returned; nothing was recorded.")
-    seen = parse_seen(form, "units")
-    result = await view.run(ReturnLines(order, form.get("reference", ""), lines, tells_kinds=True, units=seen))
-    if isinstance(result, InvalidField) and result.field == "lines":
-        return await show_order(
-            view, 409, "More items were returned than were shipped; count again. Nothing was recorded."
-        )
-    if isinstance(result, Refusal):
-        return await show_order(view, 409, f"{result}.")
-    return view.go(f"/orders/{quote(order)}")
-
-
 async def list_products(view: View, status: int = 200, trouble: str = "") -> Response:
-    after = view.request.query_params.get("after", "")
-    page = await view.ask(queries.ProductsQuery("", after, ROWS_A_PAGE), answers.ProductsPage)
+    products, after = await find_products(view, ROWS_A_PAGE, is_public=False)
     return await view.page(
-        "desk_products.html", status, products=page.products, next_after=quote(page.next_after), trouble=trouble
+        "desk_products.html",
+        status,
+        products=products,
+        more=view.next_page("after", after),
+        currency=main_currency(await view.ask(queries.TotalsQuery(), answers.Totals)),
+        trouble=trouble,
     )
 
 
@@ -209,16 +164,18 @@ async def put_product(view: View) -> Response:
     A withdrawn product stays withdrawn unless the merchant chooses to sell it again.
     """
     form = view.form
-    sku, currency = form.get("sku", "") or view.request.path_params.get("sku", ""), form.get("currency", "")
+    sku, currency = form.get("sku", "").strip() or view.request.path_params.get("sku", ""), currency_in(form)
     try:
         name, price_minor = parse_product_name(form.get("name", "")), parse_price(form.get("price", ""), currency)
     except Problem as problem:
         return await show_typed_product(view, problem)
     put = PutProduct(sku, name, price_minor, currency, form.get("picture_url", ""), keeps_withdrawn="sell" not in form)
     result = await view.run(ChangeProduct(put, parse_hidden(form["revision"])) if "revision" in form else put)
+    if isinstance(result, ProductChanged) and "sku" in form:
+        return await list_products(view, 412, f"A product with the SKU {sku} already exists.")
     if isinstance(result, Refusal):
-        return await show_typed_product(view, refused(result))
-    return view.go(f"/desk/products/{quote(sku)}")
+        return await show_typed_product(view, problem_for(result))
+    return view.go(f"/desk/products/{segment(sku)}", "Product saved.")
 
 
 async def show_typed_product(view: View, problem: Problem) -> Response:
@@ -236,7 +193,7 @@ async def show_typed_product(view: View, problem: Problem) -> Response:
 async def withdraw_product(view: View) -> Response:
     """Withdraw a product, unless another user has changed it since the page was rendered."""
     await view.do(WithdrawProduct(view.parameter("sku"), parse_hidden(view.form.get("revision", ""))))
-    return view.go("/desk/products")
+    return view.go("/desk/products", "Product unpublished.")
 
 
 async def adjust_stock(view: View) -> Response:
@@ -249,8 +206,8 @@ async def adjust_stock(view: View) -> Response:
     command = AdjustStock(view.parameter("sku"), delta, form.get("reference", ""), form.get("reason", ""))
     result = await view.run(command)
     if isinstance(result, Refusal):
-        return await show_product(view, 409, f"{result}.")
-    return view.go(f"/desk/products/{quote(view.parameter('sku'))}")
+        return await show_product(view, 409, explain(result))
+    return view.go(f"/desk/products/{segment(view.parameter('sku'))}", "Stock updated.")
 
 
 async def set_terms(view: View) -> Response:
@@ -260,7 +217,7 @@ async def set_terms(view: View) -> Response:
     change is refused and those settings are shown first.
     """
     form = view.form
-    currency = form.get("currency", "")
+    currency = currency_in(form)
     try:
         tax_ppm = parse_percent(form.get("tax", ""))
         shipping, free_from = (parse_price(form.get(name) or "0", currency) for name in ("shipping", "free_from"))
@@ -274,5 +231,5 @@ async def set_terms(view: View) -> Response:
     if isinstance(result, TermsDiffer):
         view.form = {"currency": currency}
     if isinstance(result, Refusal):
-        return await desk(view, refused(result).status, f"{result}.")
-    return view.go("/desk")
+        return await desk(view, refused(result).status, explain(result))
+    return view.go("/desk", "Tax and shipping saved.")

@@ -6,12 +6,12 @@ Forms are idempotent, so they need no token against double submission. CSRF prot
 
 from __future__ import annotations
 
-import datetime
+import zlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from http.cookies import SimpleCookie
 from pathlib import Path
 from typing import Any, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, unquote, urlencode
 
 import attrs
 import jinja2
@@ -24,25 +24,28 @@ from shop_sm.answers import InvalidQuery, NotFound
 from shop_sm.client import Consistency
 from shop_sm.commands import SingleCommand, Wanted
 from shop_sm.limits import LINES_MAX, QUANTITY_MAX
-from shop_sm.model.money import format_amount, format_money, format_percent
-from shop_sm.model.refunds_due import refund_command
-from shop_sm.model.validation import is_identifier, normalize_name, short
-from shop_sm.order_status import Status
-from shop_sm.results import Refusal, SingleResult, UnknownSku
+from shop_sm.model.money import format_amount, format_percent
+from shop_sm.model.validation import may_be_stored
+from shop_sm.results import Refusal, SingleResult
 from shop_sm.web.api.dispatch import HANDLED_ERRORS, Role, Service, parse_fields, problem_of, read_body
 from shop_sm.web.api.schemas import STATUS_NAMES
 from shop_sm.web.problems import Problem, failed, refused
 from shop_sm.web.services.authentication import Token, User
 from shop_sm.web.services.payments import is_of_provider
 from shop_sm.web.services.retrying_client import WITHIN_S
+from shop_sm.web.urls import path_of, segment
+
+from .wording import STATUS_WORDS, called, counted, explain, moment, money, order_date, status_of
 
 SESSION = "session"
 GUEST_CART = "cart"
+NOTICE = "notice"
+"""The cookie that carries a success message across a redirect."""
 GUEST_CART_CHARS_MAX = 3_900
 """The size limit of the guest cart cookie. Browsers ignore cookies larger than 4,096 bytes including the name."""
 FORM = "application/x-www-form-urlencoded"
 FIELDS_MAX = 300
-SECRET = {"password", "card"}
+SECRET = {"password", "new_password", "card"}
 NO_FORM: Mapping[str, str] = {}
 COOKIE_S = 30 * 86_400
 POLICY = (
@@ -51,36 +54,9 @@ POLICY = (
 )
 SAFETY = {"content-security-policy": POLICY, "x-content-type-options": "nosniff", "referrer-policy": "same-origin"}
 """The security headers of every page, including error pages."""
-STATUS_WORDS = {
-    Status.PLACED: "awaiting payment",
-    Status.PAID: "paid",
-    Status.SHIPPED: "on its way",
-    Status.DELIVERED: "delivered",
-    Status.CANCELLED: "cancelled",
-    Status.EXPIRED: "not paid in time",
-    Status.REFUND_DUE: "refund pending",
-    Status.REFUNDED: "refunded",
-}
 EMPTY_CART = answers.CartAnswer(0, [], "", 0, 0, 0, 0, 0)
+STATIC = Path(__file__).parents[1] / "static"
 Kind = TypeVar("Kind")
-
-
-def money(minor: int, currency: str) -> str:
-    """Format an amount with a currency symbol for EUR, USD and GBP, or with the currency code otherwise."""
-    amount, _, code = format_money(minor, currency).partition(" ")
-    sign = {"EUR": "€", "USD": "$", "GBP": "£"}.get(code)
-    return f"{sign}{amount}" if sign else f"{amount} {code}"
-
-
-def moment(at_ms: int) -> str:
-    """Format a timestamp as ``18 December 2025, 15:04 UTC``, with the year because orders are viewed years later."""
-    at = datetime.datetime.fromtimestamp(at_ms / 1000, datetime.UTC)
-    return f"{at.day} {at:%B %Y, %H:%M} UTC"
-
-
-def called(product: answers.ProductAnswer) -> str:
-    """Return a product's name for use as link text, or its SKU if the name has no visible characters."""
-    return product.name if normalize_name(product.name) else product.sku
 
 
 def _environment() -> jinja2.Environment:
@@ -91,14 +67,23 @@ def _environment() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    found.filters.update(called=called, moment=moment, percent=format_percent)
+    found.filters.update(
+        called=called,
+        counted=counted,
+        moment=moment,
+        order_date=order_date,
+        percent=format_percent,
+        segment=segment,
+        status_of=status_of,
+    )
     found.globals.update(
         money=money,
         amount=format_amount,
         STATUS_NAMES=STATUS_NAMES,
         STATUS_WORDS=STATUS_WORDS,
         is_by_card=is_of_provider,
-        refund_command=refund_command,
+        # Browsers cache the static files, so their URLs must change with their content.
+        STATIC_VERSION=zlib.crc32(b"".join((STATIC / name).read_bytes() for name in ("shop.css", "shop.js"))),
     )
     return found
 
@@ -126,20 +111,36 @@ class View:
         return self.token.visitor if self.token else None
 
     @property
-    def customer(self) -> str:
-        """The logged-in customer's ID. Raises ``SignInFirst`` if the visitor is not logged in."""
+    def user(self) -> User:
+        """The logged-in user. Raises ``SignInFirst`` if the visitor is not logged in."""
         if self.token is None:
             raise SignInFirst
-        return self.token.visitor.customer
+        return self.token.visitor
+
+    @property
+    def customer(self) -> str:
+        return self.user.customer
 
     def parameter(self, name: str) -> str:
         """Return the value of a path parameter."""
         return str(self.request.path_params[name])
 
+    @property
+    def path(self) -> str:
+        return path_of(self.request.scope)
+
+    def query(self, name: str) -> str:
+        """Return the value of a query parameter, or an empty string."""
+        return self.request.query_params.get(name, "")
+
+    def next_page(self, name: str, cursor: str, path: str = "") -> str:
+        """Return this page's URL with the query parameter ``name`` set to ``cursor``, or nothing for an empty one."""
+        return f"{path or self.path}?{urlencode({**self.request.query_params, name: cursor})}" if cursor else ""
+
     def cursor(self, name: str) -> bytes:
         """Return a pagination cursor from the query string. An invalid one restarts the list from the beginning."""
         try:
-            return bytes.fromhex(self.request.query_params.get(name, ""))
+            return bytes.fromhex(self.query(name))
         except ValueError:
             return b""
 
@@ -147,7 +148,7 @@ class View:
         """Run a query and return its answer. Raises ``Problem`` 404 if it finds nothing or is invalid."""
         answer = await self.service.shop.ask(query, within_s=WITHIN_S, consistency=consistency)
         if isinstance(answer, NotFound | InvalidQuery):
-            raise refused(answer) if isinstance(answer, NotFound) else Problem(404, "NotFound", str(answer))
+            raise problem_for(answer) if isinstance(answer, NotFound) else Problem(404, "NotFound", str(answer))
         assert isinstance(answer, kind), answer
         return answer
 
@@ -169,7 +170,7 @@ class View:
         """Run a command. Raises ``Problem`` if it is refused or the cluster fails."""
         result = await self.run(command)
         if isinstance(result, Refusal):
-            raise refused(result)
+            raise problem_for(result)
 
     # --- the cart: a customer's is in the log, a guest's in a cookie ---
 
@@ -179,20 +180,16 @@ class View:
         found = {}
         for line in raw.split("/")[:LINES_MAX]:
             sku, _, quantity = line.partition("=")
-            if is_identifier(sku) and quantity.isascii() and quantity.isdigit() and len(quantity) < 6:
+            sku = unquote(sku)
+            if may_be_stored(sku) and quantity.isascii() and quantity.isdigit() and len(quantity) < 6:
                 found[sku] = min(int(quantity), QUANTITY_MAX)
         return [Wanted(sku, quantity) for sku, quantity in found.items() if quantity]
 
     def keep_guest_cart(self, lines: list[Wanted]) -> None:
-        """Store an anonymous visitor's cart in a cookie. Raises ``Problem`` for an invalid SKU or an oversized cart."""
-        for line in lines:
-            if not is_identifier(line.sku):
-                raise refused(UnknownSku(short(line.sku)))
-        text = "/".join(f"{line.sku}={line.quantity}" for line in lines)
+        """Store an anonymous visitor's cart in a cookie. Raises ``Problem`` if it is too large."""
+        text = "/".join(f"{segment(line.sku)}={line.quantity}" for line in lines)
         if len(lines) > LINES_MAX or len(text) > GUEST_CART_CHARS_MAX:
-            raise Problem(
-                422, "CartFull", "Your cart is full, so nothing was put into it. Order what is in it first, or log in."
-            )
+            raise Problem(422, "CartFull", "Your cart is full, so the item was not added. Check out first, or log in.")
         self.cookies[GUEST_CART] = text
 
     async def cart(self) -> answers.CartAnswer:
@@ -221,14 +218,34 @@ class View:
         """Render a template with the context that all pages share: user, path, form and cart."""
         if "cart" not in context:
             context["cart"] = await self.cart()
+        notice = unquote(self.request.cookies.get(NOTICE, ""))
+        if notice and "x-requested-with" not in self.request.headers:  # the script loads a redirect's target twice
+            self.cookies[NOTICE] = ""
         text = ENVIRONMENT.get_template(template).render(
-            visitor=self.visitor, path=self.request.url.path, form=self.form, **context
+            visitor=self.visitor,
+            path=self.path,
+            form=self.form,
+            query=self.request.query_params,
+            notice=notice if status == 200 else "",
+            version=self.service.version.active,
+            **context,
         )
         return HTMLResponse(text, status)
 
-    def go(self, path: str) -> Response:
-        """Redirect with 303 after a form submission, so that a reload does not submit the form again."""
+    def go(self, path: str, notice: str = "") -> Response:
+        """Redirect with 303 after a form submission, so that a reload does not submit the form again.
+
+        The next page shows ``notice`` once.
+        """
+        if notice:
+            self.cookies[NOTICE] = quote(notice)
         return RedirectResponse(path, 303)
+
+
+def problem_for(refusal: Refusal | NotFound) -> Problem:
+    """Convert a refusal to a ``Problem`` with the API's status and the pages' wording."""
+    problem = refused(refusal)
+    return Problem(problem.status, problem.code, explain(refusal))
 
 
 class SignInFirst(Exception):
@@ -249,19 +266,26 @@ def page_endpoint(act: Act, service: Service, who: Role, *, is_https: bool) -> C
             if request.method == "POST":
                 check_origin(request)
                 view.form = await read_form(request)
-            if who is Role.MERCHANT and not (view.visitor and view.visitor.is_merchant):
-                if view.visitor is None:
-                    raise SignInFirst
-                raise Problem(403, "MerchantsOnly", "This page is for the merchant.")
+            if who is not Role.PUBLIC and view.visitor is None:
+                raise SignInFirst
+            if who is Role.MERCHANT and not view.user.is_merchant:
+                raise Problem(403, "MerchantsOnly", "This page is only for the shop's staff.")
             response = await act(view)
         except SignInFirst:
-            where = request.url.path if request.method == "GET" else "/cart"
-            response = view.go(f"/sign-in?next={quote(where)}")
+            response = view.go(f"/sign-in?next={quote(page_after_login(view))}")
         except HANDLED_ERRORS as error:
             response = error_page(problem_of(error), request, view.visitor, view.form)
         return add_cookies_and_headers(response, view, is_https=is_https)
 
     return endpoint
+
+
+def page_after_login(view: View) -> str:
+    """Return the requested page or, for a form, a page that leads back to it."""
+    if view.request.method != "POST":
+        return f"{view.path}?{view.request.scope['query_string'].decode('latin-1')}".removesuffix("?")
+    section = "/" + view.path.split("/")[1]
+    return "/cart" if section == "/checkout" else section
 
 
 def check_origin(request: Request) -> None:
@@ -297,8 +321,9 @@ def error_page(
     is_retried = problem.status == 503 and request.method == "GET"
     text = template.render(
         visitor=visitor,
-        path=request.url.path,
+        path=path_of(request.scope),
         cart=None,
+        notice="",
         problem=problem,
         is_retried=is_retried,
         form=NO_FORM if SECRET & form.keys() else form,

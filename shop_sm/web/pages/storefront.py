@@ -7,15 +7,17 @@ button or a second tab therefore never orders twice.
 from __future__ import annotations
 
 import secrets
-from urllib.parse import quote
+from collections.abc import Mapping
+from urllib.parse import unquote
 
 import msgspec
 from starlette.responses import Response
 
 from replog.errors import ReplogError
 from shop_sm import answers, queries
-from shop_sm.commands import CancelOrder, CheckOut, FillCart, SetCart, Wanted
-from shop_sm.limits import PAGE_MAX, SHIP_TO_BYTES_MAX
+from shop_sm.commands import CancelOrder, CheckOut, FillCart, SetAddress, SetCart, Wanted
+from shop_sm.limits import PAGE_MAX
+from shop_sm.model.validation import short
 from shop_sm.order_status import Status
 from shop_sm.results import (
     CartDiffers,
@@ -27,24 +29,33 @@ from shop_sm.results import (
     ProductChanged,
     ProductWithdrawn,
     Refusal,
+    UnknownSku,
 )
 from shop_sm.web.api.endpoints import order_id
-from shop_sm.web.forms import parse_hidden, parse_quantity, parse_seen
-from shop_sm.web.problems import Problem, failed, refused
+from shop_sm.web.forms import INCOMPLETE, parse_address, parse_hidden, parse_quantity, parse_seen
+from shop_sm.web.problems import Problem, failed
 from shop_sm.web.services.authentication import network_of
 from shop_sm.web.services.idempotent_transitions import refusal_of
-from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, FIRST_ATTEMPT, TestProvider, next_attempt, pay
+from shop_sm.web.services.payments import (
+    ATTEMPT_CHARS_MAX,
+    FIRST_ATTEMPT,
+    TestProvider,
+    is_of_provider,
+    next_attempt,
+    pay,
+)
 from shop_sm.web.services.retrying_client import WITHIN_S
+from shop_sm.web.urls import segment
 
-from .rendering import SESSION, View
+from .rendering import SESSION, View, problem_for
+from .search import find_products
+from .wording import explain, money
 
 PRODUCTS_A_PAGE = 24
-EMPTY_PAGES_MAX = 50
-"""How many pages that contain only withdrawn products one catalogue request may skip."""
 ORDERS_A_PAGE = 20
 PLACED_BEFORE = "before"
 """The query parameter that makes the order page warn that this order was already placed with different content."""
-CART_DIFFERS = "Your cart has changed since you looked, so nothing was ordered. What you have ordered is in My orders."
+CART_DIFFERS = "Your cart was changed in another window, so nothing was ordered. Review it, or check My orders."
 LIVE = {Status.PLACED, Status.PAID, Status.SHIPPED, Status.REFUND_DUE}
 """The statuses in which an order can still change, so its page refreshes automatically."""
 
@@ -52,19 +63,21 @@ Variants = list[answers.ProductAnswer]
 
 
 async def catalogue(view: View) -> Response:
-    """Render a page of the catalogue, using stale reads from the nearest replica."""
-    after = begin = view.request.query_params.get("after", "")
-    shown: list[Variants] = []
-    for _ in range(EMPTY_PAGES_MAX):
-        query = queries.ProductsQuery("", after, PRODUCTS_A_PAGE)
-        page = await view.ask(query, answers.ProductsPage, consistency="stale")
-        sold = [product for product in page.products if not product.is_withdrawn]
-        shown = await whole_families(view, sold, after, page.next_after)
-        after = page.next_after
-        if shown or not after:
-            break
-    products = [merge_variants(variants) for variants in shown]
-    return await view.page("catalogue.html", products=products, next_after=quote(after), is_first=not begin)
+    """Render a page of the catalogue or of search results. A search lists each variant separately."""
+    found, after = await find_products(view, PRODUCTS_A_PAGE, is_public=True)
+    shown = (
+        [[one] for one in found] if view.query("q") else await whole_families(view, found, view.query("after"), after)
+    )
+    return await view.page(
+        "catalogue.html",
+        products=[merge_variants(variants) for variants in shown],
+        terms={currency: await terms_of(view, currency) for currency in {one.currency for one in found}},
+        more=view.next_page("after", after),
+    )
+
+
+async def terms_of(view: View, currency: str) -> answers.TermsAnswer:
+    return await view.ask(queries.TermsQuery(currency), answers.TermsAnswer, consistency="stale")
 
 
 async def whole_families(view: View, products: Variants, begin: str, end: str) -> list[Variants]:
@@ -107,7 +120,8 @@ async def product(view: View) -> Response:
     shown = await variants_of(view, sku.partition("~")[0])
     cart = await view.cart()
     in_cart = next((line.quantity for line in cart.lines if line.product.sku == sku), 0)
-    return await view.page("product.html", product=found, variants=shown, cart=cart, in_cart=in_cart)
+    terms = await terms_of(view, found.currency)
+    return await view.page("product.html", product=found, variants=shown, cart=cart, in_cart=in_cart, terms=terms)
 
 
 async def variants_of(view: View, family: str) -> Variants:
@@ -165,18 +179,21 @@ async def change_cart(view: View) -> Response:
         if isinstance(result, CartDiffers):  # it may have been ordered in another tab
             return await view.page("cart.html", 409, trouble=CART_DIFFERS)
         if isinstance(result, Refusal):
-            raise refused(result)
+            raise problem_for(result)
     else:
+        added = {sku for sku, quantity in wanted.items() if quantity}
+        if unknown := added - (await view.products(added)).keys():
+            raise problem_for(UnknownSku(short(min(unknown))))
         lines = {line.sku: line.quantity for line in view.guest_cart()} | wanted
         view.keep_guest_cart([Wanted(sku, quantity) for sku, quantity in lines.items() if quantity])
-    return view.go("/checkout" if "checkout" in view.form else "/cart")
+    return view.go("/checkout") if "checkout" in view.form else view.go("/cart", "Cart updated.")
 
 
 # --- login ---
 
 
 async def sign_in(view: View) -> Response:
-    return await view.page("sign_in.html", next=next_path(view.request.query_params.get("next", "")), trouble="")
+    return await view.page("sign_in.html", next=next_path(view.query("next")), trouble="")
 
 
 async def do_sign_in(view: View) -> Response:
@@ -209,12 +226,27 @@ async def sign_out(view: View) -> Response:
     return view.go("/")
 
 
+async def show_account(view: View) -> Response:
+    return await view.page("account.html", trouble="")
+
+
+async def change_password(view: View) -> Response:
+    authenticator, network = view.service.authenticator, network_of(view.request.client)
+    current, new = view.form.get("password", ""), view.form.get("new_password", "")
+    try:
+        visitor = await authenticator.change_password(view.user, current, new, network)
+    except Problem as problem:
+        trouble = "Your current password is incorrect." if problem.status == 401 else problem.detail
+        return await view.page("account.html", problem.status, trouble=trouble)
+    view.cookies[SESSION] = authenticator.token_for(visitor)
+    return view.go("/account", "Password changed. Your other devices are logged out.")
+
+
 # --- buying ---
 
 
 async def check_out(view: View) -> Response:
     """Render the checkout page. The order ID is derived from the cart, so submitting twice creates one order."""
-    assert view.customer
     return await check_out_page(view)
 
 
@@ -223,8 +255,14 @@ async def check_out_page(view: View, status: int = 200, trouble: str = "") -> Re
     cart = await view.cart()
     if not cart.currency:
         return view.go("/cart")
+    recent = await view.ask(queries.CustomerOrdersQuery(view.customer, b"", 5), answers.OrdersPage)
     return await view.page(
-        "checkout.html", status, cart=cart, order=order_of_cart(view, cart.revision), trouble=trouble
+        "checkout.html",
+        status,
+        cart=cart,
+        order=order_of_cart(view, cart.revision),
+        last_address=next((one.ship_to for one in recent.orders if one.ship_to), ""),
+        trouble=trouble,
     )
 
 
@@ -234,18 +272,17 @@ def order_of_cart(view: View, revision: int) -> str:
 
 async def place_order(view: View) -> Response:
     """Place the order shown on the checkout page at the displayed price, and redirect to payment."""
-    order, ship_to = view.form.get("order", ""), view.form.get("ship_to", "").strip()
-    lines = [Wanted(sku, parse_quantity(number)) for sku, _, number in parts(view.form.get("lines", ""))]
+    order = view.form.get("order", "")
+    lines = [Wanted(unquote(sku), parse_quantity(number)) for sku, _, number in parts(view.form.get("lines", ""))]
     revisions = [parse_hidden(one) for one in view.form["revisions"].split("/")] if "revisions" in view.form else []
     total, revision = (parse_hidden(view.form.get(name, "")) for name in ("total", "cart"))
     # ignore the date prefix: the page may be from yesterday
     if order.partition("-")[2] != order_of_cart(view, revision).partition("-")[2]:
-        raise Problem(422, "InvalidField", "The form is not complete; load its page again.")
-    if not ship_to or len(ship_to.encode()) > SHIP_TO_BYTES_MAX:
-        trouble = (
-            "This address is too long for a parcel; please shorten it." if ship_to else "Enter a shipping address."
-        )
-        return await check_out_page(view, 422, trouble)
+        raise Problem(422, "InvalidField", INCOMPLETE)
+    try:
+        ship_to = parse_address(view.form.get("ship_to", ""))
+    except Problem as problem:
+        return await check_out_page(view, problem.status, problem.detail)
     result = await view.run(
         CheckOut(
             order,
@@ -262,21 +299,23 @@ async def place_order(view: View) -> Response:
         )
     )
     if isinstance(result, PriceChanged):
-        trouble = "The price has changed since you looked. Nothing was ordered; this is what it costs today."
+        trouble = "The price has changed, so your order was not placed. Please review the new total."
         return await check_out_page(view, 409, trouble)
     if isinstance(result, ProductChanged):
         name = (await view.products({result.sku}))[result.sku].name
-        trouble = f"{name} has changed since you looked. Nothing was ordered; here are its current details."
+        trouble = f"{name} has changed, so your order was not placed. Please review it."
         return await check_out_page(view, 409, trouble)
     if isinstance(result, OutOfStock | ProductWithdrawn | MixedCurrencies):
         return await refused_cart(view, result)
     if isinstance(result, CartDiffers):
         return await view.page("cart.html", 409, trouble=CART_DIFFERS)
     if isinstance(result, OrderDiffers):
-        return view.go(f"/orders/{quote(order)}?{PLACED_BEFORE}=yes")  # resubmitted with changes: the first order stays
+        return view.go(
+            f"/orders/{segment(order)}?{PLACED_BEFORE}=yes"
+        )  # resubmitted with changes: the first order stays
     if isinstance(result, Refusal):
-        raise refused(result)
-    return view.go(f"/orders/{quote(order)}")
+        raise problem_for(result)
+    return view.go(f"/orders/{segment(order)}")
 
 
 async def refused_cart(view: View, why: OutOfStock | ProductWithdrawn | MixedCurrencies) -> Response:
@@ -285,41 +324,54 @@ async def refused_cart(view: View, why: OutOfStock | ProductWithdrawn | MixedCur
     name = next((line.product.name for line in cart.lines if line.product.sku == why.sku), why.sku)
     match why:
         case OutOfStock(on_hand=on_hand):
-            trouble = f"There is {f'only {on_hand}' if on_hand else 'none'} left of {name}."
+            trouble = f"{name} has only {on_hand} left in stock." if on_hand else f"{name} is sold out."
         case ProductWithdrawn():
-            trouble = f"We do not sell {name} any more: remove it from your cart to order the rest."
+            trouble = f"{name} is no longer available. Remove it from your cart to continue."
         case MixedCurrencies():
             trouble = f"{name} is sold in a different currency than the other items, so it needs a separate order."
-    return await view.page("cart.html", 409, cart=cart, trouble=f"{trouble} Nothing was ordered.")
+    return await view.page("cart.html", 409, cart=cart, trouble=f"{trouble} Your order was not placed.")
 
 
 def parts(text: str) -> list[tuple[str, str, str]]:
     return [line.partition("=") for line in text.split("/") if line]
 
 
+# --- orders ---
+
+
 async def own_order(view: View) -> answers.OrderAnswer:
     """Return the order named in the path. Another customer's order is reported as not found, except to a merchant."""
-    customer = view.customer
     order = await view.ask(queries.OrderQuery(view.parameter("order")), answers.OrderAnswer)
-    if order.customer != customer and not (view.visitor and view.visitor.is_merchant):
-        raise refused(answers.NotFound("order", order.order))
+    if order.customer != view.customer and not view.user.is_merchant:
+        raise problem_for(answers.NotFound("order", order.order))
     return order
 
 
+def is_at_desk(view: View, order: answers.OrderAnswer) -> bool:
+    """Return whether the visitor handles the order as a merchant. Merchants can also be shoppers."""
+    return view.path.startswith("/desk/") or order.customer != view.customer
+
+
+def order_path(view: View) -> str:
+    """Return the path of the order's page in the part of the site that the request is for."""
+    return f"{'/desk' * view.path.startswith('/desk/')}/orders/{segment(view.parameter('order'))}"
+
+
 async def show_order(view: View, status: int = 200, trouble: str = "", attempt: str = FIRST_ATTEMPT) -> Response:
-    """Render an order's page.
+    """Render the shopper's or the merchant's page of an order.
 
     ``attempt`` is the idempotency ID in the page's payment form. It changes only after a payment has definitely failed.
     """
     order = await own_order(view)
     if PLACED_BEFORE in view.request.query_params:
-        trouble = "This order was already placed, without your later changes. To change it, cancel it and order again."
+        trouble = "This order was already placed, without your later changes. Please review it."
     return await view.page(
-        "order.html",
+        "desk_order.html" if is_at_desk(view, order) else "order.html",
         status,
         order=order,
         products=await view.products({line.sku for line in order.lines}),
         is_live=order.status in LIVE,
+        needs_address=needs_address(view, order),
         attempt=attempt,
         reference=f"desk-{secrets.token_hex(4)}",
         cards=TestProvider.CARDS,
@@ -327,42 +379,91 @@ async def show_order(view: View, status: int = 200, trouble: str = "", attempt: 
     )
 
 
+def needs_address(view: View, order: answers.OrderAnswer) -> bool:
+    """Return whether the customer must enter an address before paying. Version 1 cannot add one to an order."""
+    return order.status is Status.PLACED and not order.ship_to.strip() and view.service.version.active >= 2
+
+
+async def set_address(view: View) -> Response:
+    order = await own_order(view)
+    try:
+        await view.do(SetAddress(order.order, parse_address(view.form.get("ship_to", ""))))
+    except Problem as problem:
+        if problem.status >= 500:
+            raise
+        return await show_order(view, problem.status, problem.detail)
+    return view.go(order_path(view), "Shipping address saved.")
+
+
 async def pay_order(view: View) -> Response:
     """Pay an order by card. Every error says whether the card was charged and leads back to the order's page."""
     order = await own_order(view)
-    where = f"/orders/{quote(order.order)}"
     attempt = view.form.get("attempt", "")
     if not (attempt.isascii() and attempt.isalnum() and len(attempt) <= ATTEMPT_CHARS_MAX):
-        raise Problem(422, "InvalidField", "The form is not complete; load the order's page again.")
+        raise Problem(422, "InvalidField", INCOMPLETE)
+    if needs_address(view, order):
+        return await show_order(view, 422, "Enter a shipping address before you pay. You have not been charged.")
     try:
         result = await pay(
             view.service.shop, view.service.provider, order, view.form.get("card", ""), attempt, WITHIN_S
         )
     except ReplogError as error:
-        raise failed(error, where) from None
+        raise failed(error, order_path(view)) from None
     except Problem as problem:
         if problem.status == 402:
             return await offer_another_card(view, 402, problem.detail)
         return await show_order(view, problem.status, problem.detail, attempt)
     if isinstance(result, Refusal):
-        return await offer_another_card(view, 409, f"{result}. You have not been charged for this payment.")
-    return view.go(where)
+        return await offer_another_card(view, 409, f"{explain(result)} You have not been charged for this payment.")
+    return view.go(order_path(view))
 
 
 async def offer_another_card(view: View, status: int, trouble: str) -> Response:
     return await show_order(view, status, trouble, next_attempt(await own_order(view)))
 
 
-async def cancel_order(view: View) -> Response:
+async def confirm(view: View, title: str, text: str, button: str, fields: Mapping[str, object] = {}) -> Response:
+    """Ask for confirmation of an action on an order. The button posts ``fields`` to the path of this page."""
+    return await view.page(
+        "confirm.html",
+        title=title,
+        order=view.parameter("order"),
+        text=text,
+        button=button,
+        fields=fields,
+        back=order_path(view),
+    )
+
+
+def refund_words(view: View, order: answers.OrderAnswer, minor: int) -> str:
+    """Say how an amount will be refunded."""
+    amount = money(minor, order.currency)
+    if is_of_provider(order):
+        return f"{amount} will be refunded to the card used for the payment."
+    if is_at_desk(view, order):
+        return f"This order was not paid by card here, so you must refund {amount} yourself."
+    return f"We will refund {amount} to your original payment method."
+
+
+async def confirm_cancellation(view: View) -> Response:
     order = await own_order(view)
-    step = CancelOrder(order.order)
+    if order.status not in (Status.PLACED, Status.PAID):
+        return view.go(order_path(view))
+    is_refunded = order.status is Status.PAID and order.total_minor > 0
+    text = refund_words(view, order, order.total_minor) if is_refunded else "Nothing has been charged."
+    button = "Cancel order and refund" if is_refunded else "Cancel order"
+    return await confirm(view, "Cancel this order?", f"{text} This cannot be undone.", button)
+
+
+async def cancel_order(view: View) -> Response:
+    step = CancelOrder((await own_order(view)).order)
     refusal = refusal_of(step, await view.run(step))
     if refusal is not None:
-        return await show_order(view, 409, f"{refusal}.")
-    return view.go(f"/orders/{quote(order.order)}")
+        return await show_order(view, 409, explain(refusal))
+    return view.go(order_path(view))
 
 
 async def list_orders(view: View) -> Response:
     query = queries.CustomerOrdersQuery(view.customer, view.cursor("cursor"), ORDERS_A_PAGE)
     page = await view.ask(query, answers.OrdersPage)
-    return await view.page("orders.html", orders=page.orders, next_cursor=page.next_cursor.hex())
+    return await view.page("orders.html", orders=page.orders, more=view.next_page("cursor", page.next_cursor.hex()))

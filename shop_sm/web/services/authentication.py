@@ -23,7 +23,7 @@ from itsdangerous import BadData, URLSafeTimedSerializer
 from shop_sm.answers import LoginAnswer, NotFound
 from shop_sm.commands import ChangeLogin, SignUp
 from shop_sm.limits import NAME_BYTES_MAX
-from shop_sm.model.validation import normalize_name, normalize_text
+from shop_sm.model.validation import fold_case, normalize_name, normalize_text
 from shop_sm.queries import LoginQuery
 from shop_sm.results import NameTaken, Refusal
 from shop_sm.web.problems import Problem, refused
@@ -79,7 +79,7 @@ class LoginRateLimiter:
         recent = [at_s for at_s in self._failed_s.get((name, *where), ()) if at_s > begin_s]
         if len(recent) >= self._count_max:
             wait_s = int(recent[0] - begin_s) + 1
-            detail = f"{self._count_max:,} log-ins as {name} have failed; try again in {wait_s} seconds."
+            detail = f"Too many failed login attempts. Try again in {wait_s} s."
             raise Problem(429, "TooManyAttempts", detail, retry_after_s=wait_s)
 
     def failed(self, name: str, *where: str) -> None:
@@ -127,17 +127,14 @@ class Authenticator:
         check_lengths(name, password)
         name = normalize_name(name)
         if not name:
-            raise Problem(422, "InvalidField", "The name is blank. Write a name that others can see.")
-        if len(password) < PASSWORD_CHARS_MIN:
-            raise Problem(422, "WeakPassword", f"A password must have at least {PASSWORD_CHARS_MIN} characters.")
-        password_hash = await self._hash(normalize_text(password))
-        command = SignUp(f"c-{secrets.token_hex(8)}", name, password_hash)
+            raise Problem(422, "InvalidField", "Enter an email address or a username.")
+        command = SignUp(f"c-{secrets.token_hex(8)}", name, await self._hash_new(password))
         result = await self._shop.run(command, within_s=WITHIN_S)
         if isinstance(result, NameTaken):
             try:
                 return await self.log_in(name, password, network)
             except Problem:
-                detail = f"{result}. If it is you, log in with your password."
+                detail = "An account with this name already exists. Log in, or choose a different name."
                 raise Problem(409, "NameTaken", detail) from None
         if isinstance(result, Refusal):
             raise refused(result)
@@ -159,10 +156,9 @@ class Authenticator:
             known = login.password_hash
         else:
             known = self._dummy_hash = self._dummy_hash or await self._hash(secrets.token_hex())
-        if not await self._attempt_login(normalize_name(name), network, known, password) or not isinstance(
-            login, LoginAnswer
-        ):
-            raise Problem(401, "WrongLogin", "There is no account with this name and password.")
+        matches = await self._attempt_login(fold_case(normalize_name(name)), network, known, password)
+        if not (matches and isinstance(login, LoginAnswer)):
+            raise Problem(401, "WrongLogin", "Incorrect username or password.")
         return user_of(login)
 
     async def _attempt_login(self, name: str, network: str, known: str, password: str) -> bool:
@@ -186,6 +182,11 @@ class Authenticator:
                 return self.hasher.verify(known, spelling)
         return False
 
+    async def _hash_new(self, password: str) -> str:
+        if len(password) < PASSWORD_CHARS_MIN:
+            raise Problem(422, "WeakPassword", f"A password must have at least {PASSWORD_CHARS_MIN} characters.")
+        return await self._hash(normalize_text(password))
+
     async def _hash(self, password: str) -> str:
         async with self._hash_limiter():
             return await anyio.to_thread.run_sync(self.hasher.hash, password)
@@ -199,6 +200,14 @@ class Authenticator:
         """End a customer's login sessions on all devices."""
         await self._shop.run(ChangeLogin(visitor.customer), within_s=WITHIN_S)
         self._known.clear()
+
+    async def change_password(self, visitor: User, current: str, new: str, network: str) -> User:
+        """Change a password and end all sessions. Return the user for a new session. Raises ``Problem``."""
+        check_lengths(visitor.name, new)
+        await self.log_in(visitor.name, current, network)
+        await self._shop.run(ChangeLogin(visitor.customer, await self._hash_new(new)), within_s=WITHIN_S)
+        self._known.clear()
+        return await self.log_in(visitor.name, new, network)
 
     def mark(self, text: str) -> bytes:
         """Return a ten-byte keyed hash of ``text``. It is the same in all web processes and cannot be forged."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
@@ -17,11 +16,10 @@ import anyio
 
 from replog.errors import Overloaded, ReplogError, Unavailable
 from shop_sm.answers import EventAnswer, EventsPage, OrderAnswer, OrdersPage
-from shop_sm.commands import ExpireOrders, MarkRead, OpenFeed, RefundLines, RefundOrder
+from shop_sm.commands import MarkRead, OpenFeed, RefundLines, RefundOrder
 from shop_sm.model.refunds_due import MAY_OWE
 from shop_sm.order_status import Status
 from shop_sm.queries import EventsQuery, OrderQuery, StatusOrdersQuery
-from shop_sm.results import OrdersExpired
 
 from .event_watch import WaitForEvents, poll
 from .payments import PaymentProvider, is_of_provider, unused_references
@@ -29,7 +27,6 @@ from .retrying_client import WITHIN_S, RetryingShop
 
 LOGGER = logging.getLogger(__name__)
 RETRY_INTERVAL_S = 2.0
-EXPIRE_INTERVAL_S = 20.0
 MONEY = "money"
 """The reader name under which the shop stores how far payments have been settled."""
 MARKED_EACH = 200
@@ -46,22 +43,6 @@ RETRY_WITHIN_S = 60.0
 """The timeout of a settlement retry. Without it, one hung provider call would stop all further retries."""
 PAGE = 500
 SETTLED = {"order.paid", "order.refund_due", "order.reduced", "order.cancelled", "order.expired"}
-
-
-async def expire_forever(shop: RetryingShop) -> None:
-    """Expire overdue unpaid orders periodically, until cancelled.
-
-    The state machine's clock advances only with commands, so in an idle shop an unpaid order would otherwise reserve
-    its stock forever.
-    """
-    while True:
-        is_more = False
-        with suppress(ReplogError):
-            soonest = await shop.ask(StatusOrdersQuery(Status.PLACED, b"", 1), within_s=WITHIN_S, consistency="stale")
-            if isinstance(soonest, OrdersPage) and any(one.due_ms <= time.time() * 1000 for one in soonest.orders):
-                expired = await shop.run(ExpireOrders(), within_s=WITHIN_S)
-                is_more = isinstance(expired, OrdersExpired) and expired.is_more
-        await anyio.sleep(0 if is_more else EXPIRE_INTERVAL_S)
 
 
 class Feed:
@@ -202,8 +183,9 @@ class Feed:
         order = await self._shop.ask(OrderQuery(name), within_s=WITHIN_S)
         if not isinstance(order, OrderAnswer) or order.status is Status.PLACED:
             return
-        for reference in unused_references(order):
-            await self._provider.release(reference)
+        if order.imported_status in (None, Status.PLACED):  # other imported orders were never payable here
+            for reference in unused_references(order):
+                await self._provider.release(reference)
         if not order.payment or (order.paid_minor and not is_of_provider(order)):
             return
         parts = [part for part in order.cancellations if part.is_owed]

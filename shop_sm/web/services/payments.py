@@ -41,6 +41,8 @@ LEDGER_WITHIN_S = 2.5
 ATTEMPT_CHARS_MAX = 16
 FIRST_ATTEMPT = "1"
 """The attempt ID used until a card is declined, so that a retry reuses the first authorisation."""
+SHIPPING_REFERENCE = "shipping-refund"
+"""The reference of a shipping refund. An order has at most one, so two merchants cannot refund it twice."""
 REFERENCE_END_CHARS_MAX = ATTEMPT_CHARS_MAX + 1 + len(f"{DAY_MINOR_MAX:x}")
 
 
@@ -82,7 +84,7 @@ class TestProvider:
     CARDS: ClassVar = {
         "4242424242424242": "is accepted",
         "4000000000000002": "is declined",
-        "4000000000000119": "times out, and was accepted",
+        "4000000000000119": "times out once, then is accepted",
     }
 
     def __init__(self, ledger: Path | None = None) -> None:
@@ -235,5 +237,8 @@ async def authorised(provider: PaymentProvider, reference: str, order: OrderAnsw
         except Exception as error:  # provider libraries raise their own exception types
             LOGGER.warning("the authorisation for order %s failed with an unknown outcome: %r", order.order, error)
     raise Problem(
-        503, "ProviderSilent", "The bank does not answer. Try again: you will not be charged twice.", retry_after_s=5
+        503,
+        "ProviderSilent",
+        "The payment provider is not responding. Try again; you will not be charged twice.",
+        retry_after_s=5,
     )

@@ -14,7 +14,7 @@ from replog.errors import OutcomeUnknown, Overloaded, SessionExpired, Unavailabl
 from shop_sm import commands, queries
 from shop_sm.answers import Answer, decode_answer
 from shop_sm.client import Consistency, LogClient, decoded
-from shop_sm.results import BatchDone, Result, SingleResult, decode_result
+from shop_sm.results import BatchDone, Result, SingleResult, decode_result, explained
 
 PAUSE_S = 0.05
 WITHIN_S = 10.0
@@ -52,7 +52,7 @@ class RetryingShop:
         while True:
             try:
                 receipt = await self._log.submit(payload, timeout=left_s)
-                return decoded(decode_result, receipt.reply)
+                return explained(command, decoded(decode_result, receipt.reply))
             except (OutcomeUnknown, SessionExpired):
                 is_unknown = True
                 if time.monotonic() + PAUSE_S >= deadline_s:

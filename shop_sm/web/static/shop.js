@@ -1,20 +1,31 @@
-// Pages work without this. With it a click counts once, a form survives a lost connection, and an order's page looks again.
+// The pages work without this script. It retries forms, refreshes open orders and shows times in the local time zone.
 "use strict";
 
 const PATIENCE_MS = 30000;
 const PAUSE_MS = 400;
-const LOOK_MS = 2000;
+const REFRESH_MS = 2000;
 
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 
-// Every form of the shop may be sent twice, so one that got no answer is sent again.
+function localizeTimes() {
+  const options = { day: "numeric", month: "short", year: "numeric", hour: "numeric", minute: "2-digit", timeZoneName: "short" };
+  for (const time of document.querySelectorAll("time")) time.textContent = new Date(time.dateTime).toLocaleString([], options);
+}
+
+function replaceMain(page) {
+  document.title = page.title;
+  document.querySelector("main").replaceWith(page.querySelector("main"));
+  localizeTimes();
+}
+
+// Every form is idempotent, so it is safe to resend one that got no response.
 async function send(form, button) {
   const fields = new URLSearchParams(new FormData(form));
   if (button && button.name) fields.append(button.name, button.value);
   const until = Date.now() + PATIENCE_MS;
   for (;;) {
     try {
-      const answer = await fetch(form.action, { method: "POST", body: fields });
+      const answer = await fetch(form.action, { method: "POST", body: fields, headers: { "X-Requested-With": "fetch" } });
       if (answer.status !== 503 && answer.status !== 504) return answer;
       if (Date.now() > until) return answer;
     } catch (error) {
@@ -25,9 +36,7 @@ async function send(form, button) {
 }
 
 function show(html) {
-  const page = new DOMParser().parseFromString(html, "text/html");
-  document.title = page.title;
-  document.querySelector("main").replaceWith(page.querySelector("main"));
+  replaceMain(new DOMParser().parseFromString(html, "text/html"));
   const trouble = document.querySelector("[role=alert]");
   if (trouble) trouble.focus();
   window.scrollTo(0, 0);
@@ -53,21 +62,21 @@ document.addEventListener("submit", async (event) => {
     const note = document.createElement("p");
     note.className = "trouble";
     note.setAttribute("role", "alert");
-    note.textContent = "We could not reach the shop. Nothing is lost: press the button again, it counts once.";
+    note.textContent = "We could not reach the shop. Check your connection and try again. Nothing will be done twice.";
     form.prepend(note);
   }
   delete form.dataset.sent;
   buttons.forEach((one) => one.removeAttribute("aria-busy"));
 });
 
-// The back button may bring a page back as it was left.
+// The back button may restore an outdated page.
 window.addEventListener("pageshow", (event) => {
   if (event.persisted) location.reload();
 });
 
-async function look() {
+async function refreshOrder() {
   for (;;) {
-    await pause(LOOK_MS);
+    await pause(REFRESH_MS);
     const live = document.querySelector("[data-live]");
     if (!live || document.hidden) continue;
     try {
@@ -75,13 +84,13 @@ async function look() {
       if (!answer.ok) throw new Error(answer.status);
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       const fresh = page.querySelector("[data-live]") || page.querySelector("[data-was-live]");
-      if (fresh && fresh.dataset.state !== live.dataset.state && !document.querySelector("[data-sent]")) {
-        document.querySelector("main").replaceWith(page.querySelector("main"));
-      }
+      if (fresh && fresh.dataset.state !== live.dataset.state && !document.querySelector("[data-sent]")) replaceMain(page);
       live.classList.remove("stale");
     } catch (error) {
       live.classList.add("stale");
     }
   }
 }
-look();
+
+localizeTimes();
+refreshOrder();

@@ -133,11 +133,11 @@ async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
 
 
 async def test_a_lost_telephone_is_logged_out_from_another(town: Town) -> None:
-    """By a button on every page."""
+    """The account page has the button."""
     ann = await town.customer()
     telephone = town.visit()
     telephone.cookies = dict(ann.cookies)
-    assert 'name="everywhere"' in (await ann.get("/")).text
+    assert 'name="everywhere"' in (await ann.get("/account")).text
     await ann.post("/sign-out", everywhere="yes")
     assert (await telephone.get("/orders")).location == "/sign-in?next=/orders"
 
@@ -167,4 +167,4 @@ async def test_a_name_that_is_taken_may_be_ones_own(town: Town) -> None:
     await town.customer()
     page = await town.visit().post("/sign-in", name="Ann", password="something else", new="yes", next="/")
     assert page.status == 409
-    assert "choose a different name. If it is you, log in" in page.words
+    assert "already exists. Log in, or choose a different name" in page.words

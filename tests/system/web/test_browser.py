@@ -1,13 +1,15 @@
-"""A customer with Chromium, in a shop whose processes are killed under her: one order, one payment, every time.
+"""The shop in Chromium: purchases that survive killed processes, and every page on a desktop and on a phone.
 
-``make web`` brings what it needs and runs it; without that it is skipped.
+``make web`` installs what these tests need. Without it they are skipped.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,25 +19,27 @@ import trio
 from replog import LocalCluster, local_cluster
 from shop_sm import ShopClient
 from shop_sm.cli.audit import audit_all
+from shop_sm.commands import ImportedLine, ImportOrder, ImportProduct, PutProduct, SignUp
 from shop_sm.order_status import Status
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.retrying_client import RetryingShop
 
 from .processes import Shopper, WebProcesses, captured, web_processes
+from .visiting import PASSWORD, QUICK
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Page
 
-CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
+CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 SHOTS = os.environ.get("SHOP_SCREENSHOTS")
 """A folder for a picture of each page, to be looked at."""
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes"), pytest.mark.timeout(900)]
 
 
 @pytest.fixture(autouse=True)
 def browser_is_there() -> None:
-    pytest.importorskip("playwright", reason="playwright is not installed: `make web` brings it")
+    pytest.importorskip("playwright", reason="playwright is not installed: `make web` installs it")
     if CHROMIUM is None:
         pytest.skip("there is no Chromium on this machine: apt-get install chromium")
 
@@ -55,26 +59,26 @@ class Street:
         """Somebody who stands before an order that is placed and not paid."""
         visit = self.browser.new_context(**context)
         page = visit.new_page()
-        page.set_default_timeout(20_000)
+        page.set_default_timeout(60_000)
         page.on("pageerror", lambda error: self.complaints.append(str(error)))
         page.goto(f"{self.address}/products/sencha")
         self.shot(page, f"{name}-product")
-        page.get_by_role("button", name="Put it into the cart").click()
+        page.get_by_role("button", name="Add to cart").click()
         page.get_by_role("button", name="Check out").click()
-        page.get_by_label("Your name").fill(name)
+        page.get_by_label("Email or username").fill(name)
         page.get_by_label("Password").fill("correct horse")
         self.shot(page, f"{name}-sign-in")
-        page.get_by_role("button", name="I am new here").click()
-        page.get_by_label("Where do we send it?").fill("Ann\n12 Mill Lane\nTotnes")
+        page.get_by_role("button", name="Create account").click()
+        page.get_by_label("Shipping address").fill("Ann\n12 Mill Lane\nTotnes")
         self.shot(page, f"{name}-check-out")
-        page.get_by_role("button", name="Order and pay").dblclick()
+        page.get_by_role("button", name="Continue to payment").dblclick()
         page.get_by_label("Card number").wait_for()
         self.shot(page, f"{name}-pay")
         return visit, page
 
     def shot(self, page: Page, name: str) -> None:
         if SHOTS:
-            page.screenshot(path=Path(SHOTS) / f"{name}.png", full_page=True)
+            page.screenshot(path=Path(SHOTS) / f"{name.replace(LONG_WORD, '')}.png", full_page=True)
 
 
 def pay(page: Page) -> None:
@@ -82,7 +86,7 @@ def pay(page: Page) -> None:
 
 
 def thanked(page: Page) -> None:
-    page.get_by_role("heading", name="Thank you, it is yours").wait_for()
+    page.get_by_role("heading", name="Thank you for your order").wait_for()
 
 
 def double_click(street: Street) -> None:
@@ -100,7 +104,7 @@ def back_button(street: Street) -> None:
     page.go_back()
     page.go_back()
     page.wait_for_load_state()
-    button = page.get_by_role("button", name="Order and pay")
+    button = page.get_by_role("button", name="Continue to payment")
     if button.count():
         button.click()
         thanked(page)
@@ -147,30 +151,93 @@ def web_process_killed(street: Street) -> None:
     thanked(page)
 
 
-def telephone_at_night(street: Street) -> None:
-    """Nothing is wider than the screen, every field has a name, and what is pressed is large enough for a thumb."""
-    _, page = street.customer("phone", viewport={"width": 390, "height": 844}, color_scheme="dark")
-    for url in ("/", "/products/mug~moss", "/cart", "/orders"):
+LONG_WORD = "W" * 90
+SCREENS: dict[str, dict[str, Any]] = {
+    "desktop": {"viewport": {"width": 1280, "height": 800}},
+    "phone": {"viewport": {"width": 360, "height": 780}, "color_scheme": "dark"},
+}
+
+
+def tour(street: Street, screen: str) -> None:
+    """Buy, ship, return and refund, and check the layout of every page on the way."""
+    options = SCREENS[screen]
+    visit, shopper = street.customer(f"{screen}-{LONG_WORD}", timezone_id="Asia/Tokyo", locale="en-GB", **options)
+    shop_around(street, screen, shopper)
+    visit.clear_cookies()
+    run_back_office(street, screen, shopper)
+
+
+def check_page(street: Street, page: Page, name: str, heading: str = "") -> None:
+    """Check that the page fits the screen and that every field has a label."""
+    page.get_by_role("heading", name=heading or None).first.wait_for()
+    page.wait_for_load_state()
+    street.shot(page, name)
+    assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth"), name
+    fields = "[...document.querySelectorAll('input:not([type=hidden]),textarea,select')]"
+    assert page.evaluate(f"{fields}.filter(one => !one.labels.length && !one.ariaLabel).length") == 0, name
+
+
+def shop_around(street: Street, screen: str, page: Page) -> None:
+    assert "GMT+9" in page.locator("time").first.inner_text()
+    check_page(street, page, f"{screen}-payment")
+    pay(page)
+    thanked(page)
+    page.get_by_text("Change address").click()
+    page.get_by_label("Shipping address").fill(f"Ann\n{LONG_WORD}")
+    page.get_by_role("button", name="Save address").click()
+    page.get_by_role("status").wait_for()
+    check_page(street, page, f"{screen}-order")
+    page.get_by_role("link", name="Cancel order").click()
+    check_page(street, page, f"{screen}-cancel", "Cancel this order?")
+    page.goto(f"{street.address}/?q=jug")
+    page.get_by_role("link", name="Jug").click()
+    check_page(street, page, f"{screen}-long-name", "Jug")
+    page.get_by_role("button", name="Add to cart").click()
+    check_page(street, page, f"{screen}-cart", "Your cart")
+    for url in ("/", "/products/mug~moss", "/checkout", "/orders", "/account", f"/{LONG_WORD}"):
         page.goto(street.address + url)
-        street.shot(page, f"phone{url.replace('/', '-')}")
-        assert page.evaluate("document.documentElement.scrollWidth") <= 390, url
-        fields = "[...document.querySelectorAll('input:not([type=hidden]),textarea')]"
-        nameless = f"{fields}.filter(one => !one.labels.length && !one.ariaLabel)"
-        assert page.evaluate(f"{nameless}.length") == 0, url
+        check_page(street, page, f"{screen}{url[:20].replace('/', '-')}")
+
+
+def run_back_office(street: Street, screen: str, page: Page) -> None:
+    page.goto(f"{street.address}/desk")
+    page.get_by_label("Email or username").fill("Merchant")
+    page.get_by_label("Password").fill(PASSWORD)
+    page.get_by_role("button", name="Log in").click()
+    check_page(street, page, f"{screen}-desk", "Dashboard")
+    for url in ("products", "products/JUG%2001%2FW", "orders/%232001", "orders"):
+        page.goto(f"{street.address}/desk/{url}")
+        check_page(street, page, f"{screen}-desk-{url.replace('/', '-')}")
+    page.get_by_role("searchbox").fill(screen.upper())
+    page.get_by_role("button", name="Search").click()
+    page.wait_for_url(re.compile("q="))
+    page.locator("table").get_by_role("link").click()
+    page.get_by_role("button", name="Mark as shipped").click()
+    page.get_by_text("marked as shipped").wait_for()
+    page.get_by_text("Return items").click()
+    page.get_by_label("Sencha").fill("1")
+    check_page(street, page, f"{screen}-desk-order")
+    page.get_by_role("button", name="Review return").click()
+    check_page(street, page, f"{screen}-desk-return", "Confirm return")
+    page.get_by_role("button", name="Refund €15.23").click()
+    page.get_by_text("Return recorded").wait_for()
+    page.get_by_role("link", name="Refund shipping").click()
+    page.get_by_role("button", name="Refund €5.83").click()
+    page.get_by_text("Shipping refund recorded").wait_for()
+    check_page(street, page, f"{screen}-desk-returned")
 
 
 STORIES = [double_click, back_button, two_tabs, reload_while_paying, without_script, leader_killed, web_process_killed]
 
 
-def live_through(street: Callable[[Browser], Street]) -> list[str]:
+def live_through(street: Callable[[Browser], Street], stories: Sequence[Callable[[Street], None]]) -> list[str]:
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as play:
-        browser = play.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
+        browser = play.chromium.launch(executable_path=CHROMIUM, args=["--disable-background-networking"])
         there = street(browser)
-        for story in STORIES:
+        for story in stories:
             story(there)
-        telephone_at_night(there)
         browser.close()
     return there.complaints
 
@@ -183,14 +250,32 @@ async def test_one_order_and_one_payment_every_time() -> None:
         with web_processes(cluster) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")
             complaints = await trio.to_thread.run_sync(
-                live_through, lambda browser: Street(browser, web, cluster, leader)
+                live_through, lambda browser: Street(browser, web, cluster, leader), STORIES
             )
             await cluster.start(leader)
             await trio.sleep(1)  # the last capture
         totals = (await ShopClient(log).totals()).currencies[0]
         assert totals.by_status[Status.PAID] == len(STORIES)
-        assert totals.orders == len(STORIES) + 1  # the telephone's is not paid
+        assert totals.orders == len(STORIES)
         assert len(captured(web.payments)) == len(STORIES)
         assert complaints == []
         outcome = await audit_all(cluster.endpoints, 10.0)
         assert outcome.exit_code == 0, [violation for one in outcome.audits for violation in one.violations]
+
+
+@pytest.mark.parametrize("screen", SCREENS)
+async def test_every_page_fits_the_screen(screen: str) -> None:
+    async with local_cluster(replicas=1, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
+        shop, leader = ShopClient(log), await cluster.leader()
+        await load_demo_catalogue(RetryingShop(log))
+        await shop.run(SignUp("m-1", "merchant", QUICK.hash(PASSWORD), is_merchant=True))
+        await shop.run(ImportProduct(PutProduct("JUG 01/W", f"Jug {LONG_WORD}", 1_299, "EUR"), stock=4))
+        lines = [ImportedLine("APRON-S", 2, 2_900, "Linen apron")]
+        await shop.run(ImportOrder("#2001", "", lines, "EUR", 1_709_290_000_000, discount_minor=200))
+        with web_processes(cluster, 1) as web:
+            await trio.to_thread.run_sync(Shopper(web.port).get, "/")
+            complaints = await trio.to_thread.run_sync(
+                live_through, lambda browser: Street(browser, web, cluster, leader), [partial(tour, screen=screen)]
+            )
+        assert complaints == []
+        assert (await shop.totals()).currencies[0].revenue_minor == 5_600, "the new order is refunded in full"

@@ -13,12 +13,13 @@ import trio.testing
 from shop_sm.commands import CancelLines, CancelOrder, OpenFeed, PayOrder, PlaceOrder, RegisterCustomer, Wanted
 from shop_sm.order_status import Status
 from shop_sm.web.app import event_lines
-from shop_sm.web.services.event_feed import Feed, expire_forever
+from shop_sm.web.services.event_feed import Feed
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
+from shop_sm.web.services.shop_version import expire_overdue
 
 from .test_pages import buy, order_of
-from .visiting import Answer, Town
+from .visiting import Answer, Town, open_town
 
 
 async def test_money_is_settled_after_a_process_has_died(town: Town, autojump_clock: trio.testing.MockClock) -> None:
@@ -190,31 +191,27 @@ async def test_a_shop_that_counts_again_is_followed_from_its_beginning(
     assert town.payments() == {"o-1~1"}
 
 
-async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(
-    town: Town, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(tmp_path: Path) -> None:
     """Nobody sends a command all night; the teapots that were put aside at six are on the shelf again at seven."""
+    town = await open_town(tmp_path, version=1)
     ann = await town.customer()
     await ann.send("POST", "/api/orders", json={"lines": [{"sku": "kyusu", "quantity": 3}]})
-    assert "sold out" in (await town.visit().get("/products/kyusu")).words
+    assert "Sold out" in (await town.visit().get("/products/kyusu")).words
     town.log.shop.now_ms += 3_600_000
-    with trio.move_on_after(60):
-        await expire_forever(RetryingShop(town.log))
-    assert "only 3 left" in (await town.visit().get("/products/kyusu")).words
+    await expire_overdue(RetryingShop(town.log))
+    assert "Only 3 left" in (await town.visit().get("/products/kyusu")).words
 
 
-async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(
-    town: Town, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(tmp_path: Path) -> None:
     """More orders than one command closes: nobody waits for the next look."""
+    town = await open_town(tmp_path, version=1)
     shop = town.log.shop
     shop.do(RegisterCustomer("ann", "Ann"))
     before = shop.stock("sencha")
     for number in range(120):
         shop.do(PlaceOrder(f"o-{number}", "ann", [Wanted("sencha", 1)]))
     shop.now_ms += 3_600_000
-    with trio.move_on_after(1):
-        await expire_forever(RetryingShop(town.log))
+    await expire_overdue(RetryingShop(town.log))
     assert shop.stock("sencha") == before
 
 

@@ -41,7 +41,7 @@ async def test_a_shop_opens_when_all_replicas_know_its_commands(
             before = cluster[1].digest
             page = await visit.get("/")
             assert (page.status, page.headers["retry-after"]) == (503, "1")
-            assert "One moment" in page.words
+            assert "Temporarily unavailable" in page.words
             answer = await visit.get("/api/products")
             assert (answer.status, answer.json["code"]) == (503, "NotOpenYet")
             assert cluster[1].digest == before

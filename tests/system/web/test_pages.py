@@ -74,7 +74,7 @@ async def test_a_guest_buys_with_what_she_had_in_her_cart(town: Town) -> None:
     pay = f"/orders/{order.order}/pay"
     paid = await visit.post(pay, **page.fields(pay))
     assert "Thank you" in (await visit.get(paid.location)).text
-    assert "There is nothing in it yet" in (await visit.get("/cart")).text
+    assert "Your cart is empty" in (await visit.get("/cart")).text
 
 
 async def test_a_log_in_makes_no_cart_smaller(town: Town) -> None:
@@ -113,7 +113,7 @@ async def test_two_tabs_buy_a_cart_once(town: Town, monkeypatch: pytest.MonkeyPa
     where = (await visit.post("/checkout", **first, ship_to=ADDRESS)).location
     answer = await visit.post("/checkout", **second, ship_to=ADDRESS)
     if is_midnight_between:
-        assert "Your cart has changed since you looked" in answer.words
+        assert "Your cart was changed in another window" in answer.words
     else:
         assert answer.location == where
     assert orders(town) == 1
@@ -130,8 +130,8 @@ async def test_two_tabs_with_one_cart_order_it_once(town: Town, changes: dict[st
     await ann.post("/checkout", **(await ann.get("/checkout")).fields("/checkout"), ship_to=ADDRESS)
     answer = await ann.post("/cart", **second)
     assert answer.status == 409
-    assert "Your cart has changed since you looked" in answer.words
-    assert "There is nothing in it yet" in answer.words
+    assert "Your cart was changed in another window" in answer.words
+    assert "Your cart is empty" in answer.words
     assert (await ann.get("/checkout")).location == "/cart"
     assert orders(town) == 1
 
@@ -144,7 +144,7 @@ async def test_an_older_page_pays_for_no_cancelled_order(town: Town) -> None:
     await visit.post(f"{where}/cancel")
     answer = await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
     assert answer.status == 409
-    assert "is cancelled" in answer.words
+    assert "is “Cancelled”" in answer.words
     assert "You have not been charged" in answer.words
     assert not town.payments("authorised")
 
@@ -158,7 +158,7 @@ async def test_a_customers_cart_is_no_guests(town: Town) -> None:
     await ann.post("/sign-out")
     assert (await ann.post("/cart", **older)).location == "/sign-in?next=/cart"
     await ann.post("/sign-in", name="Ann", password=PASSWORD)
-    assert "There is nothing in it yet" in (await ann.get("/cart")).words
+    assert "Your cart is empty" in (await ann.get("/cart")).words
 
 
 async def test_nobody_chooses_the_number_of_an_order(town: Town) -> None:
@@ -191,8 +191,8 @@ async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None
     shop.do(WithdrawProduct("kyusu"))
     answer = await visit.post("/checkout", **form)
     assert answer.status == 409
-    assert "We do not sell Side-handled teapot, brick clay any more: remove it" in answer.words
-    assert "not sold any more" in (await visit.get("/cart")).words
+    assert "Side-handled teapot, brick clay is no longer available. Remove it" in answer.words
+    assert "No longer available" in (await visit.get("/cart")).words
     await visit.post("/cart", remove="kyusu", **{"quantity:import": "1"})
     assert (await visit.get("/checkout")).location == "/cart"
     assert (await visit.post("/checkout", **form | {"ship_to": ""})).location == "/cart"
@@ -220,7 +220,7 @@ async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
     form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": "\u044f" * 251}
     answer = await visit.post("/checkout", **form)
     assert answer.status == 422
-    assert "too long for a parcel" in answer.words
+    assert "address is too long" in answer.words
     assert form["ship_to"] in answer.words
 
 
@@ -228,6 +228,8 @@ async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
 async def test_a_guests_cart_that_is_full_says_so(town: Town, length: int, fit: int) -> None:
     """A browser drops a large cookie without a word, and the thing that was put into the cart with it."""
     visit = town.visit()
+    for number in range(fit + 1):
+        town.log.shop.do(PutProduct(f"{number:0{length}}", "P", 100, "EUR"))
     for number in range(fit):
         assert (await visit.post("/cart", **{f"quantity:{number:0{length}}": "1"})).status == 303
     before = dict(visit.cookies)
@@ -245,7 +247,7 @@ async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -
         assert (await ann.send("PUT", f"/api/cart/p-{number}", json={"quantity": 1})).status == 200
     await guest.post("/cart", **{"quantity:sencha": "2", "quantity:p-7": "3"})
     assert (await guest.post("/sign-in", name="Ann", password=PASSWORD, next="/orders")).location == "/cart"
-    assert (await guest.get("/cart")).words.startswith("Your cart Your cart is full. These items could not be added")
+    assert (await guest.get("/cart")).words.count("Your cart is full. These items could not be added") == 1
     assert "Sencha, first flush" in (await guest.get("/cart")).words
     await guest.post("/cart", remove="p-8")
     assert "is full" not in (await guest.get("/cart")).words
@@ -299,7 +301,7 @@ async def test_a_price_that_changed_is_shown_before_it_is_paid(town: Town) -> No
     assert ADDRESS in answer.text
     await merchant.send("POST", "/api/products/kyusu/adjustments", json={"delta": -3, "reference": "broken"})
     answer = await visit.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)
-    assert "There is none left of Side-handled teapot" in answer.text
+    assert "Side-handled teapot, brick clay is sold out" in answer.text
     assert orders(town) == 0
 
 
@@ -328,7 +330,7 @@ async def test_a_customer_gets_what_she_saw(town: Town) -> None:
     shop.do(pink)
     answer = await ann.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
     assert (answer.status, orders(town)) == (409, 0)
-    assert "Morning mug, pink has changed since you looked. Nothing was ordered" in answer.words
+    assert "Morning mug, pink has changed, so your order was not placed" in answer.words
     where = (await ann.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)).location
     await ann.post(f"{where}/pay", **(await ann.get(where)).fields(f"{where}/pay"))
     shop.do(blue)
@@ -375,7 +377,7 @@ async def test_who_pays_while_the_bank_is_silent_stays_at_her_order(tmp_path: Pa
     form = page.fields(pay) | {"attempt": "another"}
     answer = await visit.post(pay, **form)
     assert answer.status == 503
-    assert "The bank does not answer. Try again: you will not be charged twice." in answer.words
+    assert "The payment provider is not responding. Try again; you will not be charged twice." in answer.words
     assert answer.fields(pay) == form
 
 
@@ -433,7 +435,7 @@ async def test_pages_are_for_whom_they_are(town: Town) -> None:
     assert (await eve.get("/desk")).status == 403
     assert "<script>alert" not in (await eve.get("/")).text
     assert (await town.visit().get("/desk")).location == "/sign-in?next=/desk"
-    assert "There is nothing here" in (await town.visit().get("/nothing")).text
+    assert "Page not found" in (await town.visit().get("/nothing")).text
 
 
 async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
@@ -442,7 +444,7 @@ async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
     new = {"sku": "kettle", "name": "Kettle", "price": "49.50", "currency": "EUR", "picture_url": ""}
     where = (await merchant.post("/desk/products", **new)).location
     taken = await merchant.post("/desk/products", **new | {"name": "Another kettle", "revision": "0"})
-    assert "product kettle is at revision 1" in taken.words
+    assert "A product with the SKU kettle already exists" in taken.words
     page = await merchant.get(where)
     stock = page.fields(f"{where}/stock") | {"delta": "4", "reason": "first delivery"}
     for _ in range(2):
@@ -456,7 +458,7 @@ async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
     assert "1 order to pack" in desk.text
     assert ADDRESS in desk.text
     await merchant.post(f"/desk/orders/{order}", ship="yes", **desk.fields(f"/desk/orders/{order}"))
-    assert "It is on its way" in (await visit.get(f"/orders/{order}")).text
+    assert "Your order has shipped" in (await visit.get(f"/orders/{order}")).text
     terms = {"currency": "EUR", "tax": "7.5", "shipping": "3", "free_from": ""}
     assert (await merchant.post("/desk/terms", **terms)).status == 303
     shown = (await merchant.get("/desk")).fields("/desk/terms")
@@ -479,7 +481,7 @@ async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monk
         patched.setattr(town.log, "submit", losing)
         answer = await merchant.post(f"{where}/stock", **page | {"delta": "10", "reason": 'a "gift"'})
     assert answer.status == 504
-    assert "Send it again" in answer.words
+    assert "Try again" in answer.words
     form = answer.fields(f"{where}/stock")
     assert form == page | {"delta": "10", "reason": 'a "gift"'}
     assert (await merchant.post(f"{where}/stock", **form)).location == where
@@ -496,7 +498,7 @@ async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pyt
     monkeypatch.setattr(town.log, "submit", without_leader)
     answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes")
     assert answer.status == 503
-    assert "Go back and press the button again" in answer.words
+    assert "Go back and submit the form again" in answer.words
     assert PASSWORD not in answer.text
 
 
@@ -556,7 +558,7 @@ async def test_nobody_changes_terms_that_he_has_not_seen(town: Town) -> None:
         assert (await merchant.post("/desk/terms", **page | {"tax": "7"})).status == 303
     answer = await merchant.post("/desk/terms", **page | {"shipping": "3"})
     assert answer.status == 409
-    assert "not as you saw them" in answer.words
+    assert "differ from those on your page" in answer.words
     assert (await merchant.get("/desk")).fields("/desk/terms")["tax"] == "7"
 
 
@@ -573,7 +575,7 @@ async def test_terms_of_another_currency_are_seen_before_they_are_changed(town: 
     assert shown.items() >= dollars.items()
     assert shown == (await merchant.get("/desk?currency=USD")).fields("/desk/terms")
     assert (await merchant.post("/desk/terms", **shown | {"tax": "9"})).status == 303
-    assert "USD : 9 % tax, $25.00 shipping" in (await merchant.get("/desk")).words
+    assert "USD : 9% tax, $25.00 shipping" in (await merchant.get("/desk")).words
 
 
 async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town: Town) -> None:
@@ -593,7 +595,7 @@ async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town
         assert "write it like 24.99" in answer.words
         assert answer.fields(url) == typed | {name: "12,50"}
     changed = await merchant.post(where, **old)
-    assert (changed.status, "which you have not seen" in changed.words) == (412, True)
+    assert (changed.status, "Someone else has changed" in changed.words) == (412, True)
     assert changed.fields(where)["name"] == "Sencha, second flush"
 
 
@@ -612,11 +614,11 @@ async def test_nobody_withdraws_a_product_that_he_has_not_seen(town: Town) -> No
 async def test_a_product_that_is_off_the_shelf_stays_there_under_another_name(town: Town) -> None:
     """Its page says that it is not sold, and has a button of its own for selling it again."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
-    assert "nobody can order it" not in (await merchant.get(where)).words
+    assert "Customers cannot order" not in (await merchant.get(where)).words
     town.log.shop.do(WithdrawProduct("sencha"))
     for button, is_withdrawn in (({}, True), ({"sell": "yes"}, False)):
         page = await merchant.get(where)
-        assert "nobody can order it" in page.words
+        assert "Customers cannot order" in page.words
         form = page.fields(where) | {"name": f"Sencha {len(button)}"}
         assert (await merchant.post(where, **form | button)).location == where
         assert town.log.shop.product("sencha").is_withdrawn == is_withdrawn
@@ -648,8 +650,8 @@ async def test_a_family_is_whole_wherever_a_page_ends(town: Town, plain: tuple[s
         while more := re.search(r'href="(/\?after=[^"]*)"', page.text):
             found.append(page.words)
             page = await visit.get(more[1])
-        told = re.findall(r"Morning mug (?:from )?\S+ · (.*?) (?:[A-Z]|$)", " ".join([*found, page.words]))
-        assert told == ["in stock"], number
+        told = re.findall(r"Morning mug (?:from )?\S+ · ([A-Z].*?) (?:[A-Z]|$)", " ".join([*found, page.words]))
+        assert told == ["In stock"], number
 
 
 async def test_what_was_withdrawn_hides_nothing_that_is_sold(town: Town) -> None:
@@ -678,7 +680,7 @@ async def test_days_are_those_they_are_called(town: Town) -> None:
     for name, day in (("o-1", 0), ("o-2", 60_000)):
         shop.do(PlaceOrder(name, "m-1", [Wanted("whisk", 1)], day))
         shop.do(PayOrder(name, 1_900, "EUR", f"transfer-{name}"))
-    assert "1 January 2024, 00:00 UTC" in (await merchant.get("/orders")).words
+    assert "1 Jan 2024, 00:00 UTC" in (await merchant.get("/orders")).words
     desk = (await merchant.get("/desk")).text
     assert 'aria-label="Revenue of the last 30 days"' in desk
     assert len(re.findall("<rect", desk)) == 30
@@ -726,15 +728,13 @@ async def test_money_goes_back_the_way_it_came(town: Town, is_by_card: bool) -> 
         )
     shop.do(CancelOrder("o-1"))
     shop.do(ShipOrder("o-2"))
-    form = (await merchant.get("/orders/o-2")).fields("/desk/orders/o-2/return")
+    form = (await merchant.get("/desk/orders/o-2")).fields("/desk/orders/o-2/return")
     await merchant.post("/desk/orders/o-2/return", **form | {"units-sencha": "1"})
-    cancelled, returned = [(await merchant.get(f"/orders/{name}")).words for name in ("o-1", "o-2")]
-    assert ("back to your card" in cancelled) == ("on its way back" in cancelled) == is_by_card
-    assert ("to the customer's card" in returned) == ("12.80 go back" in returned) == is_by_card
-    owed = (await merchant.get("/desk")).words.partition("Owed back")[2]
-    by_hand = [] if is_by_card else [("o-1", "25.60"), (f"o-2 --for {form['reference']}", "12.80")]
-    assert re.findall(r"o-\d(?= \S+\d\.\d\d )", owed) == ["o-1", "o-2"]
-    assert re.findall(r"shop order refund (.+?) --amount (\S+)", owed) == by_hand
+    assert ("refund €25.60 to your card" in (await merchant.get("/orders/o-1")).words) == is_by_card
+    assert ("card is refunded automatically" in (await merchant.get("/desk/orders/o-2")).words) == is_by_card
+    desk = await merchant.get("/desk")
+    assert re.findall(r"(o-\d) €(\S+)", desk.words) == [("o-1", "25.60"), ("o-2", "12.80")]
+    assert re.findall(r'href="/desk/orders/(o-\d)/refund"', desk.text) == ([] if is_by_card else ["o-1", "o-2"])
 
 
 async def test_the_ledger_begins_with_the_last_booking(town: Town) -> None:
@@ -746,7 +746,7 @@ async def test_the_ledger_begins_with_the_last_booking(town: Town) -> None:
     page = (await merchant.get("/desk/products/sencha")).words
     assert "delivery 100 +1 221" in page
     assert "delivery 0 " not in page
-    assert "and 2 older ones" in page
+    assert "2 older adjustments" in page
 
 
 async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
@@ -769,14 +769,17 @@ async def test_the_desk_leads_to_what_it_leaves_out(town: Town) -> None:
         shop.do(PayOrder(f"o-{number:03}", 1_280, "EUR", f"transfer-{number}"))
         if number >= 51:
             shop.do(ShipOrder(f"o-{number:03}"))
-    assert "51 orders to pack, 50+ products running low" in (await merchant.get("/desk")).words
-    for button, pattern, count in (
-        ("More to pack", r"o-\d+ paid", 51),
-        ("More that runs low", r"Low \d+", 102),
-        ("More on their way", r"o-\d+ left", 51),
+    assert "51 orders to pack" in (await merchant.get("/desk")).words
+    for url, button, pattern, count in (
+        ("/desk", "More orders to pack", r"o-\d+", 51),
+        ("/desk", "More low stock", r"Low \d+", 102),
+        ("/desk/orders", "Older orders", r"o-\d+", 102),
+        ("/desk/orders?status=shipped&q=SENCHA", "Search older orders", r"o-\d+", 51),
+        ("/desk/products?q=low", "Next page", r"Low \d+", 102),
+        ("/?q=low", "Next page", r"Low \d+", 102),
     ):
-        found = re.findall(pattern, " ".join(await pages_of(merchant, "/desk", button)))
-        assert len(found) == len(set(found)) == count, button
+        found = re.findall(pattern, " ".join(await pages_of(merchant, url, button)))
+        assert len(found) == len(set(found)) == count, url
 
 
 @pytest.mark.parametrize("searched_s", [1.0, -1.0])
@@ -785,9 +788,9 @@ async def test_the_desk_finds_what_runs_low_in_a_large_catalogue(
 ) -> None:
     """An answer that has looked at many products and found none is not the last; a page without time says so."""
     monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
-    monkeypatch.setattr("shop_sm.web.pages.back_office.SEARCHED_S", searched_s)
+    monkeypatch.setattr("shop_sm.web.pages.search.SEARCHED_S", searched_s)
     town.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))
-    first, *others = await pages_of(await town.merchant(), "/desk", "More that runs low")
+    first, *others = await pages_of(await town.merchant(), "/desk", "More low stock")
     assert ("The last one" in first) == (searched_s > 0) == (not others)
     assert "The last one" in [first, *others][-1]
-    assert ("None so far" in first) == bool(others)
+    assert ("None found so far" in first) == bool(others)

@@ -111,8 +111,8 @@ async def test_what_was_cancelled_is_not_packed(town: Town) -> None:
     assert "1 x Sencha" in desk
     assert "x Side-handled teapot" not in desk
     page = (await ann.get(where.removeprefix("/api"))).words
-    assert "1 x €12.80, 1 cancelled €12.80" in page
-    assert "0 x €58.00, 1 cancelled €0.00" in page
+    assert "1 x €12.80 (2 ordered) SKU sencha €12.80" in page
+    assert "0 x €58.00 (1 ordered) SKU kyusu €0.00" in page
     lines = (await ann.get(where)).json["lines"]
     assert [(line["quantity"], line["cancelled"]) for line in lines] == [(2, 1), (1, 1)]
 
@@ -240,7 +240,9 @@ async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: 
     ):
         shop.do(command)
     ann = await town.customer()
-    where = (await ann.send("POST", "/api/orders", json={"lines": [{"sku": "gift", "quantity": 1}]})).location
+    where = (
+        await ann.send("POST", "/api/orders", json={"lines": [{"sku": "gift", "quantity": 1}], "ship_to": "Totnes"})
+    ).location
     page = where.removeprefix("/api")
     form = (await ann.get(page)).fields(f"{page}/pay")
     assert "card" not in form
@@ -252,7 +254,7 @@ async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: 
     assert (await ann.send("POST", f"{there}/payment", json=CARD)).json["status"] == "paid"
     await cancel(ann, there, gift=1)
     await settle(town)
-    assert "Cancelled You have not been charged" in (await ann.get(page)).words
+    assert "Order cancelled You have not been charged" in (await ann.get(page)).words
     assert (await ann.get(where)).json["status"] == "refunded"
     assert shop.totals().currencies[0].revenue_minor == 1_280
     assert (await ann.get(there)).json["status"] == "paid"
@@ -267,7 +269,7 @@ async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town
     assert (await merchant.send("POST", f"{where}/return", json=TWO_THINGS["lines"])).status >= 400
     await merchant.send("POST", f"{where}/shipment")
     before = town.log.shop.stock("sencha")
-    assert "came back" not in (await ann.get(page)).words
+    assert "returned" not in (await ann.get(page)).words
     form = (await merchant.get(page)).fields(f"/desk{page}/return")
     for units, told in (
         ("0", "Enter how many items were returned"),
@@ -278,7 +280,7 @@ async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town
     for _ in range(2):
         assert (await merchant.post(f"/desk{page}/return", **form)).location == page
     assert town.log.shop.stock("sencha") == (before[0] + 1, before[1], before[2] - 1)
-    assert "1 came back" in (await ann.get(page)).words
+    assert "1 item returned" in (await ann.get(page)).words
     assert (await ann.post(f"/desk{page}/return", **form)).status in (403, 404)
     assert town.log.shop.violations() == []
 
@@ -293,7 +295,7 @@ async def test_two_at_the_desk_take_a_parcel_back_once(town: Town) -> None:
     assert (await merchant.post(f"/desk{page}/return", **first | {"units-sencha": "1"})).location == page
     answer = await merchant.post(f"/desk{page}/return", **second | {"units-sencha": "1"})
     assert answer.status == 409
-    assert "has 2 pieces, not 3" in answer.words
+    assert "now has 2 items" in answer.words
     back = {"lines": [{"sku": "sencha", "quantity": 1}], "reference": "x", "units": 3}
     assert (await merchant.send("POST", f"{where}/return", json=back)).json["code"] == "UnitsDiffer"
     assert (await ann.get(where)).json["units"] == 2
@@ -338,7 +340,7 @@ async def test_a_parcel_of_which_a_part_was_cancelled_is_packed_anew(town: Town)
     await cancel(ann, order, kyusu=1)
     answer = await merchant.post(where, ship="yes", **page)
     assert answer.status == 409
-    assert "has 2 pieces, not 3. Nothing was recorded" in answer.words
+    assert "now has 2 items. Nothing was saved" in answer.words
     assert (await merchant.send("POST", f"{order}/shipment?units=3")).json["code"] == "UnitsDiffer"
     assert (await ann.get(order)).json["status"] == "paid"
     assert (await merchant.post(where, ship="yes", **answer.fields(where))).location == "/desk"
@@ -376,7 +378,7 @@ async def test_money_that_came_too_late_is_not_called_a_cancellation(town: Town)
     form = (await ann.get(where)).fields(f"{where}/pay")
     town.log.shop.now_ms += 3_600_000
     page = (await ann.get((await ann.post(f"{where}/pay", **form)).location)).words
-    assert page.startswith("Your payment came too late; your money went back")
+    assert page.startswith("Order refunded Your payment arrived after the order was closed")
 
 
 async def test_a_large_basket_is_shown_as_fast_as_a_small_one(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from http.cookies import SimpleCookie
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import unquote, urlencode, urlsplit
 
 import anyio
 from argon2 import PasswordHasher
@@ -26,7 +26,9 @@ from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.event_feed import Feed
 from shop_sm.web.services.payments import PaymentProvider, TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
+from shop_sm.web.services.shop_version import ShopVersion
 from tests.unit.shop_sm.memory_log import MemoryLog
+from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
 QUICK = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
 PASSWORD = "correct horse"
@@ -142,7 +144,7 @@ def _scope(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
     return {
         "type": "http",
         "method": method,
-        "path": parts.path,
+        "path": unquote(parts.path),
         "raw_path": parts.path.encode(),
         "query_string": parts.query.encode(),
         "headers": [
@@ -192,8 +194,10 @@ class Town:
         return {one["reference"] for one in map(json.loads, lines) if one["what"] == what}
 
 
-async def open_town(folder: Path, trouble: float = 0.0, provider: PaymentProvider | None = None) -> Town:
-    log = MemoryLog()
+async def open_town(
+    folder: Path, trouble: float = 0.0, provider: PaymentProvider | None = None, version: int = 2
+) -> Town:
+    log = MemoryLog(ShopUnderTest(version=version))
     shop = RetryingShop(log)
     await load_demo_catalogue(shop)
     log.trouble = trouble
@@ -202,4 +206,6 @@ async def open_town(folder: Path, trouble: float = 0.0, provider: PaymentProvide
     authenticator = Authenticator(shop, "a secret of this test")
     authenticator.hasher = QUICK
     feed = Feed(shop, provider)
-    return Town(log, web_app(Service(shop, authenticator, provider), feed, is_https=False), ledger, feed)
+    return Town(
+        log, web_app(Service(shop, authenticator, provider, ShopVersion(version)), feed, is_https=False), ledger, feed
+    )

@@ -1,0 +1,154 @@
+"""The merchant's order list and actions: shipping, returns and refunds.
+
+A GET of an action that moves money shows the amount and asks for confirmation. The POST to the same path performs it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from starlette.responses import Response
+
+from shop_sm import answers, queries
+from shop_sm.commands import (
+    DeliverOrder,
+    RefundLines,
+    RefundOrder,
+    RefundShipping,
+    ReturnLines,
+    ShipOrder,
+    SingleCommand,
+    Wanted,
+)
+from shop_sm.model.pricing import price_of, with_tax
+from shop_sm.model.records import Line
+from shop_sm.order_status import Status
+from shop_sm.results import InvalidField, Refusal, TransitionRefused
+from shop_sm.web.api.schemas import STATUS_NAMES
+from shop_sm.web.forms import parse_hidden, parse_quantity, parse_seen
+from shop_sm.web.services.idempotent_transitions import refusal_of
+from shop_sm.web.services.payments import SHIPPING_REFERENCE
+from shop_sm.web.services.retrying_client import WITHIN_S
+from shop_sm.web.urls import segment
+
+from .back_office import desk
+from .rendering import View
+from .search import collect
+from .storefront import confirm, next_path, order_path, own_order, refund_words, show_order
+from .wording import counted, explain, money
+
+ORDERS_A_PAGE = 50
+NO_RETURN = "Enter how many items were returned. Nothing was saved."
+TOO_MANY = "More items were returned than were shipped. Nothing was saved."
+
+
+async def list_orders(view: View) -> Response:
+    """List all orders, newest first. The query string selects by ``status`` and text (``q``), or by ``customer``."""
+    status = next((one for one, name in STATUS_NAMES.items() if name == view.query("status")), None)
+    text, customer, cursor = view.query("q").strip(), view.query("customer"), view.cursor("cursor")
+    # A search may not reach an old order in time, so an exact order number is looked up first.
+    exact = await view.service.shop.ask(queries.OrderQuery(text), within_s=WITHIN_S) if text else None
+    first = [exact] if isinstance(exact, answers.OrderAnswer) and status in (None, exact.status) else []
+
+    async def fetch(cursor: bytes, count: int) -> tuple[list[answers.OrderAnswer], bytes]:
+        query: queries.Query = queries.OrdersQuery(status, text, cursor, count)
+        if customer:
+            query = queries.CustomerOrdersQuery(customer, cursor, count)
+        page = await view.ask(query, answers.OrdersPage)
+        return [order for order in page.orders if not first or order.order != text], page.next_cursor
+
+    orders, more = await collect(fetch, cursor, ORDERS_A_PAGE)
+    orders = orders if cursor else first + orders
+    return await view.page("desk_orders.html", orders=orders, more=view.next_page("cursor", more.hex()))
+
+
+async def advance(view: View) -> Response:
+    """Mark an order as shipped or delivered, idempotently. Refuse to ship if its item count changed during packing."""
+    order, back = view.parameter("order"), view.form.get("next")
+    is_shipping = "ship" in view.form
+    step = ShipOrder(order, parse_hidden(view.form.get("units", ""))) if is_shipping else DeliverOrder(order)
+    refusal = refusal_of(step, await view.run(step))
+    if refusal is None:
+        return view.go(
+            next_path(back or "/desk"), f"Order {order} marked as {'shipped' if is_shipping else 'delivered'}."
+        )
+    trouble = explain(refusal)
+    if isinstance(refusal, TransitionRefused) and refusal.status in (Status.REFUND_DUE, Status.REFUNDED):
+        trouble = f"Order {order} was cancelled: do not ship it."
+    return await (show_order if back else desk)(view, 409, trouble)
+
+
+def returned_units(form: Mapping[str, str]) -> dict[str, int]:
+    """Return the quantities in the return form's ``units-SKU`` fields, without the zeros."""
+    typed = {name.removeprefix("units-"): text for name, text in form.items() if name.startswith("units-")}
+    return {sku: units for sku, text in typed.items() if (units := parse_quantity(text or "0"))}
+
+
+async def confirm_return(view: View) -> Response:
+    order = await own_order(view)
+    fields = {name: text for name, text in view.request.query_params.items() if name.startswith(("units", "reference"))}
+    returned = returned_units(fields)
+    left = [units - returned.get(line.sku, 0) for line, units in order.lines_left]
+    if not returned or min(left) < 0:
+        return await show_order(view, 422, TOO_MANY if returned else NO_RETURN)
+    lines = [Line(line.sku, line.quantity, line.price_minor) for line in order.lines]
+    minor = order.total_minor - price_of(lines, left, order.tax_ppm, order.shipping_minor)
+    text = f"{counted(sum(returned.values()), 'item')} will be restocked. {refund_words(view, order, minor)}"
+    fields["next"] = order_path(view)
+    return await confirm(view, "Confirm return", text, f"Refund {money(minor, order.currency)}", fields)
+
+
+async def take_back(view: View) -> Response:
+    """Record returned goods.
+
+    The form carries a reference, so a double click records one return. It also carries the order's unit count, so goods
+    that another user has recorded meanwhile are not returned twice.
+    """
+    order, form = view.parameter("order"), view.form
+    lines = [Wanted(sku, units) for sku, units in returned_units(form).items()]
+    if not lines:
+        return await show_order(view, 422, NO_RETURN)
+    seen = parse_seen(form, "units")
+    result = await view.run(ReturnLines(order, form.get("reference", ""), lines, tells_kinds=True, units=seen))
+    if isinstance(result, Refusal):
+        is_too_many = isinstance(result, InvalidField) and result.field == "lines"
+        return await show_order(view, 409, TOO_MANY if is_too_many else explain(result))
+    return view.go(next_path(form.get("next", f"/orders/{segment(order)}")), "Return recorded.")
+
+
+async def confirm_shipping_refund(view: View) -> Response:
+    order = await own_order(view)
+    minor = with_tax(order.shipping_minor, order.tax_ppm)
+    if not minor:
+        return view.go(order_path(view))
+    button = f"Refund {money(minor, order.currency)}"
+    return await confirm(view, "Refund shipping?", refund_words(view, order, minor), button)
+
+
+async def refund_shipping(view: View) -> Response:
+    result = await view.run(RefundShipping(view.parameter("order"), SHIPPING_REFERENCE))
+    if isinstance(result, Refusal):
+        return await show_order(view, 409, explain(result))
+    return view.go(order_path(view), "Shipping refund recorded.")
+
+
+async def confirm_manual_refund(view: View) -> Response:
+    order = await own_order(view)
+    if not order.owed_minor:
+        return view.go(order_path(view))
+    text = f"This sends no money. Confirm only if you have paid {money(order.owed_minor, order.currency)} back."
+    return await confirm(view, "Mark as refunded?", text, "Mark as refunded", {"owed": order.owed_minor})
+
+
+async def record_manual_refund(view: View) -> Response:
+    """Record that the merchant has paid back what is owed, unless that amount has changed since the confirmation."""
+    order = await own_order(view)
+    if order.owed_minor not in (0, parse_hidden(view.form.get("owed", ""))):
+        return await show_order(view, 409, "The amount to refund has changed. Nothing was saved.")
+    steps: list[SingleCommand] = [
+        RefundLines(order.order, part.reference)
+        for part in order.cancellations
+        if part.is_owed and not part.refunded_ms
+    ]
+    await view.run_batch(steps + [RefundOrder(order.order)] * (order.status is Status.REFUND_DUE))
+    return view.go(order_path(view), "Refund recorded.")

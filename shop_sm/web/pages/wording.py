@@ -1,0 +1,105 @@
+"""The pages' words for amounts, times, statuses and refusals."""
+
+from __future__ import annotations
+
+import datetime
+
+from markupsafe import Markup
+
+from shop_sm import results
+from shop_sm.answers import NotFound, OrderAnswer, ProductAnswer
+from shop_sm.limits import ADJUSTMENT_MAX
+from shop_sm.model.money import format_money
+from shop_sm.model.validation import normalize_name
+from shop_sm.order_status import Status
+
+STATUS_WORDS = {
+    Status.PLACED: "Awaiting payment",
+    Status.PAID: "Paid",
+    Status.SHIPPED: "Shipped",
+    Status.DELIVERED: "Delivered",
+    Status.CANCELLED: "Cancelled",
+    Status.EXPIRED: "Expired",
+    Status.REFUND_DUE: "Refund pending",
+    Status.REFUNDED: "Refunded",
+}
+INVALID_FIELDS = {
+    "sku": "A new SKU may have up to 64 letters, digits and . _ ~ : @ + -, and must start with a letter or a digit.",
+    "name": "The name is too long.",
+    "price_minor": "The price is too high.",
+    "picture_url": "The image URL is too long.",
+    "currency": "Enter a three-letter currency code, such as EUR.",
+    "tax_ppm": "The tax rate must be between 0 and 100%.",
+    "shipping_minor": "The shipping rate is too high.",
+    "free_from_minor": "The free shipping threshold is too high.",
+    "delta": f"The quantity must not be 0, and at most {ADJUSTMENT_MAX:,}.",
+    "reason": "The reason is too long.",
+    "cart": "Your cart is full. Remove an item first.",
+    "reference": "The form is incomplete. Reload the page and try again.",
+}
+"""The message for each command field that a form can get wrong. People never see the fields' own names."""
+
+
+def money(minor: int, currency: str) -> str:
+    """Format an amount with a currency symbol for EUR, USD and GBP, or with the currency code otherwise."""
+    amount, _, code = format_money(abs(minor), currency).partition(" ")
+    symbol = {"EUR": "€", "USD": "$", "GBP": "£"}.get(code)
+    return "-" * (minor < 0) + (f"{symbol}{amount}" if symbol else f"{amount} {code}")
+
+
+def counted(count: int, noun: str) -> str:
+    """Format a count with its noun: ``1 order``, ``1,200 orders``."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def moment(at_ms: int) -> Markup:
+    """Render a time in UTC. The pages' script converts it to the browser's time zone."""
+    at = datetime.datetime.fromtimestamp(at_ms // 1000, datetime.UTC)
+    return Markup(f'<time datetime="{at.isoformat()}">{at.day} {at:%b %Y, %H:%M} UTC</time>')
+
+
+def order_date(order: OrderAnswer) -> str:
+    """Render when an order was placed. An imported order shows the date that its file gave, in every time zone."""
+    if not order.is_imported:
+        return moment(order.placed_ms)
+    day = datetime.date(1970, 1, 1) + datetime.timedelta(days=order.booked_day)
+    return f"{day.day} {day:%b %Y}"
+
+
+def called(product: ProductAnswer) -> str:
+    """Return a product's name for use as link text, or its SKU if the name has no visible characters."""
+    return product.name if normalize_name(product.name) else product.sku
+
+
+def status_of(order: OrderAnswer) -> str:
+    """Return an order's status for display. The shop stores a complete return and a credit note as shipped orders."""
+    if order.total_minor < 0:
+        return "Credit note"
+    return "Returned" if order.cancellations and not order.units else STATUS_WORDS[order.status]
+
+
+def explain(refusal: results.Refusal | NotFound) -> str:
+    """Return a refusal as a message for a shopper or a merchant."""
+    match refusal:
+        case results.InvalidField(field=field) if field in INVALID_FIELDS:
+            return INVALID_FIELDS[field]
+        case results.TransitionRefused(order=order, status=status):
+            return f"The status of order {order} is “{STATUS_WORDS[status]}”, so this is not possible."
+        case results.UnitsDiffer(order=order, expected=expected):
+            return f"Order {order} has changed and now has {counted(expected, 'item')}. Nothing was saved."
+        case results.WrongAmount(expected_minor=minor, currency=currency):
+            return f"The order total has changed to {money(minor, currency)}."
+        case results.OutOfStock(on_hand=on_hand):
+            return f"You cannot remove more than the {counted(on_hand, 'unit')} in stock."
+        case results.ProductChanged():
+            return "Someone else has changed this product, so nothing was saved. Review it and try again."
+        case results.TermsDiffer(currency=currency):
+            return f"The {currency} settings differ from those on your page, so nothing was saved. Review them below."
+        case results.AdjustmentDiffers() | results.CancellationDiffers():
+            return "This form was already submitted with other values, so nothing was saved. Please enter them again."
+        case results.NothingOwed():
+            return "There is nothing left to refund."
+        case results.AlreadyPaid():
+            return "This order has already been paid."
+    text = str(refusal)
+    return f"{text[0].upper()}{text[1:]}."

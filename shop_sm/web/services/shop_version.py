@@ -1,0 +1,48 @@
+"""Track which version of the state machine is in force, and expire orders while it is version 1."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+import anyio
+import attrs
+
+from replog import Client
+from replog.errors import ReplogError
+from shop_sm.answers import OrdersPage
+from shop_sm.commands import ExpireOrders
+from shop_sm.order_status import Status
+from shop_sm.queries import StatusOrdersQuery
+from shop_sm.replicas import active_version
+from shop_sm.results import OrdersExpired
+
+from .retrying_client import WITHIN_S, RetryingShop
+
+CHECK_INTERVAL_S = 5.0
+
+
+@attrs.define
+class ShopVersion:
+    """The version in force, as last seen. The pages offer only the commands that it has."""
+
+    active: int = 1
+
+    async def follow(self, log: Client, shop: RetryingShop) -> None:
+        """Expire overdue orders until version 2 is in force. From then on, the shop's timer does that."""
+        while True:
+            with suppress(ReplogError):
+                self.active = await active_version(log)
+                if self.active >= 2:
+                    return
+                await expire_overdue(shop)
+            await anyio.sleep(CHECK_INTERVAL_S)
+
+
+async def expire_overdue(shop: RetryingShop) -> None:
+    """Expire the overdue orders. Version 1 acts only on commands, so an idle shop would reserve their stock forever."""
+    soonest = await shop.ask(StatusOrdersQuery(Status.PLACED, b"", 1), within_s=WITHIN_S, consistency="stale")
+    is_more = isinstance(soonest, OrdersPage) and any(one.due_ms <= time.time() * 1000 for one in soonest.orders)
+    while is_more:
+        expired = await shop.run(ExpireOrders(), within_s=WITHIN_S)
+        is_more = isinstance(expired, OrdersExpired) and expired.is_more

@@ -19,6 +19,7 @@ from .apply.outcomes import Replies, SessionOpened
 from .apply.submissions import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
 from .apply.versions import NEWEST_CLUSTER_VERSION
 from .client.call import Receipt
+from .client.core.reads import Answer
 from .client.typed_calls import BlockingCalls
 from .errors import CommandFailed, error_text
 from .paxos.ballot import Slot
@@ -139,6 +140,10 @@ class Sandbox(BlockingCalls):
         except Exception as error:
             text = error_text(error).decode()
             raise CommandFailed(f"the query failed: {text}", text=text) from error
+
+    def read(self, request: bytes, **options: object) -> Answer:
+        """Run a query like ``query``, and also return the last applied slot."""
+        return Answer(self.query(request), self._applier.applied_through)
 
     def advance(self, duration: timedelta) -> None:
         """Move log time forward, and run each timer at its own time, including those that other timers set.

@@ -19,7 +19,7 @@ _R = TypeVar("_R")
 
 
 class AsyncCalls:
-    """Adds ``call`` to a class that has async ``submit`` and ``query`` methods."""
+    """Adds ``call`` to a class that has async ``submit``, ``query`` and ``read`` methods."""
 
     @overload
     async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
@@ -46,6 +46,33 @@ class AsyncCalls:
         request = codec.encode_call(args, kwargs)
         return codec.decode_reply((await self.submit(request)).reply if codec.is_command else await self.query(request))
 
+    @overload
+    async def call_with_slot(
+        self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> tuple[_R, int]: ...
+    @overload
+    async def call_with_slot(
+        self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> tuple[_R, int]: ...
+    async def call_with_slot(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Run a command or query like ``call``, and return its result together with a slot.
+
+        The slot is the one that ran the command, or the last one that the query saw. A stale query with that
+        ``min_slot`` sees at least the same state, on any node.
+
+        Args:
+            method: The method, as for ``call``.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments.
+        """
+        codec = method_of(method)
+        request = codec.encode_call(args, kwargs)
+        if codec.is_command:
+            receipt = await self.submit(request)
+            return codec.decode_reply(receipt.reply), receipt.slot
+        answer = await self.read(request)
+        return codec.decode_reply(answer.reply), answer.applied_through
+
     def with_options(
         self,
         *,
@@ -64,7 +91,7 @@ class AsyncCalls:
 
 
 class BlockingCalls:
-    """Adds ``call`` to a class that has blocking ``submit`` and ``query`` methods."""
+    """Adds ``call`` to a class that has blocking ``submit``, ``query`` and ``read`` methods."""
 
     @overload
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R: ...
@@ -75,6 +102,22 @@ class BlockingCalls:
         codec = method_of(method)
         request = codec.encode_call(args, kwargs)
         return codec.decode_reply(self.submit(request).reply if codec.is_command else self.query(request))
+
+    @overload
+    def call_with_slot(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> tuple[_R, int]: ...
+    @overload
+    def call_with_slot(
+        self, method: Callable[Concatenate[_S, _P], _R], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> tuple[_R, int]: ...
+    def call_with_slot(self: Any, method: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Return the result of ``call`` together with its slot. See ``replog.Client.call_with_slot``."""
+        codec = method_of(method)
+        request = codec.encode_call(args, kwargs)
+        if codec.is_command:
+            receipt = self.submit(request)
+            return codec.decode_reply(receipt.reply), receipt.slot
+        answer = self.read(request)
+        return codec.decode_reply(answer.reply), answer.applied_through
 
     def with_options(
         self,
@@ -88,7 +131,7 @@ class BlockingCalls:
 
 
 class _View:
-    """The ``submit`` and ``query`` of a client or of another view, with options filled in."""
+    """The ``submit``, ``query`` and ``read`` of a client or of another view, with options filled in."""
 
     def __init__(self, client: Any, timeout: float | None, consistency: str | None, min_slot: int | None) -> None:
         if consistency not in (None, "linearizable", "stale"):
@@ -96,7 +139,9 @@ class _View:
         common = {} if timeout is None else {"timeout": timeout_checked(timeout)}
         reading = {"consistency": consistency, "min_slot": None if min_slot is None else min_slot_checked(min_slot)}
         self.submit = partial(client.submit, **common)
-        self.query = partial(client.query, **common, **{name: one for name, one in reading.items() if one is not None})
+        given = {name: one for name, one in reading.items() if one is not None}
+        self.query = partial(client.query, **common, **given)
+        self.read = partial(client.read, **common, **given)
 
 
 class ClientView(_View, AsyncCalls):

@@ -33,6 +33,8 @@ async def use(client: replog.Client) -> None:
     assert_type(await client.call(Flags.set, "dark", "on", expect=0), Flag)
     assert_type(await client.with_options(timeout=1, consistency="stale").call(Flags.get, "dark"), Flag | None)
     assert_type(await client.call(App.send, "dark"), int)
+    assert_type(await client.call_with_slot(App.send, "dark"), tuple[int, int])
+    assert_type(await client.call_with_slot(App.kv.get, "size"), tuple[int | None, int])
     assert_type(await client.call(App.kv.get, "size"), int | None)
     assert_type(await client.call(App.mail.take), Job[Flag] | None)
     await client.call(Store.kv.put, "size", [1])

@@ -90,8 +90,14 @@ def test_calls_and_a_typed_watch(library: str, endpoints: tuple[str, ...]) -> No
             assert await anext(watched) == (library, Flag("on", 1))
             await client.call(Flags.set, library, "off", ttl=timedelta(milliseconds=1))
             assert [await anext(watched), await anext(watched)] == [(library, Flag("off", 2)), (library, None)]
-        slot = (await client.read(b"\x92\xa8?methods\x80")).applied_through
-        assert await client.with_options(consistency="stale", min_slot=slot).call(Flags.get, library) is None
+        flag, slot = await client.call_with_slot(Flags.set, library, "again")
+        seen, seen_slot = await client.with_options(consistency="stale", min_slot=slot).call_with_slot(
+            Flags.get, library
+        )
+        assert seen == flag == Flag("again", 1)
+        assert seen_slot >= slot > 0
+        with pytest.raises(replog.Unavailable):
+            await client.with_options(consistency="stale", min_slot=10**9, timeout=0.1).call_with_slot(Flags.get, "")
         with pytest.raises(replog.Unavailable):
             await client.with_options(consistency="stale", min_slot=10**9).with_options(timeout=0.1).call(Flags.get, "")
 
@@ -100,7 +106,10 @@ def test_calls_and_a_typed_watch(library: str, endpoints: tuple[str, ...]) -> No
 
 def test_the_blocking_client_calls_and_watches(client: replog.blocking.Client) -> None:
     client.with_options(timeout=120).call(App.kv.put, "size/a", 1)
-    client.call(App.kv.put, "other", 2)
+    _, slot = client.call_with_slot(App.kv.put, "other", 2)
+    value, seen_slot = client.with_options(consistency="stale", min_slot=slot).call_with_slot(App.kv.get, "other")
+    assert value == 2
+    assert seen_slot >= slot > 0
     with client.watch(App.kv.under("size/")) as batches:
         assert [(change.key, change.value) for change in next(batches).changes] == [("size/a", 1)]
     with pytest.raises(ValueError, match="consistency"):

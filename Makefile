@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes fuzz fuzz-decoders coverage model edges web mutants bench-smoke bench map docs deployment drill lowest compat clean
+.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes fuzz fuzz-decoders coverage model edges web gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -70,6 +70,22 @@ edges: env  ## run the real commands with invalid arguments, environments, disks
 web: env  ## test the shop in Chromium and with schemathesis (several minutes)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-web.txt
 	$(BIN)/python -m pytest -q tests/system/web
+
+GATEWAY := tests/system/gateway
+gateway-test: .venv/.tooz .venv/.etcd  ## run tooz's tests and random requests against examples/etcd_gateway and against etcd; needs Debian
+	$(BIN)/python -m pytest -q -s $(GATEWAY)/check_tooz.py $(GATEWAY)/check_differential.py
+
+gateway-patroni: .venv/.postgresql  ## fail over PostgreSQL with Patroni on examples/etcd_gateway; needs Debian
+	$(BIN)/python -m pytest -q -s $(GATEWAY)/check_patroni.py
+
+.venv/.tooz: constraints-tooz.txt | env
+	$(PYTHON) -m venv --clear .venv/tooz
+	.venv/tooz/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-tooz.txt
+	touch $@
+
+.venv/.etcd .venv/.postgresql: .venv/.%: $(GATEWAY)/unpack.sh | env
+	$(GATEWAY)/unpack.sh $* .venv/$*
+	touch $@
 
 mutants: env  ## insert known bugs and require that a check catches each
 	$(BIN)/python -m tests.verification.mutants --kept .mutants

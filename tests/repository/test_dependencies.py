@@ -22,7 +22,7 @@ ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
     [
         ("replog", CORE + EXTRAS["otel"] + EXTRAS["pytest"] + EXTRAS["tls"]),
         ("shop_sm", CORE + EXTRAS["web"]),
-        ("examples", CORE + [text for text in GROUPS["dev"] if text.startswith("fastapi")]),
+        ("examples", CORE + EXTRAS["web"] + [text for text in GROUPS["dev"] if text.startswith("fastapi")]),
         ("bench", CORE + GROUPS["bench"]),
         ("tests", CORE + ALL_EXTRAS + ALL_GROUPS),
     ],

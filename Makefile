@@ -73,10 +73,10 @@ web: env  ## test the shop in Chromium and with schemathesis (several minutes)
 
 GATEWAY := tests/system/gateway
 gateway-test: .venv/.tooz .venv/.etcd  ## run tooz's tests and random requests against examples/etcd_gateway and against etcd; needs Debian
-	$(BIN)/python -m pytest -q -s $(GATEWAY)/check_tooz.py $(GATEWAY)/check_differential.py
+	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_tooz.py $(GATEWAY)/check_differential.py
 
 gateway-patroni: .venv/.postgresql  ## fail over PostgreSQL with Patroni on examples/etcd_gateway; needs Debian
-	$(BIN)/python -m pytest -q -s $(GATEWAY)/check_patroni.py
+	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_patroni.py
 
 .venv/.tooz: constraints-tooz.txt | env
 	$(PYTHON) -m venv --clear .venv/tooz

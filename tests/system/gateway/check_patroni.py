@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import pwd
+import re
 import secrets
 import shutil
 import subprocess
@@ -62,8 +63,10 @@ class Installation:
         pins = ROOT / "constraints-patroni.txt"
         pip = [sys.executable, "-m", "pip", "--python", self.python, "install", "--quiet", "--no-compile"]
         pip += ["--disable-pip-version-check", "--require-hashes"]
-        subprocess.run([*pip, "--constraint", pins, "setuptools"], check=True, umask=0o022)
-        subprocess.run([*pip, "--no-build-isolation", "--requirement", pins], check=True, umask=0o022)
+        build_pins = folder / "build.txt"  # python-etcd has no wheel, and pip would build it with any setuptools
+        build_pins.write_text(re.findall(r"^setuptools==.*\n(?: +--hash.*\n)+", pins.read_text(), re.MULTILINE)[0])
+        for requirements in (build_pins, pins):
+            subprocess.run([*pip, "--no-build-isolation", "--requirement", requirements], check=True, umask=0o022)
 
         tree = shutil.copytree(ROOT / ".venv/postgresql/usr", folder / "usr", symlinks=True)
         (self.bin,) = tree.glob("lib/postgresql/*/bin")

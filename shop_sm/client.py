@@ -14,7 +14,7 @@ from typing import Literal, Protocol, TypeVar
 
 import msgspec
 
-from replog.errors import ReplogError
+from replog.errors import CommandFailed, ReplogError
 
 from . import answers, commands, queries
 from .answers import Answer, InvalidQuery, NotFound
@@ -30,6 +30,7 @@ from .results import (
     CustomerRegistered,
     LinesCancelled,
     LinesRefunded,
+    NeedsUpgrade,
     OrderAdvanced,
     OrderPlaced,
     OrdersExpired,
@@ -247,6 +248,18 @@ class ShopClient:
 
     async def order(self, order: str) -> answers.OrderAnswer | NotFound:
         return found(await self.ask(queries.OrderQuery(order)), answers.OrderAnswer)
+
+    async def orders_by_id(self, orders: Sequence[str]) -> dict[str, answers.OrderAnswer]:
+        """Return those of up to 1,000 orders that exist, by ID."""
+        try:
+            known = page(await self.ask(queries.OrdersByIdQuery(list(orders))), answers.OrdersPage).orders
+        except CommandFailed:  # the replica runs release 0.1.0, which lacks the query
+            known = [one for order in orders if isinstance(one := await self.order(order), answers.OrderAnswer)]
+        return {order.order: order for order in known}
+
+    async def has_version_2(self) -> bool:
+        """Return whether version 2 of the shop is in force, by submitting a command that both versions refuse."""
+        return not isinstance(await self.run(commands.SetAddress("", "")), NeedsUpgrade)
 
     async def cart(self, customer: str) -> answers.CartAnswer | NotFound:
         """Return a customer's cart, priced with the current prices, tax and shipping."""

@@ -378,6 +378,10 @@ class ImportOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
         return goods_minor + self.shipping_minor + self.tax_minor - self.discount_minor - self.refunded_minor
 
     @property
+    def units(self) -> int:
+        return sum(line.quantity for line in self.lines)
+
+    @property
     def booked_day(self) -> int:
         """The order's date in its own time zone, in days since 1970-01-01."""
         return (self.placed_ms + self.utc_offset_min * 60_000) // 86_400_000

@@ -10,7 +10,9 @@ from replog.cli_kit import add_command, new_app, run
 
 GROUPS = {
     "product": ("Manage the catalogue.", {"put": "Add or change a product.", "list": "List products.",
-                                          "show": "Show one product.", "withdraw": "Stop selling a product."}),
+                                          "show": "Show one product.", "withdraw": "Stop selling a product.",
+                                          "import": "Import products from a CSV file.",
+                                          "export": "Write all products as CSV."}),
     "stock": ("Manage stock.", {"adjust": "Record goods received or lost.", "low": "List products with low stock."}),
     "customer": ("Manage customers.", {"add": "Register a customer.", "show": "Show one customer.",
                                        "password": "Change a password and end all sessions."}),
@@ -19,8 +21,10 @@ GROUPS = {
                                  "cancel": "Cancel an order and restock its goods.",
                                  "return": "Record a return of shipped goods.",
                                  "refund": "Record a refund.", "show": "Show one order.",
-                                 "list": "List orders by customer, status or refund due.",
-                                 "expire": "Expire orders that were not paid in time."}),
+                                 "list": "List orders by customer, status, refund due or search text.",
+                                 "expire": "Expire orders that were not paid in time.",
+                                 "import": "Import past orders from a CSV file.",
+                                 "export": "Write all orders as CSV."}),
 }  # fmt: skip
 WORDS = {
     "totals": "Show orders, units and revenue, in total or by day.",
@@ -45,7 +49,8 @@ def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
     for group, (summary, commands) in GROUPS.items():
         inner = new_app(group, summary)
         for word, text in commands.items():
-            add_command(inner, f"shop_sm.cli.{group}:{word}_{group}", word, text, tokens=tokens)
+            module = "files" if word in ("import", "export") else group
+            add_command(inner, f"shop_sm.cli.{module}:{word}_{group}", word, text, tokens=tokens)
         app.command(inner)
     for word, text in WORDS.items():
         add_command(app, f"shop_sm.cli.{word}:{word}", word, text, tokens=tokens)

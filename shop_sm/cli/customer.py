@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, note
+from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, TextError, Timeout, note, read_text
 from replog.errors import ConfigError
 from shop_sm.answers import CustomerAnswer, LoginAnswer, NotFound
 from shop_sm.client import ShopClient
@@ -122,8 +122,8 @@ def password_matches(password_hash: str, password: str) -> bool:
 def read_password(path: Path) -> str:
     """Read a password from a file's first line. Raises ``ConfigError`` if it is unreadable or has a bad length."""
     try:
-        text = path.read_text("utf-8")
-    except (OSError, UnicodeDecodeError) as error:
+        text = read_text(path)
+    except (OSError, TextError) as error:
         raise ConfigError(f"--password-file {path} can't be read: {error}") from None
     password = text.partition("\n")[0]
     if not PASSWORD_CHARS_MIN <= len(password) <= PASSWORD_CHARS_MAX:

@@ -1,9 +1,10 @@
-"""``shop load``: import a file of orders into the shop, with a progress bar. The import is resumable."""
+"""``shop load``: import a file in the format of the CDNOW data set, whose orders have no IDs and no products."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import anyio
 from cyclopts import Parameter
@@ -19,15 +20,24 @@ from replog.cli_kit import (
     note,
     print_json,
     print_text,
-    stderr_console,
 )
 from replog.errors import ConfigError
+from shop_sm.client import ShopClient
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import IDENTIFIER_WORDS, is_identifier
-from shop_sm.tools.cdnow_dataset import FileError, Import, KnownTotals, read_purchases, sample_file, totals_of
-from shop_sm.tools.importer import OUTSTANDING, WINDOW, Loader, Progress
+from shop_sm.tools.cdnow_dataset import CURRENCY, Import, read_purchases, sample_file
+from shop_sm.tools.csv_files.reader import Options, Reader
+from shop_sm.tools.importer import OUTSTANDING, OUTSTANDING_MAX, Loader, Progress
+from shop_sm.tools.order_import import Sums, Tally
 
-from .connection import open_shop
+from .connection import with_shop
+from .import_report import ProgressBar, reading
+from .output import counted
+
+DecimalMark = Annotated[Literal[".", ","] | None, Parameter(help="Needed only if the file does not show it.")]
+DateOrder = Annotated[
+    Literal["dmy", "mdy"] | None, Parameter(help="Day first or month first. Needed only if the file does not show it.")
+]
 
 NAME_CHARS_MAX = 40
 
@@ -37,37 +47,58 @@ def load(
     *,
     name: str = "",
     outstanding: Annotated[WholeNumber, Parameter(help="The number of orders in flight.")] = OUTSTANDING,
+    mark_delivered: bool = False,
+    decimal_mark: DecimalMark = None,
+    date_order: DateOrder = None,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """Place and pay each order in a file exactly once. After an interruption, run the command again to resume.
+    """Load each order of a CDNOW file exactly once. After an interruption, run the command again to resume.
+
+    Each line has a customer number, a date, a number of CDs and their value in dollars. If a line differs from an
+    earlier load, it is reported and nothing is written. For other files, use `shop order import`.
 
     Example: `shop load CDNOW_master.txt`
 
     Args:
         file: A CDNOW master or sample file. Defaults to the bundled sample.
         name: The prefix of the order IDs. Defaults to the file name. A different prefix creates new orders.
+        mark_delivered: Version 1 of the shop loads orders as paid, with a product for each price. Mark such orders as
+            delivered, which sends events, and withdraw those products.
     """
-    if not 0 < outstanding <= WINDOW:
-        raise ConfigError(f"--outstanding must be 1 to {WINDOW}, not {outstanding}")
-    imported = read_import(file, name)
-    loader, seconds = anyio.run(run, imported, endpoints, timeout, outstanding, backend="trio")
-    return report(imported, loader, seconds, as_json=json)
+    if not 0 < outstanding <= OUTSTANDING_MAX:
+        raise ConfigError(f"--outstanding must be 1 to {OUTSTANDING_MAX}, not {outstanding}")
+    reader = Reader(Options(decimal_mark=decimal_mark or "", date_order=date_order or ""))
+    imported = read_import(file, name, reader)
+
+    async def run(shop: ShopClient) -> tuple[Progress, Tally, float]:
+        begun_s = anyio.current_time()
+        with ProgressBar(len(imported.purchases)) as bar:
+            loader = Loader(
+                shop,
+                imported,
+                outstanding=outstanding,
+                watch=lambda progress: bar.reach("orders", progress.done),
+                as_history=True,
+            )
+            progress = await loader.load()
+            if mark_delivered and not progress.differences.count:
+                await loader.mark_delivered()
+            return progress, await loader.read_back(), anyio.current_time() - begun_s
+
+    return report(imported.name, reader.findings.notes(), *with_shop(endpoints, timeout, run), as_json=json)
 
 
-def read_import(file: Path | None, name: str = "") -> Import:
+def read_import(file: Path | None, name: str = "", reader: Reader | None = None) -> Import:
     """Read a CDNOW order file and prepare its import, with ``name`` as the prefix of the order IDs.
 
     Raises ``ConfigError`` if the file or the prefix is invalid.
     """
-    try:
-        if file is None:
-            with sample_file() as sample:
-                return Import(checked_name(name or sample.stem), read_purchases(sample))
-        return Import(checked_name(name or file.stem), read_purchases(file))
-    except (FileError, UnicodeDecodeError) as error:
-        raise ConfigError(f"cannot import {file or 'the sample'}: {error}") from None
+    with sample_file() if file is None else nullcontext(file) as path:
+        name = checked_name(name or path.stem)
+        with reading(path):
+            return Import(name, read_purchases(path, reader))
 
 
 def checked_name(name: str) -> str:
@@ -79,69 +110,45 @@ def checked_name(name: str) -> str:
     return name
 
 
-async def run(
-    imported: Import, endpoints: tuple[str, ...], timeout_s: float, outstanding: int
-) -> tuple[Progress, float]:
-    from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeRemainingColumn
-    from rich.progress import Progress as Bar
-
-    begun_s = anyio.current_time()
-    columns = (
-        TextColumn("orders"),
-        BarColumn(),
-        MofNCompleteColumn(),
-        TimeRemainingColumn(),
-        TextColumn("{task.fields[rate]}"),
-    )
-    with Bar(*columns, console=stderr_console(), transient=True) as bar:
-        task = bar.add_task("orders", total=len(imported.purchases), rate="")
-
-        def watch(progress: Progress) -> None:
-            if progress.done % 64 == 0 or progress.done == progress.total:
-                sent = progress.done - progress.resumed_at
-                rate = sent / max(anyio.current_time() - begun_s, 0.001)
-                bar.update(task, completed=progress.done, rate=f"{rate:,.0f}/s")
-
-        async with open_shop(endpoints, timeout_s) as shop:
-            progress = await Loader(shop, imported, outstanding=outstanding, watch=watch).load()
-    return progress, anyio.current_time() - begun_s
-
-
-def report(imported: Import, progress: Progress, seconds: float, *, as_json: bool) -> int:
-    loaded = totals_of(one for one in imported.purchases if one.line not in progress.missing_lines)
+def report(name: str, notes: list[str], progress: Progress, held: Tally, seconds: float, *, as_json: bool) -> int:
+    """Print what the shop holds of the file and how the load went, and return the exit code."""
+    sums, differences = held.currencies.get(CURRENCY, Sums()), progress.differences.texts()
+    for text in notes:
+        note(f"warning: {text}")
     with done():
         if as_json:
-            print_json(report_fields(imported.name, loaded, progress, seconds))
+            print_json(
+                {
+                    "name": name,
+                    "orders": sums.orders,
+                    "resumed_at": progress.resumed_at,
+                    "refused": progress.refused,
+                    "refusals": progress.refusals,
+                    "differences": differences,
+                    "notes": notes,
+                    "repeats": progress.repeats,
+                    "customers": len(held.customers),
+                    "units": sums.units,
+                    "revenue_minor": sums.revenue_minor,
+                    "seconds": round(seconds, 3),
+                }
+            )
         else:
-            for sentence in sentences_of(loaded, progress, seconds):
-                print_text(sentence)
-    if not as_json:
-        for refusal in progress.refusals:
-            note(f"refused: {refusal}")
-    return ExitCode.REFUSED if progress.refusals else ExitCode.OK
-
-
-def report_fields(name: str, loaded: KnownTotals, progress: Progress, seconds: float) -> dict[str, object]:
-    return {
-        "name": name,
-        "orders": loaded.orders,
-        "resumed_at": progress.resumed_at,
-        "refused": progress.refused,
-        "refusals": progress.refusals,
-        "repeats": progress.repeats,
-        "customers": loaded.customers,
-        "units": loaded.units,
-        "revenue_minor": loaded.revenue_minor,
-        "seconds": round(seconds, 3),
-    }
-
-
-def sentences_of(loaded: KnownTotals, progress: Progress, seconds: float) -> tuple[str, str]:
-    sent = progress.total - progress.resumed_at
-    resumed = f"; resumed at order {progress.resumed_at + 1:,}" if progress.resumed_at else ""
-    refused = f", {progress.refused:,} refused" if progress.refused else ""
-    return (
-        f"{loaded.orders:,} orders of {loaded.customers:,} customers: {loaded.units:,} units, "
-        f"{format_money(loaded.revenue_minor, 'USD')}{refused}",
-        f"{sent:,} sent in {seconds:.1f} s, {sent / max(seconds, 0.001):,.0f}/s{resumed}",
-    )
+            sent = progress.done - progress.resumed_at
+            refused = f", {progress.refused:,} refused" if progress.refused else ""
+            resumed = f"; {progress.resumed_at:,} already in the shop" if progress.resumed_at else ""
+            print_text(
+                f"{counted(sums.orders, 'order')} of {counted(len(held.customers), 'customer')}: "
+                f"{counted(sums.units, 'unit')}, {format_money(sums.revenue_minor, CURRENCY)}{refused}"
+            )
+            print_text(f"{sent:,} sent in {seconds:.1f} s, {sent / max(seconds, 0.001):,.0f}/s{resumed}")
+            for text in differences:
+                note(f"differs: {text}")
+            for text in progress.refusals:
+                note(f"refused: {text}")
+    if differences:
+        note(
+            f"refused: the file differs from an earlier load named {name}, so nothing was written. Restore the loaded "
+            "lines and add new ones at the end. If all of its orders are new, pass a different --name."
+        )
+    return ExitCode.REFUSED if progress.refusals or differences else ExitCode.OK

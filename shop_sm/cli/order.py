@@ -35,6 +35,7 @@ from shop_sm.web.services.payments import is_of_provider
 
 from .connection import collect, with_shop
 from .output import (
+    counted,
     day_text,
     orders_table,
     present,
@@ -169,7 +170,7 @@ def place_order(
     sentence = ""
     if not isinstance(result, Refusal):
         total = format_money(result.total_minor, result.currency)
-        sentence = f"{order} placed: {result.units} units, {total}, to be paid by {time_text(result.due_ms)}"
+        sentence = f"{order} placed: {counted(result.units, 'unit')}, {total}, to be paid by {time_text(result.due_ms)}"
     return present(result, sentence, is_refused=isinstance(result, Refusal), as_json=json)
 
 
@@ -352,7 +353,7 @@ def expire_order(
 ) -> int:
     """Expire orders that were not paid in time.
 
-    Every write to the shop expires a few overdue orders, so only an idle shop needs this command.
+    From version 2 of the shop on, a timer does this. In version 1, only an idle shop needs this command.
 
     Example: `shop order expire --orders-max 500`
 
@@ -362,7 +363,7 @@ def expire_order(
     result = with_shop(endpoints, timeout, lambda shop: shop.expire_orders(orders_max))
     sentence = ""
     if not isinstance(result, Refusal):
-        sentence = f"{result.count} orders expired{', more are due' if result.is_more else ''}"
+        sentence = f"{counted(result.count, 'order')} expired{', more are due' if result.is_more else ''}"
     return present(result, sentence, is_refused=isinstance(result, Refusal), as_json=json)
 
 
@@ -395,8 +396,12 @@ def order_fields(order: OrderAnswer) -> Iterator[tuple[str, str]]:
         yield line.sku, f"{units} x {money(line.price_minor)} = {money(units * line.price_minor)}{cancelled}"
     if order.shipping_minor:
         yield "shipping", money(order.shipping_minor)
-    if order.tax_ppm:
+    if order.tax_ppm or order.tax_minor:
         yield "tax", money(order.tax_minor)
+    if order.discount_minor:
+        yield "discount", money(-order.discount_minor)
+    if order.refunded_before_minor:
+        yield "refunded before the import", money(-order.refunded_before_minor)
     yield "total", money(order.total_minor)
     for part in order.cancellations:
         if part.is_owed:
@@ -407,7 +412,7 @@ def order_fields(order: OrderAnswer) -> Iterator[tuple[str, str]]:
 
 def history_fields(order: OrderAnswer) -> dict[str, str]:
     fields = {
-        "customer": order.customer,
+        "customer": order.customer or "guest",
         "status": status_text(order.status),
         "booked on": day_text(order.booked_day),
         "placed": time_text(order.placed_ms),
@@ -416,6 +421,8 @@ def history_fields(order: OrderAnswer) -> dict[str, str]:
         "shipped": time_text(order.shipped_ms),
         "delivered": time_text(order.delivered_ms),
     }
+    if order.imported_status not in (None, Status.PLACED):
+        del fields["due"]
     if order.closed_ms:
         fields["closed"] = time_text(order.closed_ms)
     if order.refunded_ms:
@@ -434,12 +441,13 @@ def list_order(
     customer: str = "",
     status: str = "",
     owed: bool = False,
+    search: str | None = None,
     limit: WholeNumber = 50,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
 ) -> int:
-    """List a customer's orders (newest first), or the orders with a status or a refund due (oldest first).
+    """List orders by customer or search text (newest first), or by status or refund due (oldest first).
 
     Example: `shop order list --status paid`
 
@@ -447,14 +455,17 @@ def list_order(
         customer: List the orders of this customer.
         status: One of placed, paid, shipped, delivered, cancelled, expired, refund_due or refunded.
         owed: List the orders with a full or partial refund due.
+        search: List the orders with this text in their ID, customer, address or lines. An empty text lists all.
         limit: The maximum number of orders to list.
     """
-    if bool(customer) + bool(status) + owed != 1:
-        raise ConfigError("pass exactly one of --customer, --status and --owed")
+    if bool(customer) + bool(status) + owed + (search is not None) != 1:
+        raise ConfigError("pass exactly one of --customer, --status, --owed and --search")
 
     def chosen(shop: ShopClient) -> AsyncGenerator[OrderAnswer, None]:
         if owed:
             return shop.debts()
+        if search is not None:
+            return shop.orders(search)
         return shop.orders_of(customer) if customer else shop.orders_at(parse_status(status))
 
     try:

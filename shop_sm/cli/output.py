@@ -145,6 +145,11 @@ def terms_table(rows: Iterable[TermsAnswer]) -> Table:
     return table
 
 
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as ``1 order`` or ``1,200 orders``."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def status_text(status: Status) -> str:
     return status.name.lower().replace("_", " ")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, print_json, print_table, print_text
 
 from .connection import collect, with_shop
-from .output import fields_of, present_list, terms_table, totals_table
+from .output import counted, fields_of, present_list, terms_table, totals_table
 
 
 def totals(
@@ -33,7 +33,7 @@ def totals(
     if json:
         print_json(fields_of(whole))
     else:
-        print_text(f"{whole.product_count:,} products, {whole.customer_count:,} customers")
+        print_text(f"{counted(whole.product_count, 'product')}, {counted(whole.customer_count, 'customer')}")
         print_table(totals_table(whole.currencies, by_day=False))
         if whole.terms:
             print_table(terms_table(whole.terms))

@@ -20,9 +20,9 @@ from shop_sm.results import AmountTooLarge, OrderDiffers, OrderImported, Product
 
 from . import catalogue, orders
 
-PAYMENT = "(imported)"
+IMPORTED_PAYMENT = "(imported)"
 """The payment reference of imported orders. It is not a valid identifier, so no real payment has it."""
-UNPAID = (Status.PLACED, Status.CANCELLED, Status.EXPIRED)
+NOT_PAID = (Status.PLACED, Status.CANCELLED, Status.EXPIRED)
 
 
 def import_product(state: State, command: ImportProduct, context: CommandContext) -> SingleResult:
@@ -100,19 +100,19 @@ def import_order(state: State, command: ImportOrder, context: CommandContext) ->
 
 def new_order(command: ImportOrder, context: CommandContext) -> ImportedOrder:
     """Build the record of an imported order. An unpaid one gets the longest payment deadline, counted from now."""
-    is_paid = command.status not in UNPAID
+    is_paid = command.status not in NOT_PAID
     age_ms = max(context.now_ms - command.placed_ms, 0)
     return ImportedOrder(
         position=b"",
         customer=command.customer,
         lines=[Line(line.sku, line.quantity, line.price_minor) for line in command.lines],
         total_minor=command.total_minor,
-        units=sum(line.quantity for line in command.lines),
+        units=command.units,
         status=command.status,
         placed_ms=command.placed_ms,
         booked_day=command.booked_day,
         pay_within_ms=age_ms + PAY_WITHIN_MS_MAX if command.status is Status.PLACED else 0,
-        payment=PAYMENT if is_paid else "",
+        payment=IMPORTED_PAYMENT if is_paid else "",
         paid_ms=command.placed_ms if is_paid else 0,
         shipping_minor=command.shipping_minor,
         ship_to=command.ship_to,

@@ -8,7 +8,7 @@ each price in cents. An order of ``units`` CDs for ``cents`` consists of
 
 which is one line, or two if the total does not divide evenly. Units and amounts are exact without rounding. A free
 order uses a product with price 0. The initial stock is exactly what the file sells, so an order that was applied twice
-would cause another to be refused, and all stock is 0 after the last order.
+would cause another to be refused. Orders that are loaded as history have the same lines, but need no catalogue.
 
 Order IDs consist of the file name and the line number, not the content: 215 lines of the master file occur more than
 once and are distinct orders.
@@ -16,31 +16,48 @@ once and are distinct orders.
 
 from __future__ import annotations
 
-import codecs
 import datetime
 import importlib.resources
-import re
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from decimal import Decimal
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import attrs
 
 from shop_sm.answers import OrderAnswer
-from shop_sm.commands import AdjustStock, Batch, PayOrder, PlaceOrder, PutProduct, RegisterCustomer, Wanted
+from shop_sm.commands import (
+    AdjustStock,
+    Batch,
+    ImportedLine,
+    ImportOrder,
+    PayOrder,
+    PlaceOrder,
+    PutProduct,
+    RegisterCustomer,
+    Wanted,
+)
 from shop_sm.limits import DAY_MAX
+from shop_sm.model.money import format_money
 from shop_sm.results import AdjustmentDiffers
 
+from .csv_files.findings import FileError, Findings
+from .csv_files.notation import DAY_MS, EPOCH
+from .csv_files.reader import Options, Reader, note_leading_zeros
+from .csv_files.table import Format, Row, open_table
+from .csv_files.text_cells import read_id
+
 CURRENCY = "USD"
-EPOCH = datetime.date(1970, 1, 1)
 LAST_DAY = EPOCH + datetime.timedelta(days=DAY_MAX)
-LINE = re.compile(r"(\d{1,8})(?: +\d{1,8})? +(\d{8}) +(\d{1,5}) +(\d{1,7}\.\d\d)")
-HEADER = ["customer_id", "date", "number_of_cds", "dollar_value"]
-
-
-class FileError(ValueError):
-    """A CDNOW file cannot be parsed. The message names the offending line."""
+FIELDS = ("customer_id", "date", "number_of_cds", "dollar_value")
+FORMAT = Format(
+    "CDNOW",
+    dict(zip(FIELDS, ("customer_id|customer", "date", "number_of_cds|quantity", "dollar_value|total"), strict=True)),
+    required=FIELDS,
+    positions={4: FIELDS, 5: (FIELDS[0], "number_in_sample", *FIELDS[1:])},
+)
+CUSTOMER_DIGITS_MAX = 8
+UNITS_MAX = 99_999
+CENTS_MAX = 999_999_999
 
 
 @attrs.frozen
@@ -80,45 +97,51 @@ def sample_file() -> Iterator[Path]:
         yield path
 
 
-def read_purchases(path: Path) -> list[Purchase]:
-    """Read all orders of a CDNOW sample or master file. Raises ``FileError`` for an invalid line or no orders."""
+def is_cdnow_file(path: Path) -> bool:
+    """Return whether ``path`` is a regular file with CDNOW's columns and no others."""
+    with suppress(FileError):
+        if path.is_file():
+            with open_table(path, [FORMAT], {}, Findings()) as table:
+                return table.ignored in ([], ["number_in_sample"])
+    return False
+
+
+def read_purchases(path: Path, reader: Reader | None = None) -> list[Purchase]:
+    """Read all orders of a CDNOW sample or master file. Raises ``FileError`` for an invalid line or no orders.
+
+    ``reader`` has the options, and collects the notes.
+    """
+    reader = reader or Reader(Options())
+    with open_table(path, [FORMAT], {}, reader.findings) as table:
+        rows = list(table.rows)
+    for _, row in rows:
+        reader.notation.observe_date(row["date"])
+        reader.notation.observe_number(row["dollar_value"])
     purchases = []
-    for number, line in enumerate(_text(path).splitlines(), start=1):
-        if line.strip() and line.split() != HEADER:
-            purchases.append(parse_line(line, number))
+    for line, row in rows:
+        with reader.reading(line):
+            purchases.append(read_purchase(row, reader))
+    reader.findings.check()
     if not purchases:
         raise FileError("the file contains no orders; check that it is complete")
+    note_leading_zeros({purchase.customer: purchase.line for purchase in purchases}, reader.findings)
     return purchases
 
 
-def _text(path: Path) -> str:
-    data = path.read_bytes()
-    if data.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        raise FileError("the file begins with a byte order mark; save it as plain ASCII text without one")
-    try:
-        return data.decode("ascii")
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise FileError(f"line {line} contains a non-ASCII byte: 0x{data[error.start]:02x}") from None
-
-
-def parse_line(line: str, number: int) -> Purchase:
-    match = LINE.fullmatch(line.strip())
-    if match is None:
-        raise FileError(
-            f"line {number} is not an order: {line.strip()[:80]!r}; expected customer, date (yyyymmdd), number of CDs "
-            "and dollar value, as in CDNOW's master or sample file"
-        )
-    customer, date, units, dollars = match.groups()
-    try:
-        day = (datetime.datetime.strptime(date, "%Y%m%d").date() - EPOCH).days
-    except ValueError:
-        raise FileError(f"line {number} has an invalid date: {date}; expected yyyymmdd") from None
+def read_purchase(row: Row, reader: Reader) -> Purchase:
+    customer = read_id("customer_id", row["customer_id"])
+    if not (customer.isascii() and customer.isdigit() and len(customer) <= CUSTOMER_DIGITS_MAX):
+        raise ValueError(f"customer_id {customer[:40]!r} is not a number of up to {CUSTOMER_DIGITS_MAX} digits")
+    day = reader.notation.moment(row["date"]).day
     if not 0 < day <= DAY_MAX:
-        raise FileError(f"line {number} is dated {date}; the date must be from 1970-01-02 to {LAST_DAY}")
-    if int(units) == 0:
-        raise FileError(f"line {number} orders no CD; the quantity must be at least 1")
-    return Purchase(number, customer, day, int(units), int(Decimal(dollars) * 100))
+        raise ValueError(f"date {row['date']} must be from 1970-01-02 to {LAST_DAY}")
+    units = reader.notation.count("number_of_cds", row["number_of_cds"])
+    if not 0 < units <= UNITS_MAX:
+        raise ValueError(f"number_of_cds must be 1 to {UNITS_MAX}, not {units}")
+    cents = reader.notation.money("dollar_value", row["dollar_value"], CURRENCY)
+    if cents != int(cents) or not 0 <= cents <= CENTS_MAX:
+        raise ValueError(f"dollar_value {row['dollar_value']!r} must be whole cents, from 0 to {CENTS_MAX / 100}")
+    return Purchase(reader.line, customer, day, units, int(cents))
 
 
 def totals_of(purchases: Iterable[Purchase]) -> KnownTotals:
@@ -170,7 +193,7 @@ class Import:
 
     def order(self, purchase: Purchase) -> Batch:
         """Return a batch that places and pays an order in one log entry, so no imported order stays unpaid."""
-        order_id = self.order_id(purchase)
+        order_id = self.order_id(purchase.line)
         lines = [Wanted(self.sku(price), quantity) for price, quantity in split_price(purchase)]
         return Batch(
             [
@@ -179,17 +202,30 @@ class Import:
             ]
         )
 
-    def is_order(self, purchase: Purchase, order: OrderAnswer) -> bool:
-        """Return whether ``order`` was created from ``purchase``, regardless of its current status."""
-        lines = [(self.sku(price), quantity) for price, quantity in split_price(purchase)]
-        made = (customer_id(purchase.customer), purchase.day, lines)
-        return made == (order.customer, order.booked_day, [(line.sku, line.quantity) for line in order.lines])
+    def history(self, purchase: Purchase) -> ImportOrder:
+        """Return the command that records a purchase as delivered, without products or stock. Needs version 2."""
+        lines = [ImportedLine(self.sku(price), quantity, price, "CD") for price, quantity in split_price(purchase)]
+        customer = customer_id(purchase.customer)
+        return ImportOrder(self.order_id(purchase.line), customer, lines, CURRENCY, purchase.day * DAY_MS)
 
-    def order_id(self, purchase: Purchase) -> str:
-        return f"{self.name}-{purchase.line:07}"
+    def difference(self, purchase: Purchase | None, order: OrderAnswer) -> str:
+        """Say how a line differs from the order with its ID, whatever the order's status. Empty if it does not."""
+        units = sum(line.quantity for line in order.lines)
+        stored = (order.customer, order.booked_day, units, sum(line.total_minor for line in order.lines))
+        read = purchase and (customer_id(purchase.customer), purchase.day, purchase.units, purchase.cents)
+        if read == stored:
+            return ""
+        return f"the file has {described(*read) if read else 'no order'}, but {order.order} has {described(*stored)}"
+
+    def order_id(self, line: int) -> str:
+        return f"{self.name}-{line:07}"
 
     def sku(self, price: int) -> str:
         return f"{self.name}-{price:07}"
+
+
+def described(customer: str, day: int, units: int, cents: int) -> str:
+    return f"{units} x CD for {format_money(cents, CURRENCY)} ({customer}, {EPOCH + datetime.timedelta(days=day)})"
 
 
 def customer_id(customer: str) -> str:

@@ -46,7 +46,8 @@ INNER_LAYERS = {
     ),
     "replog.cli": (("support",), ("node",), ("cluster", "data")),
     "shop_sm": (
-        ("commands", "results", "answers"), ("model",), ("handlers", "client"), ("shop", "tools"), ("web",), ("cli",),
+        ("commands",), ("results", "answers"), ("model",), ("handlers", "client"), ("shop", "tools"), ("web",),
+        ("cli",),
     ),
 }  # fmt: skip
 """The order inside a package. A module that is not listed must only avoid cycles."""

@@ -32,7 +32,7 @@ def test_equal_lines_are_different_orders() -> None:
     contents = Counter((p.customer, p.day, p.units, p.cents) for p in purchases)
     assert any(count > 1 for count in contents.values())
     imported = cdnow_dataset.Import("sample", purchases)
-    assert len({imported.order_id(purchase) for purchase in purchases}) == len(purchases)
+    assert len({imported.order_id(purchase.line) for purchase in purchases}) == len(purchases)
 
 
 @given(units=st.integers(1, 10_000), cents=st.integers(0, 10**9))
@@ -103,18 +103,26 @@ def test_a_line_that_is_no_order_stops_the_import(tmp_path: Path, line: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("data", "words"),
+    "data",
     [
-        (b"\xef\xbb\xbf00001 19970101  1   11.77\r\n", "begins with a byte order mark"),
-        ("00001 19970101  1   11.77".encode("utf-16"), "begins with a byte order mark"),
-        (b"00001 19970101  1   11.77\n00001 19970101\xa01 11.77\n", "line 2 contains a non-ASCII byte: 0xa0"),
+        b"\xef\xbb\xbf7 19970101  2   11.50\r\n",
+        "7\t19970101\t2\t11.5".encode("utf-16"),
+        b"7 19970101\xa02 11.50\n",
+        b"7;1.1.1997;2;11,50\n",
+        b'Sales\n\nDollar value,Date,Customer ID,Number of CDs\n"$11.50",1997-01-01,7,2\n',
     ],
 )
-def test_a_file_that_is_no_plain_text_is_named_by_what_it_is(tmp_path: Path, data: bytes, words: str) -> None:
-    """What an editor puts in unseen is said, with where it stands."""
+def test_a_file_saved_in_another_way_gives_the_same_order(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "orders.txt"
     path.write_bytes(data)
-    with pytest.raises(cdnow_dataset.FileError, match=words):
+    (one,) = cdnow_dataset.read_purchases(path)
+    assert (one.customer, one.day, one.units, one.cents) == ("7", 9_862, 2, 1_150)
+
+
+def test_columns_under_unknown_names_are_not_read_by_position(tmp_path: Path) -> None:
+    path = tmp_path / "orders.txt"
+    path.write_text("who,when,dollars,pieces\n7,19970101,11,2\n")
+    with pytest.raises(cdnow_dataset.FileError, match="'pieces'"):
         cdnow_dataset.read_purchases(path)
 
 
@@ -128,7 +136,9 @@ def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: 
 
 
 @pytest.mark.parametrize("date", ["19700101", "19600229", "21490607", "99991231"])
-def test_a_day_on_which_nothing_can_be_booked_stops_the_import(date: str) -> None:
+def test_a_day_on_which_nothing_can_be_booked_stops_the_import(tmp_path: Path, date: str) -> None:
     """The first of January 1970 is what programs write for no date; it would be booked on the day of the import."""
-    with pytest.raises(cdnow_dataset.FileError, match=f"line 7 is dated {date}"):
-        cdnow_dataset.parse_line(f"00001 {date}  1   11.77", 7)
+    path = tmp_path / "orders.txt"
+    path.write_text(f"00001 {date}  1   11.77")
+    with pytest.raises(cdnow_dataset.FileError, match=f"line 1: date {date}"):
+        cdnow_dataset.read_purchases(path)

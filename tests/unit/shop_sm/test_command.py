@@ -2,70 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
-import attrs
 import pytest
 
-from replog.cli_kit import ExitCode, run
+from replog.cli_kit import ExitCode
 from replog.cli_kit.console import shown
-from shop_sm.cli.app import GROUPS, WORDS, build_app
-from shop_sm.client import ShopClient
+from shop_sm.cli.app import GROUPS, WORDS
 from shop_sm.commands import CancelLines, CheckOut, SetTerms, Wanted
 from shop_sm.model.validation import normalize_name
 from shop_sm.queries import LoginQuery
 
+from .conftest import Shop
 from .memory_log import MemoryLog
-
-
-@attrs.frozen
-class Done:
-    code: int
-    out: str
-    err: str
-
-    @property
-    def fields(self) -> dict[str, Any]:
-        fields: dict[str, Any] = json.loads(self.out)
-        return fields
-
-
-Shop = Callable[..., Done]
-
-
-@pytest.fixture
-def log() -> MemoryLog:
-    """One shop in memory serves a whole test."""
-    return MemoryLog()
-
-
-@pytest.fixture
-def shop(log: MemoryLog, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Shop:
-    """Runs ``shop`` with the given words in this process."""
-
-    @asynccontextmanager
-    async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator[ShopClient]:
-        yield ShopClient(log, timeout_s=timeout_s)
-
-    for name in ("REPLOG_ENDPOINTS", "COLUMNS"):
-        monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr("sys.argv", ["shop"])
-    monkeypatch.setattr("shop_sm.cli.connection.open_shop", open_shop)
-    monkeypatch.setattr("shop_sm.cli.load.open_shop", open_shop)
-
-    def run_shop(*words: object) -> Done:
-        capsys.readouterr()
-        code = run(build_app(), [str(word) for word in words])
-        output = capsys.readouterr()
-        return Done(int(code), output.out, output.err)
-
-    return run_shop
 
 
 def open_for_business(shop: Shop) -> None:
@@ -184,7 +135,8 @@ def test_every_word_of_the_help_leads_to_a_command() -> None:
 
     for group, (_, words) in GROUPS.items():
         for word in words:
-            assert callable(getattr(importlib.import_module(f"shop_sm.cli.{group}"), f"{word}_{group}"))
+            module = "files" if word in ("import", "export") else group
+            assert callable(getattr(importlib.import_module(f"shop_sm.cli.{module}"), f"{word}_{group}"))
     for word in WORDS:
         assert callable(getattr(importlib.import_module(f"shop_sm.cli.{word}"), word))
 
@@ -361,7 +313,7 @@ def test_a_load_counts_what_is_there_and_not_what_was_refused(shop: Shop, tmp_pa
     path.write_text("00001 19970101 20000 11.00\n00002 19970102 2 5.00\n")
     done = shop("load", path)
     assert done.code == ExitCode.REFUSED
-    assert done.out.startswith("1 orders of 1 customers: 2 units, 5.00 USD, 1 refused\n")
+    assert done.out.startswith("1 order of 1 customer: 2 units, 5.00 USD, 1 refused\n")
     fields = shop("load", path, "--json").fields
     assert (fields["orders"], fields["units"], fields["revenue_minor"], fields["refused"]) == (1, 2, 500, 1)
 

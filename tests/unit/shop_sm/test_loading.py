@@ -8,10 +8,9 @@ import anyio
 import attrs
 import pytest
 
-from replog.errors import ConfigError
 from shop_sm.client import ShopClient
 from shop_sm.commands import RegisterCustomer
-from shop_sm.tools import importer
+from shop_sm.order_status import Status
 from shop_sm.tools.cdnow_dataset import Import, KnownTotals, Purchase, read_purchases, sample_file, totals_of
 from shop_sm.tools.importer import Loader
 
@@ -50,83 +49,38 @@ async def test_failures_neither_lose_nor_double_an_order(autojump_clock: object)
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_an_interrupted_load_goes_on_where_it_must(
-    seed: int, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_interrupted_load_goes_on_where_it_must(seed: int, autojump_clock: object) -> None:
     """Cancelled at any point, and again, a load that is run to its end shows the file's totals."""
-    monkeypatch.setattr(importer, "WINDOW", 64)
     rng = random.Random(seed)
-    imported, log = first_orders(600), MemoryLog(trouble=0.05)
+    imported, log = first_orders(600), MemoryLog(ShopUnderTest(version=1 + seed % 2), trouble=0.05)
     resumed_at = []
     for _ in range(4):
         log.stop_after = log.submitted + rng.randrange(10, 400)
         with anyio.move_on_after(30):
-            await Loader(ShopClient(log), imported, outstanding=16).load()
+            await Loader(ShopClient(log), imported, outstanding=16, as_history=True).load()
     log.stop_after = None
-    progress = await Loader(ShopClient(log), imported, outstanding=16).load()
+    progress = await Loader(ShopClient(log), imported, outstanding=16, as_history=True).load()
     resumed_at.append(progress.resumed_at)
     assert shown(log.shop) == totals_of(imported.purchases)
     assert resumed_at[-1] > 0
     assert log.shop.violations() == []
 
 
-async def test_a_finished_load_run_again_sends_only_the_last_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is known to be there is not sent again."""
-    monkeypatch.setattr(importer, "WINDOW", 50)
+async def test_a_finished_load_run_again_sends_nothing() -> None:
     imported, log = first_orders(300), MemoryLog()
     await Loader(ShopClient(log), imported, outstanding=8).load()
     before = log.submitted
     progress = await Loader(ShopClient(log), imported, outstanding=8).load()
-    assert log.submitted - before == 50
-    assert (progress.resumed_at, progress.done) == (250, 300)
-    assert shown(log.shop) == totals_of(imported.purchases)
+    assert (log.submitted, progress.resumed_at, progress.done) == (before, 300, 300)
 
 
-async def test_no_line_is_sent_a_window_ahead_of_an_unanswered_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One slow order holds the load back before the next run could overlook it."""
-    monkeypatch.setattr(importer, "WINDOW", 10)
-    imported, log = first_orders(100), MemoryLog()
-    slow = imported.order_id(imported.purchases[20])
-    release = anyio.Event()
-    furthest = 0
-
-    class SlowShop(ShopClient):
-        async def run_batch(self, batch):  # type: ignore[no-untyped-def]
-            nonlocal furthest
-            line = getattr(batch[0], "order", "")
-            if line == slow:
-                await release.wait()
-            elif line and not release.is_set():
-                furthest = max(furthest, int(line.rpartition("-")[2]))
-            return await super().run_batch(batch)
-
-    async with anyio.create_task_group() as tasks:
-        tasks.start_soon(Loader(SlowShop(log), imported, outstanding=8).load)
-        await anyio.wait_all_tasks_blocked()
-        assert furthest == imported.purchases[20].line + 9
-        release.set()
-    assert shown(log.shop) == totals_of(imported.purchases)
-
-
-async def test_a_refused_order_is_reported_and_the_rest_goes_on() -> None:
-    """A load that can't be whole says which lines are missing, and why."""
-    imported, log = first_orders(20), MemoryLog()
-    other = Import("sample", [Purchase(1, "1", 9_862, 1, 100)])
-    await Loader(ShopClient(log), other).load()
-    progress = await Loader(ShopClient(log), imported).load()
-    assert progress.refused == 1
-    assert "line 1" in progress.refusals[0]
-
-
-@pytest.mark.parametrize("window", [8, 4_096])
-async def test_a_file_that_has_grown_brings_its_new_orders(monkeypatch: pytest.MonkeyPatch, window: int) -> None:
+async def test_a_file_that_has_grown_brings_its_new_orders() -> None:
     """Every month its last lines are new: they are placed, by customers and of goods that the shop has not had."""
-    monkeypatch.setattr("shop_sm.tools.importer.WINDOW", window)
     log = MemoryLog()
     for count in (40, 100, 101, 160, 160):
         imported = first_orders(count)
         progress = await Loader(ShopClient(log), imported, outstanding=8).load()
-        assert (progress.refusals, progress.missing_lines) == ([], set())
+        assert (progress.refusals, progress.differences.count) == ([], 0)
         assert shown(log.shop) == totals_of(imported.purchases)
         assert not any(log.shop.stock(command.sku)[0] for command in imported.catalogue())
     assert log.shop.violations() == []
@@ -142,13 +96,44 @@ async def test_what_is_refused_is_counted_by_orders_and_told_in_words() -> None:
     assert progress.refusals[0].startswith("customers: another customer is called CDNOW customer")
 
 
-async def test_another_file_of_the_same_name_is_not_taken_for_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Last month's file was called so, too: all but its last lines would be passed over as done."""
-    monkeypatch.setattr("shop_sm.tools.importer.WINDOW", 16)
-    january, log = first_orders(60), MemoryLog()
-    await Loader(ShopClient(log), january, outstanding=8).load()
-    february = Import(january.name, [attrs.evolve(one, day=one.day + 31) for one in january.purchases])
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize(("edit", "lines"), [("correct", [10]), ("move up", [20]), ("move down", [1]), ("cut", [20])])
+async def test_an_edited_file_is_reported_by_line_and_not_loaded(version: int, edit: str, lines: list[int]) -> None:
+    """All orders are equal, so a moved line shows only at the start or the end of the file."""
+    loaded = [Purchase(line, "1", 9_862, 1, 100) for line in range(1, 21)]
+    edited = {
+        "correct": [
+            *(attrs.evolve(one, cents=999 if one.line == 10 else 100) for one in loaded),
+            Purchase(21, "2", 1, 1, 1),
+        ],
+        "move up": [*loaded[:19], Purchase(22, "1", 9_862, 1, 100)],
+        "move down": [attrs.evolve(one, line=one.line + 1) for one in loaded],
+        "cut": loaded[:19],
+    }[edit]
+    log = MemoryLog(ShopUnderTest(version=version))
+    await Loader(ShopClient(log), Import("file", loaded), as_history=True).load()
     before = log.submitted
-    with pytest.raises(ConfigError, match="a different file that is also named sample; pass a different --name"):
-        await Loader(ShopClient(log), february, outstanding=8).load()
+    loader = Loader(ShopClient(log), Import("file", edited), as_history=True)
+    differences = (await loader.load()).differences.texts()
+    assert [text.partition(":")[0] for text in differences] == [f"line {line}" for line in lines]
     assert log.submitted == before
+    assert (await loader.read_back()).currencies["USD"].revenue_minor == 2_000
+
+
+async def test_history_is_neither_work_to_pack_nor_in_the_catalogue() -> None:
+    imported, log = first_orders(50), MemoryLog(ShopUnderTest(version=2))
+    await Loader(ShopClient(log), imported, as_history=True).load()
+    assert shown(log.shop) == totals_of(imported.purchases)
+    assert (log.shop.totals().product_count, log.shop.totals().currencies[0].by_status[Status.DELIVERED]) == (0, 50)
+
+
+async def test_a_load_of_version_1_is_continued_in_kind_and_can_become_history() -> None:
+    log = MemoryLog(ShopUnderTest(version=2))
+    await Loader(ShopClient(log), first_orders(30)).load()
+    loader = Loader(ShopClient(log), first_orders(50), as_history=True)
+    await loader.load()
+    assert log.shop.totals().currencies[0].by_status[Status.PAID] == 50
+    await loader.mark_delivered()
+    assert log.shop.totals().currencies[0].by_status[Status.DELIVERED] == 50
+    assert {product.is_withdrawn async for product in ShopClient(log).products()} == {True}
+    assert shown(log.shop) == totals_of(first_orders(50).purchases)

@@ -1,0 +1,240 @@
+"""``shop product import``, ``shop order import`` and the two ``export`` commands."""
+
+from __future__ import annotations
+
+import csv
+import io
+import sys
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, note
+from replog.errors import CommandFailed, ConfigError, Refused
+from shop_sm.client import ShopClient
+from shop_sm.model.currencies import DECIMALS
+from shop_sm.results import NeedsUpgrade
+from shop_sm.tools import cdnow_dataset
+from shop_sm.tools.csv_files import orders, products
+from shop_sm.tools.csv_files.order_spool import FileOrder, OrderSpool, open_spool
+from shop_sm.tools.csv_files.reader import Options, Reader
+from shop_sm.tools.csv_files.table import Format
+from shop_sm.tools.order_import import OrderImport, Tally
+from shop_sm.tools.product_import import ProductImport
+from shop_sm.tools.sending import Sender
+
+from .connection import with_shop
+from .import_report import ProgressBar, Report, order_sums, product_sums, reading
+from .load import DateOrder, DecimalMark, read_import
+
+File = Annotated[Path, Parameter(allow_leading_hyphen=True, help="A CSV file, or - for standard input.")]
+Currency = Annotated[str, Parameter(help="The currency of a file that names none. Defaults to USD.")]
+Columns = Annotated[
+    list[str] | None,
+    Parameter(negative=(), metavar="FIELD=HEADER", help="Read a field from this column. Can be repeated."),
+]
+DryRun = Annotated[bool, Parameter(help="Check the file and compare it with the shop, but write nothing.")]
+
+EXPORTED_PER_PAGE = 500
+EXPORT_BUFFER_CHARS = 65_536
+
+
+def import_product(
+    file: File,
+    *,
+    currency: Currency = "",
+    column: Columns = None,
+    decimal_mark: DecimalMark = None,
+    date_order: DateOrder = None,
+    update: bool = False,
+    dry_run: DryRun = False,
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 10.0,
+    json: AsJson = False,
+) -> int:
+    """Import products from a CSV file, such as an export of Shopify or WooCommerce.
+
+    The fields are sku, name and price, and optionally stock, currency, status and picture_url. The whole file is
+    checked first. If a product differs from the shop, its line is reported and nothing is written.
+
+    Example: `shop product import products.csv --currency EUR --column sku=Article`
+
+    Args:
+        update: Change the products that differ from the file.
+    """
+    options = options_of(products.PRODUCT_TABLE, currency, column, decimal_mark, date_order)
+    with reading(file):
+        found = products.read_products(file, options)
+    report = Report("product", found.format, found.notes, is_dry_run=dry_run)
+
+    async def run(shop: ShopClient) -> None:
+        with ProgressBar(len(found.products)) as bar:
+            sender = Sender(shop)
+            job = ProductImport(sender, found.products, bar.advance)
+            await job.compare()
+            report.new, report.changed = len(job.new), len(job.changed)
+            report.unchanged = len(found.products) - report.new - report.changed
+            report.advice = "pass --update to change them" if job.changed and not update else ""
+            if (job.new or job.changed) and not (dry_run or report.advice):
+                async with writing(sender):
+                    await job.write(job.new | job.changed)
+            report.written, report.differences, report.refusals = job.written, job.differences, job.refusals
+            if dry_run:
+                report.sums = product_sums((one.product, one.stock or 0) for one in found.products)
+            else:
+                report.sums = product_sums((one, one.on_hand) for one in (await job.read_back()).values())
+
+    with_shop(endpoints, timeout, run)
+    return report.show(as_json=json)
+
+
+def import_order(
+    file: File,
+    *,
+    currency: Currency = "",
+    column: Columns = None,
+    decimal_mark: DecimalMark = None,
+    date_order: DateOrder = None,
+    skip_changed: bool = False,
+    dry_run: DryRun = False,
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 10.0,
+    json: AsJson = False,
+) -> int:
+    """Import past orders from a CSV file with one row per order line, such as an export of Shopify.
+
+    The fields are order, date, customer, sku, quantity, and price (of a unit) or total (of the line), and optionally
+    currency and status. Orders keep their prices, dates and status, and change neither the catalogue nor the stock.
+    The whole file is checked first. If an order differs from the shop, its line is reported and nothing is written.
+    After an interruption, run the command again.
+
+    Example: `shop order import sales.csv --currency EUR --column order=Receipt --column total=Amount`
+
+    Args:
+        skip_changed: Import the new orders even if others differ from the shop. Those stay as they are.
+    """
+    options = options_of(orders.ORDER_TABLE, currency, column, decimal_mark, date_order)
+    with reading(file), open_spool() as spool:
+        with ProgressBar(None) as bar:
+            if not (options.columns or skip_changed) and cdnow_dataset.is_cdnow_file(file):
+                report = Report("order", *read_cdnow(file, options, spool), is_dry_run=dry_run)
+            else:
+                report = Report("order", *orders.read_orders(file, options, spool, bar.advance), is_dry_run=dry_run)
+
+        async def run(shop: ShopClient) -> None:
+            with ProgressBar(len(spool)) as bar:
+                sender = Sender(shop)
+                job = OrderImport(sender, spool, bar.advance)
+                await job.compare()
+                report.new, report.changed, report.unchanged = job.new, job.changed, job.unchanged
+                if job.changed and not skip_changed:
+                    is_by_line = report.format == cdnow_dataset.FORMAT.name
+                    report.advice = "correct the file" + ("" if is_by_line else ", or pass --skip-changed")
+                if job.new and not (dry_run or report.advice):
+                    async with writing(sender):
+                        await job.write()
+                report.written, report.differences, report.refusals = job.written, job.differences, job.refusals
+                report.sums = order_sums(Tally.of(one.order for one in spool) if dry_run else await job.read_back())
+
+        with_shop(endpoints, timeout, run)
+    return report.show(as_json=json)
+
+
+def read_cdnow(file: Path, options: Options, spool: OrderSpool) -> tuple[str, list[str]]:
+    """Read a file of ``shop load`` into ``spool``, with the order IDs that ``shop load`` gives."""
+    if options.currency not in ("", cdnow_dataset.CURRENCY):
+        raise ConfigError(f"{file} is a CDNOW file, whose amounts are in USD; leave out --currency")
+    reader = Reader(options)
+    imported = read_import(file, "", reader)
+    for purchase in imported.purchases:
+        order = imported.history(purchase)
+        spool.add_order(FileOrder(order, [purchase.line] * len(order.lines)))
+    return cdnow_dataset.FORMAT.name, reader.findings.notes()
+
+
+def options_of(
+    own: Format, currency: str, columns: list[str] | None, decimal_mark: str | None, date_order: str | None
+) -> Options:
+    """Check the options of an import. Raises ``ConfigError``."""
+    if currency and currency.upper() not in DECIMALS:
+        raise ConfigError(f"--currency must be an ISO 4217 code, like EUR, not {currency!r}")
+    mapping: dict[str, str] = {}
+    for text in columns or ():
+        field, equals, header = text.partition("=")
+        field = field.strip().lower()
+        if not equals or field not in own.columns:
+            raise ConfigError(f"--column must be FIELD=HEADER, not {text!r}; the fields are {', '.join(own.columns)}")
+        if mapping.setdefault(field, header) != header:
+            raise ConfigError(f"--column {field} is given twice")
+    return Options(currency.upper(), mapping, decimal_mark or "", date_order or "")
+
+
+@asynccontextmanager
+async def writing(sender: Sender) -> AsyncIterator[None]:
+    """Check that the shop accepts imports, and tell the user how to go on if the block is interrupted."""
+    if not await sender.retried(sender.shop.has_version_2):
+        raise Refused(f"nothing was imported: {NeedsUpgrade(2)}.")
+    try:
+        yield
+    except BaseException:
+        note("part of the file may have been imported; run the same command again to import the rest")
+        raise
+
+
+def export_product(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0) -> int:
+    """Write all products to stdout as CSV, in the form that `shop product import` reads.
+
+    Example: `shop product export > products.csv`
+    """
+
+    async def rows(shop: ShopClient) -> AsyncIterator[Sequence[str]]:
+        async for product in shop.products():
+            yield products.product_row(product)
+
+    with_shop(endpoints, timeout, lambda shop: write_csv(products.PRODUCT_TABLE.columns, rows(shop)))
+    return 0
+
+
+def export_order(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0) -> int:
+    """Write all orders to stdout as CSV, newest first, in the form that `shop order import` reads.
+
+    Each row is one order line, without its cancelled and returned units.
+
+    Example: `shop order export > orders.csv`
+    """
+
+    async def rows(shop: ShopClient) -> AsyncIterator[Sequence[str]]:
+        try:
+            async for order in shop.orders(page_size=EXPORTED_PER_PAGE):
+                for row in orders.order_rows(order):
+                    yield row
+        except CommandFailed as error:
+            raise Refused(f"the leader cannot list orders; start every replica with this release ({error})") from None
+
+    with_shop(endpoints, timeout, lambda shop: write_csv(orders.EXPORTED, rows(shop)))
+    return 0
+
+
+async def write_csv(header: Iterable[str], rows: AsyncIterator[Sequence[str]]) -> None:
+    """Write a table to stdout in UTF-8, whatever the locale. Nothing is written if the first read fails."""
+    buffer = io.StringIO()
+    writer = csv.writer(buffer, lineterminator="\n")
+    writer.writerow(header)
+    async for row in rows:
+        writer.writerow(row)
+        if buffer.tell() > EXPORT_BUFFER_CHARS:
+            flush(buffer)
+    flush(buffer)
+
+
+def flush(buffer: io.StringIO) -> None:
+    try:
+        sys.stdout.buffer.write(buffer.getvalue().encode())
+        sys.stdout.buffer.flush()
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, "stdout") from None
+    buffer.seek(0)
+    buffer.truncate()

@@ -1,0 +1,160 @@
+"""Show the progress and the outcome of an import."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import attrs
+
+from replog.cli_kit import ExitCode, done, note, print_json, print_text, stderr_console
+from replog.errors import ConfigError
+from shop_sm.answers import ProductAnswer
+from shop_sm.commands import PutProduct
+from shop_sm.model.money import format_money
+from shop_sm.order_status import Status
+from shop_sm.tools.csv_files.findings import FileError, LineMessages
+from shop_sm.tools.order_import import Tally
+
+from .output import counted, day_text, status_text
+
+REDRAWN_EVERY = 64
+REPORTED_EVERY = 100_000
+"""If stderr is not a terminal, a line of progress is printed after this many lines or orders."""
+
+
+@contextmanager
+def reading(file: Path | str) -> Iterator[None]:
+    """Convert a ``FileError`` to the command's error, after printing the other invalid lines."""
+    try:
+        yield
+    except FileError as error:
+        for text in [str(error), *error.details] if error.details else ():
+            note(text)
+        raise ConfigError(f"cannot import {file}, and nothing was written: {error}") from None
+
+
+class ProgressBar:
+    """A progress bar on stderr that starts again for each pass of an import. ``total`` is None if it is unknown."""
+
+    def __init__(self, total: int | None) -> None:
+        from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
+        console = stderr_console()
+        columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+        self._bar = Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
+        self._task = self._bar.add_task("", total=total)
+        self._name, self._done = "", 0
+        self.total = total
+
+    def __enter__(self) -> ProgressBar:
+        self._bar.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        if not self._bar.disable:
+            self._bar.stop()
+
+    def reach(self, name: str, count: int) -> None:
+        """Set the number of finished items of the pass ``name``."""
+        self.advance(name, count - (self._done if name == self._name else 0))
+
+    def advance(self, name: str, count: int) -> None:
+        """Add ``count`` finished items to the pass ``name``."""
+        if name != self._name:
+            self._name, self._done = name, 0
+            self._bar.reset(self._task, description=name, total=self.total)
+        before, self._done = self._done, self._done + count
+        if before // REDRAWN_EVERY != self._done // REDRAWN_EVERY:
+            self._bar.update(self._task, completed=self._done)
+        if self._bar.disable and before // REPORTED_EVERY != self._done // REPORTED_EVERY:
+            note(f"{name}: {self._done:,}" + (f" of {self.total:,}" if self.total else ""))
+
+
+class Summary(NamedTuple):
+    """Sums, as sentences and as JSON fields."""
+
+    sentences: list[str]
+    fields: dict[str, Any]
+
+
+def product_sums(stocked: Iterable[tuple[ProductAnswer | PutProduct, int]]) -> Summary:
+    """Sum (product, units on hand) pairs."""
+    count = units = 0
+    values: Counter[str] = Counter()
+    for product, stock in stocked:
+        count, units = count + 1, units + stock
+        values[product.currency] += stock * product.price_minor
+    worth = " and ".join(format_money(minor, currency) for currency, minor in sorted(values.items()))
+    currencies = [{"currency": currency, "value_minor": minor} for currency, minor in sorted(values.items())]
+    sentence = f"{counted(count, 'product')}, {counted(units, 'unit')} in stock" + (worth and f" worth {worth}")
+    return Summary([sentence], {"products": count, "units": units, "currencies": currencies})
+
+
+def order_sums(tally: Tally) -> Summary:
+    count, statuses = tally.statuses.total(), sorted(tally.statuses.items())
+    first_day, last_day = (day_text(pick(tally.days)) if count else None for pick in (min, max))
+    sentences = [f"{counted(count, 'order')} of {counted(len(tally.customers), 'customer')}"]
+    if count:
+        names = {Status.PLACED: "unpaid", Status.PAID: "to pack"}
+        by_status = ", ".join(f"{number:,} {names.get(status, status_text(status))}" for status, number in statuses)
+        sentences[0] += f", {first_day} to {last_day}: {by_status}"
+    currencies = []
+    for currency, sums in sorted(tally.currencies.items()):
+        gross, credited = (format_money(minor, currency) for minor in (sums.gross_minor, sums.credits_minor))
+        net = f" ({gross} less credits of {credited})" if sums.credits_minor else ""
+        sentences.append(
+            f"{counted(sums.units, 'unit')} sold, revenue {format_money(sums.revenue_minor, currency)}{net}"
+        )
+        currencies.append({"currency": currency, **attrs.asdict(sums), "revenue_minor": sums.revenue_minor})
+    fields = {"orders": count, "customers": len(tally.customers), "first_day": first_day, "last_day": last_day}
+    by_name = {status.name.lower(): number for status, number in statuses}
+    return Summary(sentences, {**fields, "by_status": by_name, "currencies": currencies})
+
+
+@attrs.define
+class Report:
+    """The outcome of an import of products or orders, as ``noun`` says.
+
+    Attributes:
+        advice: If differences stop the import, how the user can go on.
+        sums: What the shop holds of the file. In a dry run, what the file holds.
+    """
+
+    noun: str
+    format: str
+    notes: list[str]
+    is_dry_run: bool
+    new: int = 0
+    changed: int = 0
+    unchanged: int = 0
+    written: int = 0
+    advice: str = ""
+    differences: LineMessages = attrs.Factory(LineMessages)
+    refusals: LineMessages = attrs.Factory(LineMessages)
+    sums: Summary = attrs.Factory(lambda: Summary([], {}))
+
+    def show(self, *, as_json: bool) -> int:
+        """Print the outcome, and return the exit code."""
+        counts = {"new": self.new, "changed": self.changed, "unchanged": self.unchanged}
+        messages = {"notes": self.notes, "differences": self.differences.texts(), "refusals": self.refusals.texts()}
+        with done("the import has ended"):
+            if as_json:
+                head = {"format": self.format, "dry_run": self.is_dry_run, **counts, "written": self.written}
+                print_json({**head, **self.sums.fields, **messages})
+            else:
+                for label, texts in zip(("note", "differs", "refused"), messages.values(), strict=True):
+                    for text in texts:
+                        note(f"{label}: {text}")
+                found = ", ".join(f"{count:,} {name}" for name, count in counts.items())
+                written = "dry run, nothing written" if self.is_dry_run else f"{self.written:,} written"
+                print_text(f"{self.format}: {found}; {written}")
+                print_text("the file holds " if self.is_dry_run else "the shop holds ", self.sums.sentences[0])
+                for sentence in self.sums.sentences[1:]:
+                    print_text(sentence)
+        if self.advice:
+            note(f"refused: the shop has {counted(self.changed, self.noun)} with other content; {self.advice}")
+        return ExitCode.REFUSED if self.advice or self.refusals.count else ExitCode.OK

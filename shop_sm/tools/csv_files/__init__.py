@@ -1,0 +1,1 @@
+"""Convert between merchants' CSV files and the shop's commands. Nothing here talks to a cluster."""

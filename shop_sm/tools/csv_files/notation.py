@@ -1,0 +1,202 @@
+"""Read numbers and dates as people and spreadsheets write them, without guessing.
+
+``1,234`` and ``01/02/2026`` each have two readings. A ``Notation`` first observes all cells of a file, and an
+unambiguous one, such as ``2,50`` or ``31/01/2026``, decides. If none does, the user must pass an option.
+"""
+
+from __future__ import annotations
+
+import datetime
+import functools
+import re
+import unicodedata
+from decimal import Decimal
+from typing import NamedTuple
+
+from shop_sm.model.currencies import DECIMALS
+
+from .findings import FileError
+from .text_cells import unescaped
+
+EPOCH = datetime.date(1970, 1, 1)
+DAY_MS = 86_400_000
+CACHED_CELLS_MAX = 4_096
+CELL_CHARS_MAX = 60
+
+UNIT = r"[A-Za-z]{0,3}[$€£¥₹₩]|[A-Za-z]{3}|kr\.?|zł"
+NUMBER = re.compile(
+    rf"(?P<a>[-+(])? ?(?P<before>{UNIT})? ?(?P<b>[-(])?(?P<digits>[.,]?[0-9](?:[0-9.,' ]*[0-9])?)"
+    rf"(?P<exponent>[eE][-+]?[0-9]{{1,2}})? ?(?P<after>{UNIT})?(?P<c>[-)])?"
+)
+GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:([.,' ])(?:[0-9]{2,3}\1)*)[0-9]{3}")
+SYMBOLS = {
+    "$": "USD CAD AUD NZD SGD HKD MXN ARS CLP COP TWD", "US$": "USD", "C$": "CAD", "CA$": "CAD", "A$": "AUD",
+    "AU$": "AUD", "NZ$": "NZD", "R$": "BRL", "€": "EUR", "£": "GBP", "¥": "JPY CNY", "₹": "INR", "₩": "KRW",
+    "KR": "SEK NOK DKK ISK", "ZŁ": "PLN",
+}  # fmt: skip
+
+MONTHS = "january february march april may june july august september october november december".split()  # noqa: SIM905
+TIME = (
+    r"(?:(?:T|,? )(?P<hour>\d{1,2}):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,]\d+)?)?(?: ?(?P<half>[AP]M))?"
+    r"(?: ?(?:Z|UTC|GMT))?(?: ?(?P<sign>[-+])(?P<zone_hours>\d\d)(?::?(?P<zone_minutes>[0-5]\d))?)?)?"
+)
+DATES = [
+    re.compile(date + TIME, re.IGNORECASE | re.ASCII)
+    for date in (
+        r"(?P<year>\d{4})[-/.](?P<month>\d{1,2})[-/.](?P<day>\d{1,2})",
+        r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
+        r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|\d\d)",
+        r"(?P<first>\d{1,2})/(?P<other>\d{1,2})/(?P<year>\d{4}|\d\d)",
+        r"(?P<first>\d{1,2})-(?P<other>\d{1,2})-(?P<year>\d{4})",
+        r"(?P<day>\d{1,2})\.?[ -](?P<month>[a-z]{3,9})\.?[ -](?P<year>\d{4}|\d\d)",
+        r"(?P<month>[a-z]{3,9})\.? (?P<day>\d{1,2}),? (?P<year>\d{4})",
+    )
+]
+
+
+class Moment(NamedTuple):
+    """A time in milliseconds since the Unix epoch, and its time zone. A cell without a time zone is in UTC."""
+
+    at_ms: int
+    utc_offset_min: int
+
+    @property
+    def day(self) -> int:
+        return (self.at_ms + self.utc_offset_min * 60_000) // DAY_MS
+
+
+class Notation:
+    """The decimal mark and the date order of one file. Its methods raise ``ValueError`` for an invalid cell.
+
+    Args:
+        decimal_mark: ``.`` or ``,`` if the user gave it.
+        date_order: ``dmy`` or ``mdy`` if the user gave it.
+    """
+
+    def __init__(self, decimal_mark: str = "", date_order: str = "") -> None:
+        self._given_mark, self._given_order = decimal_mark, date_order
+        self._marks: set[str] = set()
+        self._orders: set[str] = set()
+
+    def observe_number(self, cell: str) -> None:
+        readings = _number(cell)[0]
+        if len(readings) == 1:
+            self._marks.update(readings)
+
+    def observe_date(self, cell: str) -> None:
+        if "/" in cell or "-" in cell[:3]:
+            readings = _date(cell)
+            if len(readings) == 1:
+                self._orders.update(readings)
+
+    def count(self, field: str, cell: str) -> int:
+        """Read a whole number."""
+        readings, unit = _number(cell)
+        value = self._choose_number(field, cell, readings)
+        if unit.lower() not in ("", "pcs") or value != int(value):
+            raise ValueError(f"{field} {cell!r} is not a whole number")
+        return int(value)
+
+    def money(self, field: str, cell: str, currency: str) -> Decimal:
+        """Read an amount in minor units, which may have a fraction. Floating-point noise is rounded away."""
+        readings, unit = _number(cell)
+        if unit and currency not in SYMBOLS.get(unit, unit).split():
+            raise ValueError(f"{field} {cell!r} is not an amount of {currency}; pass the file's --currency")
+        if DECIMALS[currency] == 3 and "." in readings and "," not in (self._given_mark, *self._marks):
+            readings = {".": readings["."]}
+        return round(self._choose_number(field, cell, readings).scaleb(DECIMALS[currency]), 6)
+
+    def _choose_number(self, field: str, cell: str, readings: dict[str, Decimal]) -> Decimal:
+        if not readings:
+            raise ValueError(f"{field} {cell[:CELL_CHARS_MAX]!r} is not a number" if cell else f"{field} is empty")
+        if len(readings) == 1 and (not self._given_mark or "" in readings):
+            return next(iter(readings.values()))
+        marks = [self._given_mark] if self._given_mark else list(self._marks - {""})
+        if len(marks) != 1:
+            raise FileError(
+                f"{field} {cell!r} may be {readings['.']} or {readings[',']}; pass --decimal-mark . or --decimal-mark ,"
+            )
+        if marks[0] not in readings:
+            raise ValueError(f"{field} {cell!r} does not have the decimal mark {marks[0]!r}")
+        return readings[marks[0]]
+
+    def moment(self, cell: str) -> Moment:
+        """Read a date with an optional time and time zone."""
+        readings = _date(cell)
+        if "" in readings:
+            return readings[""]
+        if not readings:
+            if re.fullmatch(r"[0-9]{5}([.,][0-9]+)?", cell):
+                raise ValueError(f"date {cell!r} is a spreadsheet's serial number; format the column as dates")
+            shown = f"date {cell[:CELL_CHARS_MAX]!r} is not a valid date" if cell else "date is empty"
+            raise ValueError(f"{shown}; write it like 2026-01-31")
+        orders = [self._given_order] if self._given_order else list(self._orders - {""})
+        if len(orders) > 1:
+            raise FileError(f"date {cell!r} is in a file that has both day-first and month-first dates")
+        if not orders:
+            raise FileError(f"date {cell!r} may be day first or month first; pass --date-order dmy or --date-order mdy")
+        if orders[0] not in readings:
+            raise ValueError(f"date {cell!r} is not valid in the order {orders[0]}")
+        return readings[orders[0]]
+
+
+def _plain(cell: str) -> str:
+    """Convert full-width digits, no-break spaces and typographic signs to ASCII."""
+    if len(cell) > CELL_CHARS_MAX:
+        return ""
+    return (
+        " ".join(unicodedata.normalize("NFKC", unescaped(cell)).split()).replace("\u2212", "-").replace("\u2019", "'")
+    )
+
+
+@functools.lru_cache(CACHED_CELLS_MAX)
+def _number(cell: str) -> tuple[dict[str, Decimal], str]:
+    """Return a cell's value for each decimal mark that fits it, or for ``""`` if it has none, and its unit."""
+    match = NUMBER.fullmatch(_plain(cell))
+    signs = "".join(filter(None, match.group("a", "b", "c"))) if match else ""
+    if match is None or signs not in ("", "+", "-", "()"):
+        return {}, ""
+    readings = {}
+    for mark in ".,":
+        whole, _, fraction = match["digits"].partition(mark)
+        if re.fullmatch("[0-9]*", fraction) and (re.fullmatch("[0-9]*", whole) or GROUPED.fullmatch(whole)):
+            value = Decimal(f"0{re.sub('[^0-9]', '', whole)}.{fraction}{match['exponent'] or ''}")
+            if value < 10**15:
+                readings[mark] = -value if signs in ("-", "()") else value
+    if len(readings) == 2 and readings["."] == readings[","]:
+        readings = {"": readings["."]}
+    return readings, (match["after"] or match["before"] or "").upper().rstrip(".")
+
+
+@functools.lru_cache(CACHED_CELLS_MAX)
+def _date(cell: str) -> dict[str, Moment]:
+    """Return a cell's time for each date order that fits it, or for ``""`` if the order does not matter."""
+    text = _plain(cell)
+    match = next(filter(None, (pattern.fullmatch(text) for pattern in DATES)), None)
+    if match is None:
+        return {}
+    parts = match.groupdict("")
+    if "day" in parts:
+        dates = {"": (parts["day"], parts["month"])}
+    elif int(parts["first"]) == int(parts["other"]):
+        dates = {"": (parts["first"], parts["other"])}
+    else:
+        dates = {"dmy": (parts["first"], parts["other"]), "mdy": (parts["other"], parts["first"])}
+    moments = {order: _moment(parts, day, month) for order, (day, month) in dates.items()}
+    return {order: moment for order, moment in moments.items() if moment is not None}
+
+
+def _moment(parts: dict[str, str], day: str, month: str) -> Moment | None:
+    year, hour = int(parts["year"]), int(parts["hour"] or 0)
+    if len(parts["year"]) == 2:
+        year += 1900 if year >= 70 else 2000
+    if parts["half"]:
+        hour = hour % 12 + 12 * (parts["half"].upper() == "PM")
+    try:
+        number = int(month) if month.isdigit() else [name.startswith(month.lower()) for name in MONTHS].index(True) + 1
+        time = (hour, int(parts["minute"] or 0), int(parts["second"] or 0))
+        local = datetime.datetime(year, number, int(day), *time, tzinfo=datetime.UTC)
+    except ValueError:
+        return None
+    offset_min = (60 * int(parts["zone_hours"] or 0) + int(parts["zone_minutes"] or 0)) * int(f"{parts['sign']}1")
+    return Moment((int(local.timestamp()) - 60 * offset_min) * 1000, offset_min)

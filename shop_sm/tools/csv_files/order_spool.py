@@ -1,0 +1,74 @@
+"""Keep the orders of a file in a temporary SQLite database, so that a large import needs little memory.
+
+The database sorts the rows by order, and lets the import read the checked orders several times: to compare them with
+the shop, to write them and to read them back. The file itself is read once, so it may be a pipe.
+"""
+
+from __future__ import annotations
+
+import itertools
+import operator
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+
+import msgspec
+
+from shop_sm.commands import ImportOrder
+
+from .findings import FileError
+from .table import Row
+
+
+class FileOrder(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """An order of a file. ``lines`` has the number of the file's line for each line of the order."""
+
+    order: ImportOrder
+    lines: list[int]
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_row = msgspec.msgpack.Decoder(Row).decode
+_decode_order = msgspec.msgpack.Decoder(FileOrder).decode
+
+
+class OrderSpool:
+    """A file's rows, and the orders made from them. Iterating yields the orders."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+        self._count = 0
+        database.execute("CREATE TABLE file_rows (name TEXT, line INTEGER, cells BLOB)")
+        database.execute("CREATE TABLE orders (data BLOB)")
+
+    def add_rows(self, rows: Iterable[tuple[str, int, Row]]) -> None:
+        """Store (order ID, line number, row) triples."""
+        encoded = ((name, line, _encode(row)) for name, line, row in rows)
+        self._database.executemany("INSERT INTO file_rows VALUES (?, ?, ?)", encoded)
+
+    def rows_by_order(self) -> Iterator[tuple[str, list[tuple[int, Row]]]]:
+        """Yield each order ID with its rows, in numeric order of the IDs. Each row without an ID comes by itself."""
+        rows = self._database.execute("SELECT name, line, cells FROM file_rows ORDER BY length(name), name, line")
+        for name, group in itertools.groupby(rows, operator.itemgetter(0)):
+            decoded = ((line, _decode_row(cells)) for _, line, cells in group)
+            yield from [(name, list(decoded))] if name else (("", [row]) for row in decoded)
+
+    def add_order(self, order: FileOrder) -> None:
+        self._database.execute("INSERT INTO orders VALUES (?)", (_encode(order),))
+        self._count += 1
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[FileOrder]:
+        return (_decode_order(data) for (data,) in self._database.execute("SELECT data FROM orders ORDER BY rowid"))
+
+
+@contextmanager
+def open_spool() -> Iterator[OrderSpool]:
+    """Create an empty spool. SQLite deletes its files even if the process is killed."""
+    try:
+        with closing(sqlite3.connect("")) as database:
+            yield OrderSpool(database)
+    except sqlite3.OperationalError as error:
+        raise FileError(f"cannot write a temporary file ({error}); set TMPDIR to a directory with free space") from None

@@ -1,0 +1,236 @@
+"""Product files: the shop's own columns, and the exports of Shopify and WooCommerce.
+
+The shop has no variants, so each variant becomes a product. Rows of the two exports are first converted to the shop's
+own columns, and then read like those.
+"""
+
+from __future__ import annotations
+
+import html
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import attrs
+
+from shop_sm.answers import ProductAnswer
+from shop_sm.commands import ImportProduct, PutProduct
+from shop_sm.limits import PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX
+from shop_sm.model.money import format_amount
+from shop_sm.model.validation import check_imported_product
+
+from .notation import DAY_MS
+from .reader import Options, Reader
+from .table import Format, Row, open_table
+from .text_cells import derived_id, escaped, read_choice, read_id, read_text
+
+Rows = list[tuple[int, Row]]
+
+PRODUCT_TABLE = Format(
+    "CSV",
+    {
+        "sku": "sku|stock code|product code|item number",
+        "name": "name|product name|title",
+        "price": "price|unit price",
+        "stock": "stock|on hand|inventory|quantity|qty",
+        "currency": "currency",
+        "status": "status",
+        "picture_url": "picture_url",
+    },
+    required=("sku", "name", "price"),
+)
+SHOPIFY_PRODUCTS = Format(
+    "Shopify products",
+    {
+        "handle": "Handle|URL handle",
+        "sku": "Variant SKU|SKU",
+        "name": "Title",
+        "price": "Variant Price|Price",
+        "stock": "Variant Inventory Qty|Inventory quantity",
+        "currency": "currency",
+        "status": "Status",
+        "published": "Published|Published on online store",
+        "picture_url": "Variant Image|Variant image URL",
+        "pictures": "Image Src|Product image URL",
+        **{f"option{number}": f"Option{number} Value" for number in (1, 2, 3)},
+    },
+    required=("handle", "name", "price"),
+)
+WOOCOMMERCE = Format(
+    "WooCommerce products",
+    {
+        "id": "ID",
+        "type": "Type",
+        "sku": "SKU",
+        "name": "Name",
+        "price": "Regular price",
+        "sale_price": "Sale price",
+        "sale_starts": "Date sale price starts",
+        "sale_ends": "Date sale price ends",
+        "stock": "Stock",
+        "currency": "currency",
+        "status": "Published",
+        "picture_url": "Images",
+        "parent": "Parent",
+    },
+    required=("type", "name", "price", "parent|sale_price"),
+)
+IS_WITHDRAWN = {
+    **dict.fromkeys(("on sale", "active", "published", "true", "yes", "1"), False),
+    **dict.fromkeys(("withdrawn", "draft", "archived", "unlisted", "private", "inactive", "false", "no", "0"), True),
+    **dict.fromkeys(("-1", "2"), True),  # WooCommerce: draft, pending review
+}
+
+
+@attrs.frozen
+class FileProduct:
+    """A product of a file. ``stock`` and ``is_withdrawn`` are None, and the picture is empty, if it does not say."""
+
+    line: int
+    product: PutProduct
+    stock: int | None
+    is_withdrawn: bool | None
+
+
+@attrs.frozen
+class ProductFile:
+    format: str
+    products: list[FileProduct]
+    notes: list[str]
+
+
+def read_products(path: Path, options: Options) -> ProductFile:
+    """Read and check a whole product file. Raises ``FileError``."""
+    reader = Reader(options)
+    with open_table(path, (SHOPIFY_PRODUCTS, WOOCOMMERCE, PRODUCT_TABLE), options.columns, reader.findings) as table:
+        rows = list(table.rows)
+    for _, row in rows:
+        for field in ("price", "sale_price", "stock"):
+            reader.notation.observe_number(row.get(field, ""))
+        for field in ("sale_starts", "sale_ends"):
+            reader.notation.observe_date(row.get(field, ""))
+    if table.format is SHOPIFY_PRODUCTS:
+        rows = list(from_shopify(rows, reader))
+    elif table.format is WOOCOMMERCE:
+        rows = list(from_woocommerce(rows, reader))
+    else:
+        reader.note_columns(table)
+    products: dict[str, FileProduct] = {}
+    for line, row in rows:
+        with reader.reading(line):
+            one = read_product(row, reader)
+            first = products.setdefault(one.product.sku, one)
+            if first is not one:
+                raise ValueError(f"sku {one.product.sku!r} is also on line {first.line}; each product needs its own")
+    reader.findings.check()
+    return ProductFile(table.format.name, list(products.values()), reader.findings.notes())
+
+
+def read_product(row: Row, reader: Reader) -> FileProduct:
+    sku, name, currency = read_id("sku", row["sku"]), reader.name(row["name"]), reader.currency(row)
+    if not (sku and name):
+        raise ValueError(f"{'name' if sku else 'sku'} is empty; if this is a row of totals or units, delete it")
+    price_minor = reader.money(row, "price", currency)
+    if not 0 <= price_minor <= PRICE_MINOR_MAX:
+        raise ValueError(f"price {row['price']!r} must be 0 to {format_amount(PRICE_MINOR_MAX, currency)}")
+    stock = reader.notation.count("stock", row["stock"]) if row.get("stock") else None
+    if stock is None:
+        reader.note("no stock figure, so the stock is not changed; a new product has none until `shop stock adjust`")
+    elif stock < 0:
+        reader.note("the stock is negative, and is imported as 0")
+        stock = 0
+    picture_url = read_text(row.get("picture_url", ""))
+    if len(picture_url.encode()) > PICTURE_URL_BYTES_MAX:
+        reader.note(f"the picture is left out, because its URL is longer than {PICTURE_URL_BYTES_MAX} bytes")
+        picture_url = ""
+    product = PutProduct(sku, name, price_minor, currency, picture_url)
+    refusal = check_imported_product(ImportProduct(product, stock=stock))
+    if refusal is not None:
+        raise ValueError(str(refusal))
+    return FileProduct(reader.line, product, stock, is_withdrawn(row) if row.get("status") else None)
+
+
+def is_withdrawn(*rows: Row) -> bool:
+    cells = (row.get(field) for row in rows for field in ("status", "published"))
+    return any(read_choice("status", cell, IS_WITHDRAWN) for cell in cells if cell)
+
+
+def status_cell(*rows: Row) -> str:
+    return "withdrawn" if is_withdrawn(*rows) else "on sale"
+
+
+def from_shopify(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
+    """Convert a Shopify export. The first row of a handle describes the product; more rows add variants or pictures."""
+    parents: dict[str, Row] = {}
+    for _, row in rows:
+        parent = parents.setdefault(row["handle"], dict(row))
+        parent.update({field: cell for field, cell in row.items() if not parent[field]})
+    skus: set[str] = set()
+    for line, row in rows:
+        with reader.reading(line):
+            cells = (read_text(row.get(f"option{number}", "")) for number in (1, 2, 3))
+            values = [value for value in cells if value.casefold() not in ("", "default title")]
+            sku = row.get("sku", "")
+            if not (row["price"] or row["name"] or row.get("stock") or sku or values):
+                continue  # only a picture
+            if not row["handle"]:
+                raise ValueError("the handle is empty; if this is a row of totals or units, delete it")
+            if not sku or sku in skus:
+                why = "an earlier variant has the same SKU" if sku else "no SKU"
+                reader.note(f"{why}, so one is derived from the handle and the options")
+                sku = derived_id(" ".join([row["handle"], *values]))
+            skus.add(sku)
+            parent = parents[row["handle"]]
+            name = " - ".join(filter(None, [parent["name"], " / ".join(values)])) if parent["name"] else ""
+            picture_url = row.get("picture_url") or parent.get("pictures", "")
+            yield line, row | {"sku": sku, "name": name, "picture_url": picture_url, "status": status_cell(parent)}
+
+
+def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
+    """Convert a WooCommerce export. A variation names its parent by SKU or as ``id:N``."""
+    parents = {name: row for _, row in rows for name in (row.get("sku"), f"id:{row.get('id')}") if name}
+    for line, row in rows:
+        with reader.reading(line):
+            kind = row["type"].casefold()
+            price = row["sale_price"] if is_sale_on(row, reader) else row["price"]
+            if "variable" in kind:
+                continue  # its variations are the products
+            if not kind:
+                raise ValueError("the type is empty; if this is a row of totals or units, delete it")
+            if "grouped" in kind or "external" in kind or not price:
+                reader.note("skipped, because it is a group, is sold elsewhere or has no price")
+                continue
+            parent = parents.get(row.get("parent", ""), row)
+            name = html.unescape(row["name"] or parent["name"])
+            sku = row.get("sku", "")
+            if not sku:
+                reader.note("no SKU, so one is derived from the name and the ID")
+                sku = derived_id(f"{name} {row.get('id', '')}")
+            stock = "" if row.get("stock", "").casefold() == "parent" else row.get("stock", "")
+            picture_url = (row.get("picture_url") or parent.get("picture_url", "")).partition(", ")[0]
+            cells = {"sku": sku, "name": name, "price": price, "stock": stock, "picture_url": picture_url}
+            yield line, row | cells | {"status": status_cell(row, parent)}
+
+
+def is_sale_on(row: Row, reader: Reader) -> bool:
+    if not row.get("sale_price"):
+        return False
+    today = int(time.time() * 1000) // DAY_MS
+    starts, ends = (
+        reader.notation.moment(row[end]).day if row.get(end) else today for end in ("sale_starts", "sale_ends")
+    )
+    reader.note("the sale price is used" if starts <= today <= ends else "the sale is not on, so its price is ignored")
+    return starts <= today <= ends
+
+
+def product_row(product: ProductAnswer) -> list[str]:
+    """Return a product's row for an export, whose header is ``PRODUCT_TABLE.columns``."""
+    return [
+        escaped(product.sku),
+        escaped(product.name),
+        format_amount(product.price_minor, product.currency),
+        str(product.on_hand),
+        product.currency,
+        "withdrawn" if product.is_withdrawn else "on sale",
+        escaped(product.picture_url),
+    ]

@@ -1,0 +1,194 @@
+"""Read a table from a text file: find its separator and its header, and pick the columns that a format knows."""
+
+from __future__ import annotations
+
+import csv
+import io
+import itertools
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+
+import attrs
+
+from replog.cli_kit import TextError, read_lines
+
+from .findings import FileError, Findings
+
+Row = dict[str, str]
+"""The cells of one row by field name. A field whose column is not in the file is absent."""
+
+SEPARATORS = ",;\t| "
+HEADER_WITHIN_LINES = 30
+CELL_BYTES_MAX = 16 * 2**20
+"""Product descriptions are HTML, which may have pictures embedded."""
+NOT_TEXT = {
+    b"PK\x03\x04": "a workbook (.xlsx, .ods) or a ZIP archive; save the sheet as CSV, or unpack the archive",
+    b"\xd0\xcf\x11\xe0": "an Excel workbook (.xls); save the sheet as CSV",
+    b"\x1f\x8b": "compressed with gzip; unpack it",
+    b"%PDF-": "a PDF document; export the data as CSV",
+}
+NUMBER_LIKE = re.compile(r"[0-9][0-9.,/-]*")
+
+
+@attrs.frozen
+class Format:
+    """A kind of file.
+
+    Attributes:
+        columns: The headers of each field, separated by ``|``, best first. Case, spaces and punctuation do not matter.
+        required: The fields that identify the format. ``a|b`` requires one of the two.
+        positions: The fields of a file without a header, by its number of columns.
+    """
+
+    name: str
+    columns: Mapping[str, str]
+    required: Sequence[str]
+    positions: Mapping[int, Sequence[str]] = attrs.Factory(dict)
+
+    def locate(self, header: Sequence[str], mapping: Mapping[str, str]) -> dict[str, int]:
+        """Return the column of each field that ``header`` has. ``mapping`` overrides the format's headers."""
+        keys = [key_of(cell) for cell in header]
+        mapped = {key_of(name) for name in mapping.values()}
+        found: dict[str, int] = {}
+        for field, names in self.columns.items():
+            wanted = [key_of(name) for name in names.split("|") if key_of(name) not in mapped]
+            for key in [key_of(mapping[field])] if field in mapping else wanted:
+                if key and key in keys:
+                    found.setdefault(field, keys.index(key))
+        return found
+
+    def missing(self, found: Mapping[str, int]) -> list[str]:
+        return [fields for fields in self.required if found.keys().isdisjoint(fields.split("|"))]
+
+
+@attrs.frozen
+class Table:
+    """An open file. ``rows`` yields each row that is not blank, with the number of its first line."""
+
+    format: Format
+    headers: dict[str, str]
+    ignored: list[str]
+    rows: Iterator[tuple[int, Row]]
+
+
+def key_of(header: str) -> str:
+    return "".join(filter(str.isalnum, header.casefold())) or header.strip()
+
+
+@contextmanager
+def open_table(
+    path: Path, formats: Sequence[Format], mapping: Mapping[str, str], findings: Findings
+) -> Iterator[Table]:
+    """Open a file, or standard input for ``-``, as the first of ``formats`` that fits. Raises ``FileError``."""
+    csv.field_size_limit(CELL_BYTES_MAX)
+    with nullcontext(sys.stdin.buffer) if str(path) == "-" else path.open("rb") as file:
+        start = file.peek(8) if isinstance(file, io.BufferedReader) else b""
+        for magic, what in NOT_TEXT.items():
+            if start.startswith(magic):
+                raise FileError(f"the file is {what}")
+        lines = read_lines(
+            file, name="the file", line_bytes_max=CELL_BYTES_MAX, keep_newlines=True, on_windows_1252=findings.note
+        )
+        try:
+            yield _table(lines, formats, mapping, findings)
+        except TextError as error:
+            raise FileError(str(error).rstrip(".")) from None
+
+
+def _table(lines: Iterator[str], formats: Sequence[Format], mapping: Mapping[str, str], findings: Findings) -> Table:
+    head = list(itertools.islice(lines, HEADER_WITHIN_LINES))
+    splits = [(at, one, _split(line, one)) for at, line in enumerate(head) for one in SEPARATORS]
+    for (at, separator, header), format_ in itertools.product(splits, formats):
+        if separator == " " and not format_.positions:
+            continue
+        found, first = format_.locate(header, mapping), at + 1
+        if len(header) in format_.positions and sum(map(bool, map(NUMBER_LIKE.fullmatch, header))) >= 3:
+            above = [cells for _, one, cells in splits[: at * len(SEPARATORS)] if one == separator]
+            if any(len(cells) == len(header) for cells in above):
+                break  # a header with unknown names, whose columns may be in another order
+            header, first = list(format_.positions[len(header)]), at
+            found = format_.locate(header, {})
+        if not format_.missing(found):
+            _check_header(header, found, mapping)
+            for number, line in enumerate(head[:at], 1):
+                if line.strip(SEPARATORS + '"\r\n') and not line.lstrip('"').startswith("sep="):
+                    findings.note("skipped as a title above the table", number)
+            rows = _rows(_cells(itertools.chain(head[first:], lines), separator, first), header, found, findings)
+            ignored = [cell for index, cell in enumerate(header) if cell and index not in found.values()]
+            return Table(format_, {field: header[index] for field, index in found.items()}, ignored, rows)
+    raise _unknown_format([cells for _, separator, cells in splits if separator != " "], formats[-1], mapping)
+
+
+def _split(line: str, separator: str) -> list[str]:
+    """Split one line that may be a header, without its empty last cells."""
+    cells = (
+        line.split() if separator == " " else next(csv.reader([line], delimiter=separator, skipinitialspace=True), [])
+    )
+    while cells and not cells[-1].strip():
+        cells.pop()
+    return [cell.strip() for cell in cells]
+
+
+def _check_header(header: Sequence[str], found: Mapping[str, int], mapping: Mapping[str, str]) -> None:
+    keys = [key_of(cell) for cell in header]
+    for field, name in mapping.items():
+        if name and field not in found:
+            raise FileError(f"--column {field}={name} matches no column; the file has {_listed(header)}")
+    for index in found.values():
+        if keys.count(keys[index]) > 1:
+            raise FileError(f"two columns are named {header[index]!r}; rename the one that should not be imported")
+
+
+def _unknown_format(candidates: list[list[str]], format_: Format, mapping: Mapping[str, str]) -> FileError:
+    if not any(candidates):
+        return FileError("the file is empty, so it has no orders or products; check that it is complete")
+    header = max(candidates, key=lambda cells: (len(format_.locate(cells, mapping)), len(cells)))
+    if format_.positions:
+        return FileError(f"the file has no line with the columns {_listed(format_.columns)}; it has {_listed(header)}")
+    found = format_.locate(header, mapping)
+    _check_header(header, found, mapping)
+    missing = format_.missing(found)
+    options = " ".join(f"--column {fields.partition('|')[0]}=HEADER" for fields in missing)
+    names = ", ".join(missing).replace("|", " or ")
+    return FileError(f"no column was recognised for {names}; name them with {options}. The file has {_listed(header)}")
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(repr(name[:40]) for name in itertools.islice(names, 40))
+
+
+def _cells(lines: Iterator[str], separator: str, lines_before: int) -> Iterator[tuple[int, list[str]]]:
+    if separator == " ":
+        yield from enumerate(map(str.split, lines), lines_before + 1)
+        return
+    reader = csv.reader(lines, delimiter=separator, skipinitialspace=True, strict=True)
+    number = lines_before + 1
+    try:
+        for cells in reader:
+            yield number, cells
+            number = lines_before + reader.line_num + 1
+    except csv.Error as error:
+        raise FileError(f"line {number}: a quotation mark is misplaced or not closed ({error})") from None
+
+
+def _rows(
+    records: Iterator[tuple[int, list[str]]], header: list[str], found: Mapping[str, int], findings: Findings
+) -> Iterator[tuple[int, Row]]:
+    width, first_width = len(header), 0
+    for number, cells in records:
+        if not "".join(cells).strip() or cells[:width] == header:  # joined files repeat the header
+            continue
+        first_width = first_width or max(len(cells), width)  # some programs end every row with a separator
+        if len(cells) > width and (len(cells) > first_width or "".join(cells[width:]).strip()):
+            text = (
+                f"has {len(cells)} cells, but the table has {width} columns; quote a cell that contains the separator"
+            )
+            findings.errors.add(number, text)
+            continue
+        if len(cells) < width:
+            findings.note("has fewer cells than the table has columns; the last ones are read as empty", number)
+            cells.extend([""] * (width - len(cells)))
+        yield number, {field: cells[index].strip() for field, index in found.items()}

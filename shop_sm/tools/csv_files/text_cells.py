@@ -1,0 +1,85 @@
+"""Read names and IDs from cells, and write them so that a spreadsheet keeps them as text.
+
+A spreadsheet runs a cell that starts with ``=``, ``+``, ``-`` or ``@`` as a formula (CSV injection). Exports therefore
+put an apostrophe before such a cell, as WooCommerce does, and imports remove it. Shopify puts one before numeric IDs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import unicodedata
+from collections.abc import Mapping
+from typing import TypeVar
+
+from shop_sm.limits import IDENTIFIER_CHARS_MAX
+from shop_sm.model.validation import CONTROL, is_identifier, normalize_text
+
+Choice = TypeVar("Choice")
+
+FORMULA = "[=+\\-@\uff1d\uff0b\uff0d\uff20]"
+FLOAT_ID = re.compile(r"([0-9]+)[.,]0+")
+ROUNDED_ID = re.compile(r"[0-9]([.,][0-9]+)?[Ee]\+[0-9]+")
+ESCAPED = re.compile(rf"'+({FORMULA}|[0-9][0-9.,Ee+-]*$)")
+NEEDS_ESCAPE = re.compile(rf"{FORMULA}|{ESCAPED.pattern}|({FLOAT_ID.pattern}|{ROUNDED_ID.pattern})$")
+NO_VALUE = ("", "null", "nan", "n/a", "#n/a", "none")
+
+
+def clean(text: str) -> str:
+    """Return text as one line in composed form, with single spaces and without control characters."""
+    return " ".join((text if text.isascii() and text.isprintable() else CONTROL.sub(" ", normalize_text(text))).split())
+
+
+def escaped(text: str) -> str:
+    """Return the cell for an export that ``read_text`` and ``read_id`` convert back to ``text``."""
+    text = "\n".join(map(clean, text.splitlines())).strip()
+    return f"'{text}" if NEEDS_ESCAPE.match(text) else text
+
+
+def unescaped(cell: str) -> str:
+    if cell.startswith('="') and cell.endswith('"'):  # a formula that keeps leading zeros in Excel
+        return cell[2:-1]
+    return cell[1:] if ESCAPED.match(cell) else cell
+
+
+def read_text(cell: str) -> str:
+    return clean(unescaped(cell))
+
+
+def read_id(field: str, cell: str) -> str:
+    """Read an ID. ``501.0``, as written for a numeric column with gaps, is ``501``. Raises ``ValueError``."""
+    if ROUNDED_ID.fullmatch(cell):
+        raise ValueError(f"{field} {cell!r} was rounded by a spreadsheet; export the column as text")
+    whole = FLOAT_ID.fullmatch(cell)
+    return whole[1] if whole else read_text(cell)
+
+
+def read_choice(field: str, cell: str, choices: Mapping[str, Choice]) -> Choice:
+    """Look up a keyword in any letter case. Raises ``ValueError`` if it is unknown."""
+    try:
+        return choices[re.sub("(?<=[a-z])[ _-]", " ", read_text(cell).casefold())]
+    except KeyError:
+        raise ValueError(f"{field} {cell[:40]!r} is not one of {', '.join(filter(None, choices))}") from None
+
+
+def shortened(text: str, bytes_max: int) -> str:
+    return text.encode()[:bytes_max].decode(errors="ignore").rstrip()
+
+
+def derived_id(text: str) -> str:
+    """Make an ID from a name: ``Linen apron - S`` gives ``linen-apron-s``. A digest stands in for what is left out."""
+    letters = "".join(one for one in unicodedata.normalize("NFKD", text.casefold()) if not unicodedata.combining(one))
+    slug = "-".join(re.findall("[a-z0-9]+", letters))
+    return slug if letters.isascii() and is_identifier(slug) else with_digest(slug, text)
+
+
+def with_digest(slug: str, text: str) -> str:
+    return f"{slug[: IDENTIFIER_CHARS_MAX - 13]}-{hashlib.sha256(text.encode()).hexdigest()[:12]}".lstrip("-")
+
+
+def customer_id(text: str) -> str:
+    """Return the shop's ID for a file's customer, or an empty string for a guest. E-mail addresses ignore case."""
+    if text.casefold() in NO_VALUE:
+        return ""
+    text = text.lower() if "@" in text else text
+    return text if is_identifier(text) else with_digest(derived_id(text), text)

@@ -1,0 +1,181 @@
+"""Import orders in three passes: compare all of them with the shop, write the new ones, and read them back.
+
+An order is identified by its ID, so an interrupted or repeated import adds only what is missing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+import attrs
+
+from shop_sm.answers import OrderAnswer
+from shop_sm.commands import ImportOrder
+from shop_sm.model.money import format_amount, format_money
+from shop_sm.order_status import HOLDING, Holding, Status
+from shop_sm.results import Refusal
+
+from .csv_files.findings import LineMessages
+from .csv_files.order_spool import FileOrder
+from .csv_files.orders import as_imported, date_text
+from .csv_files.reader import Watch
+from .csv_files.text_cells import customer_id
+from .sending import Sender, batches, for_each
+
+LINES_PER_WEIGHT = 8
+
+
+@attrs.define
+class Sums:
+    """Totals of orders in one currency. Units and amounts count the orders that are paid and not cancelled."""
+
+    orders: int = 0
+    units: int = 0
+    gross_minor: int = 0
+    credits_minor: int = 0
+
+    @property
+    def revenue_minor(self) -> int:
+        return self.gross_minor - self.credits_minor
+
+
+@attrs.define
+class Tally:
+    """Adds up orders."""
+
+    currencies: dict[str, Sums] = attrs.Factory(dict)
+    statuses: Counter[Status] = attrs.Factory(Counter)
+    customers: set[str] = attrs.Factory(set)
+    days: set[int] = attrs.Factory(set)
+
+    @classmethod
+    def of(cls, orders: Iterable[ImportOrder]) -> Tally:
+        tally = cls()
+        for order in orders:
+            tally.add(order)
+        return tally
+
+    def add(self, order: OrderAnswer | ImportOrder) -> None:
+        sums = self.currencies.get(order.currency) or self.currencies.setdefault(order.currency, Sums())
+        sums.orders += 1
+        if HOLDING[order.status] is Holding.SOLD:
+            total_minor = order.total_minor
+            sums.units += order.units
+            sums.gross_minor += max(total_minor, 0)
+            sums.credits_minor += max(-total_minor, 0)
+        self.statuses[order.status] += 1
+        self.days.add(order.booked_day)
+        if order.customer:
+            self.customers.add(order.customer)
+
+
+class OrderImport:
+    """One import of a file's orders, which must be iterable repeatedly and in the same order.
+
+    Attributes:
+        new, unchanged, changed: The numbers of orders that ``compare`` found missing, equal and different.
+        written: The number of orders that ``write`` has recorded.
+        differences, refusals: The lines that differ from the shop, and those that the shop refused.
+    """
+
+    def __init__(self, sender: Sender, orders: Iterable[FileOrder], watch: Watch) -> None:
+        self._sender, self._orders, self._watch = sender, orders, watch
+        self._is_new: dict[int, bytes] = {}  # by batch, one byte for each order
+        self.new = self.unchanged = self.changed = self.written = 0
+        self.differences, self.refusals = LineMessages(), LineMessages()
+
+    def _batches(self) -> Iterator[tuple[int, list[FileOrder]]]:
+        return enumerate(batches(self._orders, lambda one: 1 + len(one.lines) // LINES_PER_WEIGHT))
+
+    async def compare(self) -> None:
+        async def compare_batch(item: tuple[int, list[FileOrder]]) -> None:
+            number, batch = item
+            known = await self._sender.orders([one.order.order for one in batch])
+            self._is_new[number] = bytes(one.order.order not in known for one in batch)
+            self.new += len(batch) - len(known)
+            for one in batch:
+                if one.order.order in known:
+                    found = list(differences(one, known[one.order.order]))
+                    self.changed += bool(found)
+                    self.unchanged += not found
+                    for line, text in found:
+                        self.differences.add(line, f"order {one.order.order}: {text}")
+            self._watch("comparing", len(batch))
+
+        await for_each(self._batches(), compare_batch)
+
+    def new_orders(self) -> Iterator[list[FileOrder]]:
+        """Yield the orders that ``compare`` found missing, in batches."""
+        for number, batch in self._batches():
+            if new := [one for one, is_new in zip(batch, self._is_new[number], strict=True) if is_new]:
+                yield new
+
+    async def write(self) -> None:
+        async def write_batch(batch: list[FileOrder]) -> None:
+            results = await self._sender.run([one.order for one in batch])
+            for one, result in zip(batch, results, strict=True):
+                if isinstance(result, Refusal):
+                    self.refusals.add(min(one.lines), str(result))
+                else:
+                    self.written += 1
+            self._watch("writing", len(batch))
+
+        await for_each(self.new_orders(), write_batch)
+
+    async def read_back(self) -> Tally:
+        """Add up what the shop holds under the file's order IDs."""
+        tally = Tally()
+
+        async def read_batch(item: tuple[int, list[FileOrder]]) -> None:
+            for order in (await self._sender.orders([one.order.order for one in item[1]])).values():
+                tally.add(order)
+            self._watch("reading back", len(item[1]))
+
+        await for_each(self._batches(), read_batch)
+        return tally
+
+
+def differences(one: FileOrder, known: OrderAnswer) -> Iterator[tuple[int, str]]:
+    """Yield (line number, message) for each difference between a file's order and the shop's order with its ID.
+
+    Names and addresses are not compared. A status that has changed in the shop since the import is no difference.
+    """
+    ours, theirs = one.order, as_imported(known)
+    if ours == theirs:
+        return
+    first, money = min(one.lines), partial(format_amount, currency=ours.currency)
+    shop_status = ours.status if ours.status is known.imported_status else known.status
+    fields = {
+        "customer": (customer_id(ours.customer) or "a guest", customer_id(theirs.customer) or "a guest"),
+        "currency": (ours.currency, theirs.currency),
+        "status": (ours.status.name.lower(), shop_status.name.lower()),
+        "shipping": (money(ours.shipping_minor), money(theirs.shipping_minor)),
+        "tax": (money(ours.tax_minor), money(theirs.tax_minor)),
+        "discount": (money(ours.discount_minor), money(theirs.discount_minor)),
+        "refunded": (money(ours.refunded_minor), money(theirs.refunded_minor)),
+    }
+    if (ours.booked_day, ours.placed_ms // 60_000) != (theirs.booked_day, theirs.placed_ms // 60_000):
+        fields["date"] = (date_text(ours), date_text(theirs))  # a spreadsheet that saves the file drops the seconds
+    for field, (in_file, in_shop) in fields.items():
+        if in_file != in_shop:
+            yield first, f"{field} is {in_file} in the file, but {in_shop} in the shop"
+    file_goods, shop_goods = goods_of(ours), goods_of(theirs)
+    lines = {line.sku: number for line, number in reversed(list(zip(ours.lines, one.lines, strict=True)))}
+    changed = [sku for sku in file_goods | shop_goods if file_goods.get(sku) != shop_goods.get(sku)]
+    for sku in changed:
+        in_file, in_shop = (goods_text(goods.get(sku, {}), ours.currency) for goods in (file_goods, shop_goods))
+        yield lines.get(sku, first), f"{sku} is {in_file} in the file, but {in_shop} in the shop"
+
+
+def goods_of(order: ImportOrder) -> dict[str, dict[int, int]]:
+    """Return the quantity by SKU and price."""
+    goods: dict[str, dict[int, int]] = {}
+    for line in order.lines:
+        goods.setdefault(line.sku, {})[line.price_minor] = line.quantity
+    return goods
+
+
+def goods_text(quantities: dict[int, int], currency: str) -> str:
+    return " + ".join(f"{count} x {format_money(price, currency)}" for price, count in quantities.items()) or "absent"

@@ -1,0 +1,104 @@
+"""Import products in three passes: compare all of them with the shop, write the changes, and read them back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from shop_sm.answers import AdjustmentsPage, ProductAnswer
+from shop_sm.client import page
+from shop_sm.commands import ImportProduct
+from shop_sm.limits import PAGE_MAX
+from shop_sm.model.keys import IMPORTED_STOCK
+from shop_sm.model.money import format_money
+from shop_sm.queries import AdjustmentsQuery
+from shop_sm.results import Refusal
+
+from .csv_files.findings import LineMessages
+from .csv_files.products import FileProduct
+from .csv_files.reader import Watch
+from .csv_files.text_cells import clean
+from .sending import Sender, batches, for_each
+
+QUERIES_IN_FLIGHT = 32
+
+
+class ProductImport:
+    """One import of a file's products.
+
+    Attributes:
+        new, changed: The commands for the products that ``compare`` found missing and different, by line number.
+        written: The number of products that ``write`` has stored.
+        differences, refusals: The lines that differ from the shop, and those that the shop refused.
+    """
+
+    def __init__(self, sender: Sender, products: Sequence[FileProduct], watch: Watch) -> None:
+        self._sender, self._products, self._watch = sender, products, watch
+        self.new: dict[int, ImportProduct] = {}
+        self.changed: dict[int, ImportProduct] = {}
+        self.written = 0
+        self.differences, self.refusals = LineMessages(), LineMessages()
+
+    async def read_back(self) -> dict[str, ProductAnswer]:
+        """Return what the shop holds under the file's SKUs."""
+        skus = {one.product.sku for one in self._products}
+
+        async def read() -> dict[str, ProductAnswer]:
+            return {product.sku: product async for product in self._sender.shop.products() if product.sku in skus}
+
+        return await self._sender.retried(read)
+
+    async def compare(self) -> None:
+        catalogue = await self.read_back()
+
+        async def compare_product(one: FileProduct) -> None:
+            self._watch("comparing", 1)
+            known = catalogue.get(one.product.sku)
+            if known is None:
+                self.new[one.line] = ImportProduct(one.product, bool(one.is_withdrawn), one.stock)
+                return
+            is_same_stock = one.stock in (None, known.on_hand) or one.stock == await self._imported_stock(known.sku)
+            command = ImportProduct(
+                msgspec.structs.replace(one.product, picture_url=one.product.picture_url or known.picture_url),
+                known.is_withdrawn if one.is_withdrawn is None else one.is_withdrawn,
+                None if is_same_stock else one.stock,
+                known.revision,
+            )
+            if found := list(differences(command, known)):
+                self.changed[one.line] = command
+                self.differences.add(one.line, f"product {known.sku}: {'; '.join(found)}")
+
+        await for_each(self._products, compare_product, QUERIES_IN_FLIGHT)
+
+    async def _imported_stock(self, sku: str) -> int | None:
+        """Return the stock figure of the last import. Sales since then do not make the same file differ."""
+        answer = await self._sender.retried(lambda: self._sender.shop.ask(AdjustmentsQuery(sku, "", PAGE_MAX)))
+        ledger = page(answer, AdjustmentsPage).adjustments
+        return next((one.on_hand for one in reversed(ledger) if one.reference.startswith(IMPORTED_STOCK)), None)
+
+    async def write(self, commands: dict[int, ImportProduct]) -> None:
+        async def write_batch(lines: list[int]) -> None:
+            results = await self._sender.run([commands[line] for line in lines])
+            for line, result in zip(lines, results, strict=True):
+                if isinstance(result, Refusal):
+                    self.refusals.add(line, str(result))
+                else:
+                    self.written += 1
+            self._watch("writing", len(lines))
+
+        await for_each(batches(sorted(commands)), write_batch)
+
+
+def differences(command: ImportProduct, known: ProductAnswer) -> Iterator[str]:
+    product = command.product
+    fields = {
+        "name": (repr(product.name), repr(clean(known.name))),
+        "price": (format_money(product.price_minor, product.currency), format_money(known.price_minor, known.currency)),
+        "picture": (repr(clean(product.picture_url)), repr(clean(known.picture_url))),
+        "status": tuple("withdrawn" if one.is_withdrawn else "on sale" for one in (command, known)),
+        "stock": (known.on_hand if command.stock is None else command.stock, known.on_hand),
+    }
+    for field, (in_file, in_shop) in fields.items():
+        if in_file != in_shop:
+            yield f"{field} is {in_file} in the file, but {in_shop} in the shop"

@@ -1,0 +1,95 @@
+"""A shop of release 0.1.0 upgrades to version 2 under load. Only ``make compat`` collects this file."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from replog import blocking
+from shop_sm import commands, results
+
+from .cluster import WAIT_S_MAX, Cluster
+from .releases import PROGRAMS, RELEASES, TODAY, Release, Tree
+
+WITH_VERSION_1 = RELEASES[1]
+
+
+@pytest.mark.timeout(1800)
+def test_the_shop_upgrades_under_load_and_is_right_to_the_cent(
+    tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    old = tree_of(WITH_VERSION_1)
+    history, sales, stop_file = tmp_path / "history.txt", tmp_path / "sales.csv", tmp_path / "stop"
+    sales.write_text("order,date,sku,quantity,price,currency\n#1,2026-01-05,A 1,3,1.25,GBP\n")
+
+    def shop(tree: Tree, *words: object, code: int = 0) -> Any:
+        where = ("--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
+        return json.loads(tree.run("-m", "shop_sm", *words, *where, "--json", exit_codes=(code,)))
+
+    def load_history(tree: Tree, lines: int) -> None:
+        history.write_text("".join(f"{line % 7:05} 19970101 3 10.00\n" for line in range(lines)))
+        assert shop(tree, "load", history)["revenue_minor"] == lines * 1_000
+
+    def submit(command: commands.Command) -> results.Result:
+        with blocking.connect(cluster.endpoints.split(",")) as client:
+            return results.decode_result(client.submit(commands.encode_command(command), timeout=WAIT_S_MAX).reply)
+
+    def rounds(name: str) -> list[str]:
+        output = (tmp_path / f"{name}.out").read_text()
+        assert shoppers[name].poll() in (None, 0), output[-3000:]
+        return [line for line in output.splitlines() if '"reply"' in line]
+
+    def wait_for_progress() -> None:
+        goals = {name: len(rounds(name)) + 5 for name in shoppers}
+        cluster.wait_until("the shoppers go on", lambda: all(len(rounds(name)) >= goals[name] for name in shoppers))
+
+    def restart(node: str, *, is_killed: bool) -> None:
+        cluster.stop_node(node, is_killed=is_killed)
+        cluster.start_node(node, TODAY)
+        cluster.wait_until_healthy(TODAY)
+        wait_for_progress()
+
+    def totals(currency: str) -> Any:
+        return next(row for row in shop(TODAY, "totals")["currencies"] if row["currency"] == currency)
+
+    with Cluster(tmp_path, "shop", 3) as cluster:
+        cluster.init(old)
+        cluster.start(old)
+        load_history(old, 40)
+        shoppers = {
+            name: cluster.spawn(tree, f"{name}.out", PROGRAMS / "shoppers.py", cluster.endpoints, name, stop_file)
+            for name, tree in (("old", old), ("new", TODAY))
+        }
+        wait_for_progress()
+        load_history(TODAY, 50)
+        for node in cluster.addresses:
+            restart(node, is_killed=node == "n2")
+            assert submit(commands.SetAddress("old-1", "2 Street")) == results.Malformed()
+        assert "replog upgrade activate 2" in json.dumps(shop(TODAY, "order", "import", sales, code=4))
+
+        where = ("--endpoints", cluster.endpoints, "--timeout", WAIT_S_MAX)
+        TODAY.replog("upgrade", "finalize", *where)
+        wait_for_progress()
+        TODAY.replog("upgrade", "activate", 2, *where)
+        assert shop(TODAY, "order", "import", sales)["written"] == 1
+        assert shop(old, "order", "show", "#1")["total_minor"] == 375
+        assert isinstance(submit(commands.SignUp("twin", "OLD@example.org", "$argon2id$")), results.NameTaken)
+        load_history(TODAY, 60)
+        restart(cluster.status(TODAY)["leader"], is_killed=True)
+
+        stop_file.touch()
+        assert [process.wait(WAIT_S_MAX) for process in shoppers.values()] == [0, 0]
+        cluster.wait_until("the timer has expired every unpaid order", lambda: not totals("EUR")["reserved_units"])
+        sold, last = totals("EUR"), [json.loads(rounds(name)[-1]) for name in shoppers]
+        for field in ("units", "revenue_minor"):
+            assert sold[field] == sum(one[field] for one in last)
+        assert sold["orders"] == 2 * sold["by_status"]["expired"] == 2 * sum(len(rounds(name)) for name in shoppers)
+        assert (totals("USD")["revenue_minor"], totals("GBP")["revenue_minor"]) == (60_000, 375)
+        shop(TODAY, "audit")
+        cluster.stop()
+        logs = "".join((tmp_path / f"{node}.log").read_text() for node in cluster.addresses)
+        assert [word for word in ("results_differ", "diverged", "timer_failed") if word in logs] == []

@@ -1,0 +1,60 @@
+"""Fixtures that run the ``shop`` command in this process, against a shop in memory."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import attrs
+import pytest
+
+from replog.cli_kit import run
+from shop_sm.cli.app import build_app
+from shop_sm.client import ShopClient
+
+from .memory_log import MemoryLog
+
+
+@attrs.frozen
+class Done:
+    code: int
+    out: str
+    err: str
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        fields: dict[str, Any] = json.loads(self.out)
+        return fields
+
+
+Shop = Callable[..., Done]
+
+
+@pytest.fixture
+def log() -> MemoryLog:
+    """One shop in memory serves a whole test."""
+    return MemoryLog()
+
+
+@pytest.fixture
+def shop(log: MemoryLog, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Shop:
+    """Runs ``shop`` with the given words in this process."""
+
+    @asynccontextmanager
+    async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator[ShopClient]:
+        yield ShopClient(log, timeout_s=timeout_s)
+
+    for name in ("REPLOG_ENDPOINTS", "COLUMNS"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("sys.argv", ["shop"])
+    monkeypatch.setattr("shop_sm.cli.connection.open_shop", open_shop)
+
+    def run_shop(*words: object) -> Done:
+        capsys.readouterr()
+        code = run(build_app(), [str(word) for word in words])
+        output = capsys.readouterr()
+        return Done(int(code), output.out, output.err)
+
+    return run_shop

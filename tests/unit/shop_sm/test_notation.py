@@ -1,0 +1,98 @@
+"""Numbers, dates and text in cells: each spelling gives the right value or an error, never another value."""
+
+from __future__ import annotations
+
+import datetime
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from shop_sm.model.validation import is_identifier
+from shop_sm.tools.csv_files.findings import FileError
+from shop_sm.tools.csv_files.notation import Notation
+from shop_sm.tools.csv_files.text_cells import clean, customer_id, escaped, read_id, read_text
+
+
+@pytest.mark.parametrize(
+    ("cell", "minor"),
+    [
+        *dict.fromkeys(("1234.5", "1234,5", "1,234.50", "1.234,50 €", "1\u202f234,5", "1'234.5 EUR"), 123_450).items(),
+        *dict.fromkeys(("-4.25", "\u22124.25", "(4.25)", "4.25-", "-€4.25", "€-4.25", "'-4.25"), -425).items(),
+        (".5", 50), ("0,500", 50), ("2.5499999999999998", 255), ("1.25e2", 12_500), ("\uff11\uff12", 1_200),
+        ("1,234,567", 123_456_700), ("1,23,456", 12_345_600),
+    ],
+)  # fmt: skip
+def test_amounts(cell: str, minor: int) -> None:
+    assert Notation().money("price", cell, "EUR") == minor
+
+
+@pytest.mark.parametrize(
+    "cell", ["", "NaN", "inf", "#N/A", "$5", "5 USD", "1,2,3", "1.2.3", "12 5", "--5", "(5", "1e99", "5%"]
+)
+def test_what_is_no_amount_of_the_currency(cell: str) -> None:
+    with pytest.raises(ValueError, match="price"):
+        Notation().money("price", cell, "EUR")
+
+
+@pytest.mark.parametrize(("other", "count"), [("2.50", 2_000), ("2,50", 2), ("1.000.000", 2)])
+def test_another_cell_or_an_option_decides_an_ambiguous_number(other: str, count: int) -> None:
+    notation = Notation()
+    with pytest.raises(FileError, match="--decimal-mark"):
+        notation.count("quantity", "2,000")
+    notation.observe_number(other)
+    assert notation.count("quantity", "2,000") == count
+    assert Notation(decimal_mark=".").count("quantity", "2,000") == 2_000
+
+
+@pytest.mark.parametrize(
+    ("cell", "iso"),
+    [
+        *dict.fromkeys(
+            ("20260131", "2026/1/31", "31.01.26", "31/01/2026", "31 Jan 2026", "31-JAN-26", "January 31, 2026"),
+            "2026-01-31T00:00Z",
+        ).items(),
+        ("2026-01-31 23:30:00 -0500", "2026-01-31T23:30-05:00"),
+        ("2026-01-31T00:10:05.250+05:30", "2026-01-31T00:10:05+05:30"),
+        ("1/31/2026 12:05 AM", "2026-01-31T00:05Z"),
+    ],
+)
+def test_dates(cell: str, iso: str) -> None:
+    notation, expected = Notation(), datetime.datetime.fromisoformat(iso)
+    notation.observe_date(cell)
+    moment = notation.moment(cell)
+    assert (moment.at_ms, moment.day) == (expected.timestamp() * 1000, 20_484)
+
+
+@pytest.mark.parametrize("cell", ["", "46053", "2026-02-30", "26-01-31", "31 Foo 2026", "2026-01-31 10:00 EST"])
+def test_what_is_no_date(cell: str) -> None:
+    with pytest.raises(ValueError, match="date"):
+        Notation().moment(cell)
+
+
+def test_another_cell_or_an_option_decides_an_ambiguous_date() -> None:
+    notation = Notation()
+    with pytest.raises(FileError, match="--date-order"):
+        notation.moment("01/02/1970")
+    notation.observe_date("13/02/1970")
+    assert (notation.moment("01/02/1970").day, Notation(date_order="mdy").moment("01/02/1970").day) == (31, 1)
+    notation.observe_date("02/13/1970")
+    with pytest.raises(FileError, match="both"):
+        notation.moment("01/02/1970")
+
+
+@given(st.text("='+-@ \t\"1.0E,a\uff1d"))
+@example('="1"')
+@example("1E+5")
+def test_an_exported_cell_is_no_formula_and_reads_back(text: str) -> None:
+    cell = escaped(text)
+    assert not cell.startswith(tuple("=+-@\t \uff1d"))
+    assert read_text(cell) == read_id("sku", cell) == clean(text)
+
+
+def test_different_customers_get_different_valid_ids() -> None:
+    names = ["Ann Lee", "Ann-Lee", "Änn Lee", "李", "王", "x" * 70, "x" * 71, "o'neil@example.org"]
+    ids = {customer_id(name) for name in names}
+    assert len(ids) == len(names)
+    assert all(is_identifier(one) and customer_id(one) == one for one in ids)
+    assert customer_id("Ann@Example.org") == "ann@example.org"

@@ -1,4 +1,4 @@
-"""Certificates for tests: those of an honest cluster, and those that nobody should accept."""
+"""Valid and invalid certificates for tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DAY = timedelta(days=1)
 
 
 def cluster_certificates(folder: Path, cluster: str, *, nodes: int = 3, clients: tuple[str, ...] = ("ops",)) -> Path:
-    """An authority, and whom it has signed."""
+    """Create a CA, and certificates that it has signed."""
     authority = Authority.found(folder, cluster)
     for number in range(1, nodes + 1):
         authority.issue("node", f"n{number}")
@@ -36,7 +36,7 @@ def forge(
     valid_from: timedelta = -DAY,
     valid_until: timedelta = DAY,
 ) -> Path:
-    """A certificate by the authority in ``folder`` that `replog cert` would not make. Times count from now."""
+    """Sign a certificate that `replog cert` would not issue, with the CA in ``folder``. Times are relative to now."""
     key = ec.generate_private_key(ec.SECP256R1())
     issuer = x509.load_pem_x509_certificates((folder / "ca.crt").read_bytes())[0]
     issuer_key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)

@@ -1,9 +1,9 @@
-"""Whether each part that must be covered is, by itself: the core, the Applier, the driver and the client's session.
+"""Check the coverage of the core, the applier, the driver and the client's session.
 
-    python -m tests.repository.covered          # make coverage, after the tests have been run under coverage
+    python -m tests.repository.covered      # make coverage, after the tests have run under coverage
 
-A part counts by its statements and by its branches, each for itself; an average over parts, or over both, would let
-what is covered well hide what is not. A file that no test imports counts as not covered.
+Each part must reach the threshold for statements and for branches separately, because an average would hide gaps. A
+file that no test imports counts as not covered.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ PARTS: Mapping[str, tuple[str, ...]] = {
         )
     ),
 }
-"""Files and folders."""
+"""The files and directories of each part."""
 
 
 @attrs.frozen
 class Share:
-    """So many of so many."""
+    """A covered count and its total."""
 
     covered: int
     total: int
@@ -60,7 +60,7 @@ class Share:
 
 @attrs.frozen
 class Row:
-    """One part, as it was measured."""
+    """The measured coverage of one part."""
 
     name: str
     statements: Share
@@ -72,12 +72,7 @@ class Row:
 
 
 def rows(files: Mapping[str, Mapping[str, int]]) -> list[Row]:
-    """Each part's shares.
-
-    Parameters
-    ----------
-    files: what coverage counted in each file, by its path from the repository's root.
-    """
+    """Return the coverage of each part. ``files`` has coverage's counts by path, relative to the repository's root."""
     found: list[Row] = []
     for name, paths in PARTS.items():
         counts = [counted for file, counted in files.items() if file.startswith(tuple(map(_start, paths)))]
@@ -95,7 +90,7 @@ def _start(path: str) -> str:
 
 
 def _measured() -> dict[str, Mapping[str, int]]:
-    """What the last run under coverage left behind."""
+    """Load the results of the last run under coverage."""
     coverage = Coverage()
     coverage.load()
     with tempfile.TemporaryDirectory() as folder:
@@ -106,7 +101,7 @@ def _measured() -> dict[str, Mapping[str, int]]:
 
 
 def main() -> int:
-    """0 if every part is covered well enough, otherwise 1."""
+    """Return 0 if every part reaches the threshold, and otherwise 1."""
     table = Table("part", "statements", "branches", "")
     measured = rows(_measured())
     for row in measured:

@@ -1,4 +1,4 @@
-"""What a file imports: read, not run."""
+"""Find the imports of a file without executing it."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ ROOT = Path(__file__).parents[2]
 
 
 def files(*folders: str) -> list[Path]:
-    """Every Python file below the folders."""
+    """List every Python file below the directories."""
     return sorted(path for folder in folders for path in (ROOT / folder).rglob("*.py"))
 
 
 def module_of(path: Path) -> str:
-    """The dotted name of a file; a package's ``__init__`` is the package."""
+    """Return the dotted module name of a file. A package's ``__init__`` gives the package's name."""
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
 def imported_modules(path: Path, *, is_typing_left_out: bool = False) -> set[str]:
-    """Absolute dotted names of everything ``path`` imports, lazy imports included.
+    """Return the absolute names of all modules that ``path`` imports, including lazy imports.
 
-    ``is_typing_left_out``: without what is imported for the type checker alone.
+    With ``is_typing_left_out``, imports that only the type checker sees are omitted.
     """
     tree = ast.parse(path.read_text())
     package = path.relative_to(ROOT).with_suffix("").parts[:-1]

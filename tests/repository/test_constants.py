@@ -1,4 +1,4 @@
-"""One name, one value: a constant that is met in two modules says the same in both."""
+"""A constant that two modules define has the same value in both."""
 
 from __future__ import annotations
 

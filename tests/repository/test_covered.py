@@ -1,4 +1,4 @@
-"""The check behind ``make coverage``: each part by itself, statements and branches by themselves."""
+"""The check behind ``make coverage`` judges each part separately, for statements and for branches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/reference/limits.md: every number on it is the code's, and each limit that is said to be enforced is."""
+"""The numbers in docs/reference/limits.md match the code, and the enforced limits are enforced."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an index and an installer get: a wheel with its licence, its types, its commands and a front page that works."""
+"""The wheel has the licence, the type marker, the commands and a description that works on a package index."""
 
 from __future__ import annotations
 

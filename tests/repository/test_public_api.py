@@ -1,4 +1,4 @@
-"""The catalogue of the library: what it lists is there, typed, and told in full."""
+"""Every exported name exists, has type annotations and is fully documented."""
 
 from __future__ import annotations
 

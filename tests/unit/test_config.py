@@ -1,4 +1,4 @@
-"""Settings: what wins, and that a mistake is named by its origin, its key and a fix."""
+"""The precedence of settings, and errors that name the origin, the key and a fix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a histogram says of its values is right to a few percent, whatever they are."""
+"""A histogram's percentiles are accurate to a few percent for any values."""
 
 from __future__ import annotations
 

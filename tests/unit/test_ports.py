@@ -1,4 +1,4 @@
-"""Ports that processes on one machine choose without knowing of each other."""
+"""Independent processes on one machine choose different ports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The alerts are tested, speak of metrics that there are, and see what happens to a real cluster.
+"""The alert rules pass their tests, use existing metrics, and fire on a real cluster.
 
 ``promtool`` comes with Debian's package prometheus; ``.ci/run`` installs it. Without it, those tests are skipped.
 """

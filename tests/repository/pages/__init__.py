@@ -1,1 +1,1 @@
-"""Pages that are lessons: every block of them runs as it stands."""
+"""Run the code blocks of the manual's pages."""

@@ -34,7 +34,7 @@ import attrs
 ROOT = Path(__file__).parents[3]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PROGRESS = re.compile(r"^\d+ of \d+ seeds after \d+ s\n", re.MULTILINE)
-"""What only a slow machine says."""
+"""Progress lines, which only a slow machine prints."""
 PATIENCE_S = 120.0
 LINE_S = 240.0
 
@@ -44,7 +44,7 @@ class Block:
     kind: str
     text: str
     line: int
-    """Of the page."""
+    """The block's line number on the page."""
 
 
 def blocks(page: str) -> Iterator[Block]:
@@ -53,7 +53,7 @@ def blocks(page: str) -> Iterator[Block]:
 
 
 def commands(text: str) -> Iterator[tuple[str, str]]:
-    """Lines for the shell, each with what it should print."""
+    """Yield each shell command with its expected output."""
     for part in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
         command, _, expected = part.partition("\n")
         yield command, expected
@@ -65,7 +65,7 @@ def is_as_told(expected: str, printed: str) -> bool:
 
 
 def file_name(block: Block) -> str:
-    """Raises ``ValueError`` if the block does not say."""
+    """Return the file name in the block's first line. Raise ``ValueError`` if there is none."""
     found = re.match(r"# ([\w./-]+)$", block.text, re.MULTILINE)
     if found is None:
         raise ValueError(f"line {block.line}: a {block.kind} block begins with `# NAME`")
@@ -73,7 +73,7 @@ def file_name(block: Block) -> str:
 
 
 def missing_packages(source: str) -> set[str]:
-    """What a module imports and is not installed here."""
+    """Return the packages that a module imports and that are not installed."""
     names = set()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
@@ -84,18 +84,18 @@ def missing_packages(source: str) -> set[str]:
 
 
 class Lesson:
-    """One page, in one folder."""
+    """Runs the code blocks of one page in one directory."""
 
     def __init__(self, page: Path, folder: Path) -> None:
         self._page = page
         self._folder = folder
         self._terminals: list[subprocess.Popen[bytes]] = []
         self.wanting: dict[str, set[str]] = {}
-        """Files that need what is not installed, and what that is."""
+        """The missing packages of each file that needs one."""
         self._environment = self._environment_with_commands()
 
     def _environment_with_commands(self) -> dict[str, str]:
-        """``python``, ``replog`` and ``shop`` are this tree's, and nothing is set for them."""
+        """Return an environment in which ``python``, ``replog`` and ``shop`` run this checkout unconfigured."""
         programs = self._folder.parent / "programs"
         programs.mkdir()
         for name, module in {"python": "", "replog": "-m replog", "shop": "-m shop_sm"}.items():
@@ -106,7 +106,7 @@ class Lesson:
         return {**kept, "PATH": path, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1", "COLUMNS": "200"}
 
     def run(self) -> None:
-        """Raises ``AssertionError`` at the first block that does not do what the page says."""
+        """Run all blocks. Raise ``AssertionError`` at the first that does not do what the page says."""
         try:
             for block in blocks(self._page.read_text()):
                 self._do(block)
@@ -174,7 +174,7 @@ class Lesson:
             time.sleep(0.2)
 
     def _open_terminal(self, command: str) -> None:
-        """Beside the lesson; a cluster that is started is there before it goes on, as a person sees it."""
+        """Start a command in the background. If it starts a cluster, wait until the cluster is up."""
         with (self._folder / f"terminal-{len(self._terminals)}").open("wb") as screen:
             self._terminals.append(
                 subprocess.Popen(
@@ -192,7 +192,7 @@ class Lesson:
 
 
 def missing_packages_beside(folder: Path, source: str) -> set[str]:
-    """Of a module whose own modules stand beside it."""
+    """Return the missing packages of a module, ignoring the modules in its own directory."""
     return {name for name in missing_packages(source) if not (folder / f"{name}.py").exists()}
 
 

@@ -56,7 +56,7 @@ BAD_NUMBERS = (
 QUICK = ("--timeout", "0.3")
 NOBODY = ("--endpoints", "127.0.0.1:9", *QUICK)
 AWAY = NOBODY[:2]
-"""For commands that take no time limit."""
+"""The endpoint option alone, for commands that have no timeout."""
 NOTHING = ("--state-machine", "nowhere:Nothing")
 """A state machine that does not exist, so that no node starts even if the other arguments are valid."""
 MEMBER = ("--node", "n1", "--member", "n1=127.0.0.1:7101")
@@ -322,7 +322,7 @@ def environment_rows() -> Iterator[Row]:
 def descriptor_rows() -> Iterator[Row]:
     for name, words in USUAL.items():
         for closed in ("<&-", ">&-", "2>&-", "<&- >&-", ">&- 2>&-", "<&- >&- 2>&-"):
-            is_told = "2>" not in closed and (name, ">&-" in closed) != ("status", True)  # what it says is its answer
+            is_told = "2>" not in closed and (name, ">&-" in closed) != ("status", True)  # its stderr is its result
             yield Row("descriptors", f"{name} {closed}", words, start=f'exec "$@" {closed}', is_told=is_told)
         for limit in (6, 8, 10, 14, 20):
             start = f'ulimit -n {limit}; exec "$@"'

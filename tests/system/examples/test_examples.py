@@ -1,4 +1,4 @@
-"""The examples do what they say, each as a person runs it: a program of its own that ends by itself."""
+"""Each example runs as a separate program, prints its documented output and exits."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What the workload writes, what it says is durable, and whether that is so: shared by everything that hurts a disk.
+"""The data that the fault workload writes, and the check that its acknowledged writes survived.
 
-The workload says a line as soon as a call returned. Whoever checks a directory takes the lines said until the disk was
-hurt and holds the directory to every one of them; what was under way may be there or not.
+The workload prints a line as soon as a write call returns. After a disk fault, the directory must contain every write
+that was printed before the fault. A write that was in flight may be present or absent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MEMBERSHIP = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
 LIMITS = LogLimits(map_step_bytes=MIB, reserve_bytes=0, journal=False)
 JOURNALED = LogLimits(map_step_bytes=MIB, reserve_bytes=0, journal=True)
 RING_BYTES = 64 * 1024
-"""Of a journal that is gone round every ten records or so; larger records are an eighth of it and go to LMDB."""
+"""A journal size that wraps about every ten records. Records above an eighth of it go directly to LMDB."""
 CHOSEN_LAG = 3
 TAIL_SLOTS = 24
 KEYS = 40
@@ -33,12 +33,12 @@ FLUSH_SLOTS = 3
 
 
 def ballot_of(slot: int) -> Ballot:
-    """The ballot the workload accepts ``slot`` at, having promised it."""
+    """Return the ballot at which the workload promises and accepts ``slot``."""
     return Ballot(slot // 8 + 1, NODE)
 
 
 def value_of(slot: int) -> bytes:
-    """Short values, and now and then one that fills pages of its own."""
+    """Return the value of ``slot``. Most are short, and some need overflow pages."""
     size = 9000 if slot % 9 == 0 else 40 + slot * 37 % 400
     return (b"%08d" % slot * (size // 8 + 1))[:size]
 
@@ -49,13 +49,13 @@ def record_of(slot: int) -> AcceptedSlot:
 
 
 def row_of(slot: int) -> tuple[bytes, bytes]:
-    """What applying ``slot`` puts into the state."""
+    """Return the row that applying ``slot`` writes to the state."""
     return b"key/%02d" % (slot % KEYS), b"%d " % slot * (1 + slot % 50)
 
 
 @attrs.frozen
 class Acknowledged:
-    """The last of each kind that the workload said was durable."""
+    """The last write of each kind that the workload reported as durable."""
 
     promise: int = 0
     slot: int = 0
@@ -63,7 +63,7 @@ class Acknowledged:
 
     @classmethod
     def read(cls, text: str) -> Acknowledged:
-        """From the workload's lines; one without its line end was not said."""
+        """Parse the workload's output. A line without its newline does not count."""
         found: dict[str, int] = {}
         for line in text.splitlines(keepends=True):
             word, _space, number = line.partition(" ")
@@ -73,9 +73,9 @@ class Acknowledged:
 
 
 def check_log(directory: Path, said: Acknowledged, limits: LogLimits = LIMITS) -> Recovered:
-    """Open the log as a starting node does, and hold it to what was said.
+    """Open the log as a starting node does, and check that it has every acknowledged write.
 
-    What a killed process left in its journal is taken over, whether or not ``limits`` asks for one.
+    The journal of a killed process is replayed, whether or not ``limits`` enables the journal.
     """
     held = open_directory(directory)
     try:
@@ -99,7 +99,7 @@ def check_log(directory: Path, said: Acknowledged, limits: LogLimits = LIMITS) -
 
 
 def check_state(directory: Path, said: Acknowledged) -> Slot:
-    """Open the state, and hold its rows and its position to each other and to what was said."""
+    """Open the state, and check that its rows, its position and the acknowledged writes agree."""
     store = LmdbStateStore.open(directory / STATE_FOLDER, map_step_bytes=MIB)
     try:
         through = store.durable_through

@@ -1,4 +1,4 @@
-"""Formatted directories for the tests that hurt them, and the workload as a process."""
+"""Formatted data directories for the fault tests, and the command that runs the workload."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ ROOT = Path(__file__).parents[3]
 
 @pytest.fixture
 def quick_path(tmp_path: Path) -> Iterator[Path]:
-    """A folder in memory where there is one: what it is used for kills processes and breaks calls, never the machine.
+    """Provide a directory in memory if possible. These tests kill processes and fail calls, but never cut the power.
 
-    A sync of a busy disk takes tens of milliseconds, and these tests commit tens of thousands of times.
+    An fsync on a busy disk takes tens of milliseconds, and these tests commit tens of thousands of times.
     """
     memory = Path("/dev/shm")
     if not os.access(memory, os.W_OK):
@@ -35,15 +35,14 @@ def quick_path(tmp_path: Path) -> Iterator[Path]:
 
 
 def formatted(path: Path) -> Path:
-    """A directory as it is before a node's first start."""
+    """Format a data directory, as before a node's first start."""
     format_directory(path, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     LmdbStateStore.open(path / STATE_FOLDER, map_step_bytes=MIB).close()
     return path
 
 
 def unpack(archive: Path, folder: Path) -> None:
-    """A directory that an older version has written. Python 3.11 knows no filters before its fourth patch release, and
-    later ones ask for one."""
+    """Unpack a directory that an older version wrote. tarfile has extraction filters only from Python 3.11.4 on."""
     with tarfile.open(archive) as opened:
         if hasattr(tarfile, "data_filter"):
             opened.extractall(folder, filter="data")
@@ -52,10 +51,10 @@ def unpack(archive: Path, folder: Path) -> None:
 
 
 def adopt(path: Path) -> None:
-    """Say that this copy of a directory may be used."""
+    """Confirm that this copy of a data directory may be used."""
     (path / ORIGIN_FILE).unlink(missing_ok=True)
 
 
 def workload(directory: Path, slots: int, said: str = "-", words: Sequence[str] = ()) -> list[str]:
-    """The command that runs the workload; start it in ``ROOT``."""
+    """Return the command that runs the workload. Start it in ``ROOT``."""
     return [sys.executable, "-m", "tests.system.faults.workload", str(directory), said, str(slots), *words]

@@ -1,8 +1,7 @@
-"""Families of tests that need something of the machine must not all be skipped where the machine has it.
+"""Fail the run if a whole family of fault tests was skipped on a machine that can run it.
 
-With ``REQUIRE_FAULT_TESTS=1``, as ``.ci/run`` sets it, a run fails if every test of a family was skipped on a
-machine with /dev/fuse, strace and root: there a skip hides a broken harness. Its hooks are imported by
-``tests/conftest.py``.
+This applies with ``REQUIRE_FAULT_TESTS=1``, which ``.ci/run`` sets, on a machine with /dev/fuse, strace and root. A
+skip there would hide a broken harness. ``tests/conftest.py`` imports the hooks.
 """
 
 from __future__ import annotations
@@ -21,18 +20,18 @@ _skipped: Counter[str] = Counter()
 
 
 def is_required() -> bool:
-    """Whether this run must show the faults."""
+    """Return whether this run must execute the fault tests."""
     has_what_it_takes = Path("/dev/fuse").exists() and shutil.which("strace") is not None and os.geteuid() == 0
     return os.environ.get("REQUIRE_FAULT_TESTS") == "1" and has_what_it_takes
 
 
 def skipped_families() -> list[str]:
-    """The families of which some tests were skipped and none ran."""
+    """Return the families in which some tests were skipped and none ran."""
     return [family for family in FAMILIES if _skipped[family] and not _ran[family]]
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Count, once a test; under xdist the one that counts is the controller."""
+    """Count each test once. Under xdist, the controller counts."""
     for family in FAMILIES:
         if family in report.keywords:
             if report.skipped:
@@ -42,14 +41,14 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Turn a family that was skipped as a whole into a failure."""
+    """Fail the run if a whole family was skipped."""
     is_worker = hasattr(session.config, "workerinput")
     if not is_worker and is_required() and skipped_families():
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say which family failed that way."""
+    """Print the families that were skipped."""
     if is_required():
         for family in skipped_families():
             terminalreporter.write_line(f"FAILED: every test of the family {family} was skipped", red=True)

@@ -1,7 +1,7 @@
-"""Every storage call of a workload fails once, in every way it can: the process stops with its own exit code.
+"""Each storage call of a workload fails once with each possible error, and the process exits with the right code.
 
-The kernel's answer is replaced by ``strace``, so the code under test is the real one down to the system call. A short
-write is the harder one of two: the call says that a part was written, and nothing was.
+``strace`` replaces the kernel's result, so the real code runs down to the system call. An injected short write reports
+partial success but writes nothing, which is the harder case.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A process is killed in the middle of its commits, again and again."""
+"""Acknowledged writes survive repeated kills in the middle of commits."""
 
 from __future__ import annotations
 

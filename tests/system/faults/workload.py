@@ -1,9 +1,9 @@
-"""Use a directory as a node's threads do: ``python -m tests.system.faults.workload DIR SAID SLOTS ...``.
+"""Write to a data directory as a node does: ``python -m tests.system.faults.workload DIR SAID SLOTS ...``.
 
-``--journal``: the log is written through a small journal; ``--killed``: it ends without a clean stop.
+``--journal`` writes the log through a small journal. ``--killed`` exits without a clean stop.
 
-It goes on where the directory stands, writes ``SLOTS`` more slots and appends a line to the file ``SAID`` (``-``:
-stdout) for everything that has become durable. It ends as a node does: with the exit code of what went wrong.
+The workload appends ``SLOTS`` slots to the existing log. It adds a line to the file ``SAID`` (``-`` for stdout) for
+each write that has become durable. Errors give the same exit codes as in a node.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ CHECKPOINT_SLOTS = 5
 
 
 class Said:
-    """Where the workload says what is durable: one line, one write."""
+    """Reports each durable write as one line, in one system call."""
 
     def __init__(self, path: str) -> None:
         self._descriptor = 1 if path == "-" else os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -49,7 +49,7 @@ class Said:
 
 
 def write_log(store: JournaledLogStore, said: Said, slot: int) -> None:
-    """A promise now and then, an acceptance, and room made behind it."""
+    """Accept a slot, with an occasional promise and compaction."""
     if slot % 8 == 0 or slot == 1:
         promise = ballot_of(slot)
         _patiently(store, LogWrite(promise, (), None))
@@ -64,7 +64,7 @@ def write_log(store: JournaledLogStore, said: Said, slot: int) -> None:
 
 
 def _patiently(store: JournaledLogStore, write: LogWrite) -> None:
-    """As the log's writer does: a full disk is waited for, once here."""
+    """Retry once if the disk is full, as the log writer would."""
     try:
         store.write([write])
     except StorageFull:
@@ -72,7 +72,7 @@ def _patiently(store: JournaledLogStore, write: LogWrite) -> None:
 
 
 def write_state(state: LmdbStateStore, said: Said, slot: int) -> None:
-    """Apply one slot; every few slots a flush."""
+    """Apply one slot, and flush every few slots."""
     state.write(dict([row_of(slot)]))
     state.put_record(b"through", b"%d" % slot)
     if slot % FLUSH_SLOTS == 0:
@@ -88,7 +88,7 @@ def write_state(state: LmdbStateStore, said: Said, slot: int) -> None:
 def run(
     directory: DataDirectory, said: Said, slots: int, limits: LogLimits = LIMITS, *, is_stopped: bool = True
 ) -> None:
-    """Everything; the state is brought up to the log first, as a starting node does."""
+    """Run the workload. First replay the log into the state, as a starting node does."""
     store = directory.open_log(limits)
     recovered = store.recover()
     state = LmdbStateStore.open(directory.path / STATE_FOLDER, map_step_bytes=MIB)
@@ -106,7 +106,7 @@ def run(
 
 
 def leave_out_syncs() -> None:
-    """Break the log as a careless setting would: what it calls durable then is not."""
+    """Disable the log's fsyncs, so that the writes which it reports as durable are not."""
     import lmdb
 
     def careless(path: Path, map_bytes: int, *, is_readonly: bool = False) -> lmdb.Environment:

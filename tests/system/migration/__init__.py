@@ -1,1 +1,1 @@
-"""Directories of the first release, migrated."""
+"""Migration of the first release's data directories."""

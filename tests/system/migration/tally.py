@@ -1,4 +1,4 @@
-"""A state machine that both releases can run. Its rows show every command that ran, with its order and its place."""
+"""A state machine that both releases can run. Its rows record the order and log position of every command."""
 
 from __future__ import annotations
 

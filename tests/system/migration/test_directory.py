@@ -1,4 +1,4 @@
-"""One directory of the first release: who may change it, and what a crash or a full disk leaves."""
+"""Migrating one directory of the first release: which commands do it, and what a crash or a full disk leaves."""
 
 from __future__ import annotations
 

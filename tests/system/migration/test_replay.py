@@ -1,4 +1,4 @@
-"""Today's Applier makes the same rows of an old log as the first release did, and the digests meet at the switch."""
+"""Replaying an old log gives the same rows as in the first release, and the digests agree at the switch entry."""
 
 from __future__ import annotations
 

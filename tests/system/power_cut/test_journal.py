@@ -1,7 +1,7 @@
-"""The power fails over journal and log together: what was acknowledged is there, whichever of the two it is in.
+"""Acknowledged writes survive a power failure, whether they are in the journal or in LMDB.
 
-As in ``test_log_power_cut`` the moments are taken inside the file system, one after each of its operations, and one
-within each write that is durable when it returns. The journal is so small that it is gone round all the time.
+As in ``test_log``, the file system takes a crash image after each operation, and also inside each synchronous write.
+The journal is small, so that it wraps often.
 """
 
 from __future__ import annotations

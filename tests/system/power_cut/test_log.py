@@ -1,7 +1,7 @@
-"""The power fails after any storage call: what was acknowledged is there when it is back.
+"""Acknowledged log writes survive a power failure after any storage call.
 
-The moments are taken inside the file system, one after each of its operations, so they cover what lies between two
-writes of one commit, and what had been acknowledged by then is known exactly.
+The file system takes a crash image after each operation. The images therefore include the moments between two writes of
+one commit, and the acknowledged writes are known exactly for each.
 """
 
 from __future__ import annotations

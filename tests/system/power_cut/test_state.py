@@ -1,6 +1,6 @@
-"""The power fails after any storage call of a state's flushes and installs: the state is whole when it is back.
+"""The state is intact after a power failure at any storage call of a flush or a snapshot install.
 
-The moments are taken inside the file system, as in ``test_log_power_cut``.
+The file system takes the crash images, as in ``test_log``.
 """
 
 from __future__ import annotations

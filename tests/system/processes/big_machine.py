@@ -1,4 +1,4 @@
-"""A state machine whose answers are as long as somebody asks for."""
+"""A state machine whose replies have a requested length."""
 
 from __future__ import annotations
 

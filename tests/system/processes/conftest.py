@@ -1,4 +1,4 @@
-"""What several tests of real processes stand on."""
+"""Fixtures of the tests with real processes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .namespaces import Network, missing
 
 @pytest.fixture
 def network() -> Iterator[Network]:
-    """Machines with a network between them that can be cut; skips where none can be made."""
+    """Provide network namespaces whose connections can be cut. Skip the test if they cannot be created."""
     if reason := missing():
         pytest.skip(reason)
     network = Network()

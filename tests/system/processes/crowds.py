@@ -1,9 +1,12 @@
-"""What crowds and strangers cost a cluster of real processes: ``python -m tests.system.processes.crowds [WHAT ...]``.
+"""Measure how a real cluster handles connection floods: ``python -m tests.system.processes.crowds [WHAT ...]``.
 
-``idle``: 1,100 clients at each node that say nothing, where a process may have 1,024 files open at first, and where it
-may never have more. ``probes``: 10,000 connections that are closed at once. ``unread``: 100 clients that ask for 16 MiB
-each and take nothing. ``begun``: 250 links with all of a frame of 8 MiB but its end. ``sessions``: 12,000 sessions
-opened by one client over many links. For each it says whether every node goes on, who still gets in, and what it took.
+- ``idle``: 1,100 idle clients per node, with a soft and then a hard limit of 1,024 open files.
+- ``probes``: 10,000 connections that close immediately.
+- ``unread``: 100 clients that each request 16 MiB and never read it.
+- ``begun``: 250 connections that each send all but the end of an 8 MiB frame.
+- ``sessions``: one client that opens 12,000 sessions over many connections.
+
+Each measurement reports whether the nodes survive, who can still connect, and the resources used.
 """
 
 from __future__ import annotations
@@ -44,11 +47,11 @@ HELLO = encode_frame(Kind.HELLO, Hello(b"", 0, b"", "crowd"))
 WAIT_S = 60.0
 
 
-# --- strangers, in plain sockets ---
+# --- floods from plain sockets ---
 
 
 def connected(address: str, *, receive_bytes: int = 0) -> tuple[socket.socket, bool]:
-    """A link that has greeted, and whether it was let in."""
+    """Connect and handshake. Return the socket, and whether the node accepted it."""
     host, _, port = address.rpartition(":")
     sock = socket.socket()
     if receive_bytes:
@@ -65,21 +68,21 @@ def connected(address: str, *, receive_bytes: int = 0) -> tuple[socket.socket, b
 
 @contextmanager
 def crowd_of(address: str, count: int, *frames: bytes, receive_bytes: int = 0) -> Iterator[int]:
-    """So many links that send this and take nothing, whatever the node does about it; how many were let in."""
+    """Open connections that send the data and never read. Return how many the node accepted."""
     with ExitStack() as stack:
         welcome = 0
         for _ in range(count):
             sock, is_welcome = connected(address, receive_bytes=receive_bytes)
             stack.enter_context(sock)
             welcome += is_welcome
-            with suppress(OSError):  # the node may have enough of it
+            with suppress(OSError):  # the node may close the connection
                 for frame in frames:
                     sock.sendall(frame)
         yield welcome
 
 
 def hold_crowds() -> None:
-    """A process of its own, so that its limits are not the nodes': reads ``ADDRESS COUNT`` lines and holds crowds."""
+    """Read ``ADDRESS COUNT`` lines and hold that many connections. A separate process has its own file limit."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with ExitStack() as stack:
         for line in sys.stdin:
@@ -88,7 +91,7 @@ def hold_crowds() -> None:
 
 
 class Holder:
-    """``hold_crowds`` in a process."""
+    """A process that runs ``hold_crowds``."""
 
     def __init__(self) -> None:
         program = "from tests.system.processes.crowds import hold_crowds; hold_crowds()"
@@ -97,7 +100,7 @@ class Holder:
         )
 
     def hold(self, address: str, count: int) -> int:
-        """How many of them were let in."""
+        """Open the connections, and return how many the node accepted."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         print(address, count, file=self._process.stdin, flush=True)
@@ -110,7 +113,7 @@ class Holder:
 
 @asynccontextmanager
 async def few_files(soft: int, hard: int | None = None) -> AsyncIterator[None]:
-    """Processes that are started inside may have so many files open. A hard limit comes back for root alone."""
+    """Limit the open files of processes started in the block. Only root can restore a lowered hard limit."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard or before[1]))
     try:
@@ -120,11 +123,11 @@ async def few_files(soft: int, hard: int | None = None) -> AsyncIterator[None]:
             resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
-# --- what became of the nodes ---
+# --- checks of the nodes ---
 
 
 def most_memory(cluster: LocalCluster) -> int:
-    """The most bytes that any node has ever held."""
+    """Return the highest peak memory of any node, in bytes."""
     peaks = []
     for pid in cluster.pids.values():
         text = Path(f"/proc/{pid}/status").read_text()
@@ -133,7 +136,7 @@ def most_memory(cluster: LocalCluster) -> int:
 
 
 async def get_in(cluster: LocalCluster, payload: bytes) -> None:
-    """Commands that ask get in at every node, and a client with its command somewhere."""
+    """Check that every node answers one-shot requests, and that a client can submit a command."""
     for name in cluster.nodes:
         await ask_status(cluster.endpoint(name), timeout=WAIT_S)
     async with cluster.client(name="gets in") as client:
@@ -141,7 +144,7 @@ async def get_in(cluster: LocalCluster, payload: bytes) -> None:
 
 
 async def restart_one(cluster: LocalCluster) -> str:
-    """A node that comes back finds its peers' doors open."""
+    """Check that a restarted node can reconnect to its peers."""
     leader = await cluster.leader()
     name = next(name for name in cluster.nodes if name != leader)
     cluster.kill(name)
@@ -154,7 +157,7 @@ async def restart_one(cluster: LocalCluster) -> str:
 
 
 def host_lines(cluster: LocalCluster) -> Counter[str]:
-    """How many lines each node has logged of strangers and clients."""
+    """Return how many lines each node has logged about connections from non-members."""
     count: Counter[str] = Counter()
     for name in cluster.nodes:
         count[name] = sum(":" in line.get("other", "") for line in said(cluster, name))
@@ -165,7 +168,7 @@ def host_lines(cluster: LocalCluster) -> Counter[str]:
 
 
 async def idle(folder: Path, *, hard: int | None, count: int = IDLE) -> list[int]:
-    """How many of the clients that say nothing each node holds, while peers, ``status`` and a client get in."""
+    """Measure how many idle clients each node holds while peers, ``status`` and another client can still connect."""
     holder = Holder()
     try:
         async with few_files(FILES, hard), local_cluster(state_machine=BIG, data_dir=folder) as cluster:
@@ -180,7 +183,7 @@ async def idle(folder: Path, *, hard: int | None, count: int = IDLE) -> list[int
 
 
 async def probes(folder: Path, count: int = PROBES) -> Counter[str]:
-    """How many lines each node logs of connections that are closed at once; one that is up meets all of them."""
+    """Measure how many lines each node logs about connections that close immediately. The node must accept them all."""
     async with local_cluster(state_machine=MACHINE, data_dir=folder) as cluster:
         host, _, port = cluster.endpoints[0].rpartition(":")
 
@@ -194,7 +197,7 @@ async def probes(folder: Path, count: int = PROBES) -> Counter[str]:
 
 
 async def _beside(folder: Path, frames: Callable[[], list[bytes]], count: int, receive_bytes: int = 0) -> int:
-    """The most memory a node took for a crowd that sends this, while others get in."""
+    """Return a node's peak memory under a flood of this data, and check that other clients can still connect."""
     async with local_cluster(state_machine=BIG, data_dir=folder) as cluster:
         await get_in(cluster, b"1")
         with ExitStack() as stack:
@@ -221,7 +224,7 @@ async def begun(folder: Path, count: int = BEGUN) -> int:
 
 
 async def sessions(folder: Path, count: int = SESSIONS) -> tuple[int, bool]:
-    """How many sessions are open after one client wanted so many, and whether another one's goes on."""
+    """Measure how many sessions one client can open, and whether another client's session survives."""
     async with local_cluster(state_machine=BIG, data_dir=folder) as cluster, cluster.client(name="victim") as victim:
         await victim.submit(b"1")
         leader = await cluster.leader()

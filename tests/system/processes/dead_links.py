@@ -1,10 +1,11 @@
-"""How long nodes take to find dead links, where packets vanish and no kernel says so:
-``python -m tests.system.processes.dead_links [LINKS [CUTS [SECONDS]]]``, as root.
+"""Measure how fast nodes detect connections that silently drop packets. It needs root.
 
-One cluster of three machines (network namespaces). First what the links there are carry vanishes, one link at a time,
-while a new one is sound, as where a node has moved or a firewall has forgotten a connection: how long until both ends
-have a new link. Then no node hears another one for SECONDS, with a caller waiting: how long after that until it is
-answered; and the same with the client cut off as well.
+    python -m tests.system.processes.dead_links [LINKS [CUTS [SECONDS]]]
+
+The cluster runs in three network namespaces. First, one connection at a time drops all packets while new connections
+work, as after a firewall forgets its state. The result is the time until both ends have reconnected. Then all nodes are
+isolated for SECONDS while a command waits, and the result is the time from the end of the partition to the reply. That
+is repeated with the client isolated too.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ WAIT_S = 300.0
 
 
 def newest(cluster: LocalCluster, number: int, event: str, peer: int) -> float:
-    """When a node last logged this of a peer, in seconds since the epoch; 0 if never."""
+    """Return the Unix time at which a node last logged this event about a peer, or 0 if it never did."""
     times = [
         datetime.fromisoformat(line["timestamp"]).timestamp()
         for line in said(cluster, f"n{number}")
@@ -40,7 +41,7 @@ def newest(cluster: LocalCluster, number: int, event: str, peer: int) -> float:
 
 
 async def lose(cluster: LocalCluster, network: Network, dialler: int, dialled: int) -> tuple[float, float]:
-    """One link goes dead; after how many seconds an end has noticed, and both have a new one."""
+    """Make one connection drop its packets. Return the seconds until one end noticed, and until both reconnected."""
     ends = ((dialler, dialled), (dialled, dialler))
     began_s = time.time()
     network.swallow(dialler, dialled)
@@ -55,7 +56,7 @@ async def lose(cluster: LocalCluster, network: Network, dialler: int, dialled: i
 
 
 async def cut(client: Client, network: Network, begin: Callable[[], None], seconds: float) -> float:
-    """Everybody is cut off for so long, while a command waits; how long it waits after that."""
+    """Partition all nodes while a command waits. Return how long the reply takes after the partition ends."""
     answered_s = 0.0
 
     async def call() -> None:

@@ -1,7 +1,7 @@
-"""How long callers wait when leaders are killed in a row: ``python -m tests.system.processes.kills_in_a_row [KILLS]``.
+"""Measure repeated failovers: ``python -m tests.system.processes.kills_in_a_row [KILLS]``.
 
-One cluster all along, 64 callers over one client. Each leader is killed with SIGKILL under load and started again, and
-shortly after that the next one is killed. Prints the longest time without any answer, a kill at a time and in all.
+64 callers share one client. Each leader is killed with SIGKILL under load and restarted, and the next is killed shortly
+afterwards. The output is the longest gap between replies, for each kill and overall.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ async def call(client: Client, name: str, gap: Gap) -> None:
 
 
 async def kill(cluster: LocalCluster, gap: Gap) -> float:
-    """One kill; returns the gap in ms when the node is back."""
+    """Kill and restart the leader, and return the longest gap in milliseconds."""
     leader = await cluster.leader()
     gap.begin()
     cluster.kill(leader)

@@ -1,4 +1,4 @@
-"""The state machine of the process tests: it remembers how often each id was applied, which must be once."""
+"""The state machine of the process tests. It counts how often each id was applied, which must be once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Load on a cluster of processes, and the one checker: what was acknowledged is applied once, everywhere."""
+"""Generate load on a cluster of processes, and check that every replica applied each acknowledged command once."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STABLE_LEADER = {"paxos": {"election_rounds": 30}}
 
 
 class Load:
-    """Callers that submit one id after the other until they are stopped; ids are never used twice."""
+    """Callers that submit unique ids until they are stopped."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
@@ -42,7 +42,7 @@ class Load:
             self.acknowledged.append(payload)
 
     async def goes_on(self, commands: int = 100) -> None:
-        """Wait until so many more are acknowledged."""
+        """Wait until that many more commands are acknowledged."""
         goal = len(self.acknowledged) + commands
         with trio.move_on_after(DEADLINE_S):
             while len(self.acknowledged) < goal:  # noqa: ASYNC110 - other processes: there is no event to wait for
@@ -53,7 +53,7 @@ class Load:
 
 @asynccontextmanager
 async def load(cluster: LocalCluster, *, callers: int = CALLERS, name: str = "load") -> AsyncIterator[Load]:
-    """Load while the block lasts, by one client of all nodes that retries; no call may fail."""
+    """Generate load during the block, through one client that knows all nodes. No call may fail."""
     async with cluster.client(name=name) as client, trio.open_nursery() as nursery:
         the_load = Load(client)
         for number in range(callers):
@@ -69,7 +69,7 @@ async def status_of(cluster: LocalCluster, name: str) -> NodeStatus:
 
 
 async def settled(cluster: LocalCluster, *names: str) -> list[NodeStatus]:
-    """Wait until the nodes (all that run) stand at one slot with one digest; a difference at one slot is an error."""
+    """Wait until the nodes, by default all running ones, have the same slot and digest. Fail if they diverge."""
     names = names or tuple(cluster.pids)
     with trio.fail_after(DEADLINE_S):
         while True:
@@ -84,7 +84,7 @@ async def settled(cluster: LocalCluster, *names: str) -> list[NodeStatus]:
 
 
 async def check(cluster: LocalCluster, *loads: Load) -> None:
-    """Every acknowledged command was applied once on every replica that runs, and nothing was applied twice."""
+    """Check that every running replica applied each acknowledged command, and no command twice."""
     acknowledged = [payload for the_load in loads for payload in the_load.acknowledged]
     assert acknowledged
     await settled(cluster)
@@ -101,7 +101,7 @@ async def check(cluster: LocalCluster, *loads: Load) -> None:
 
 
 def said(cluster: LocalCluster, name: str) -> list[dict[str, Any]]:
-    """The log lines of a node."""
+    """Return the log lines of a node."""
     lines = cluster.log_path(name).read_text().splitlines()
     return [json.loads(line) for line in lines if line.startswith("{")]
 

@@ -1,7 +1,7 @@
-"""A cluster whose nodes are machines of their own, as far as the network goes: a namespace each, joined by a bridge.
+"""A cluster whose nodes each have a network namespace, joined by a bridge.
 
-Everything is inside namespaces made here, so the machine's own network is not touched. The test's program runs in the
-bridge's namespace and always reaches every node; what nodes hear of each other is cut with nftables, one way or both.
+The host's own network is not changed. The test runs in the bridge's namespace and can reach every node. nftables drops
+traffic between nodes, in one direction or both.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def missing() -> str:
-    """Empty, or why namespaces can't be made here."""
+    """Return why namespaces cannot be created here, or "" if they can."""
     if os.geteuid() != 0:
         return "needs root"
     for tool in ("ip", "nft"):
@@ -56,7 +56,7 @@ def address(number: int) -> str:
 
 
 class Network:
-    """Three machines and a bridge."""
+    """Three network namespaces and a bridge."""
 
     def __init__(self) -> None:
         self._prefix = f"replog-{os.getpid()}"
@@ -108,22 +108,22 @@ class Network:
         _run("ip", "netns", "exec", self.machine(number), "nft", rule)
 
     def deafen(self, number: int, *, to: int) -> None:
-        """Nothing from ``to`` arrives at ``number`` any more."""
+        """Drop all packets from ``to`` to ``number``."""
         self._nft(number, f"add rule inet cut input ip saddr {address(to)} drop")
 
     def isolate(self) -> None:
-        """No node hears another one; the bridge still reaches all."""
+        """Drop all packets between nodes. The bridge's namespace still reaches them."""
         for number in self.numbers:
             others = ", ".join(address(other) for other in self.numbers if other != number)
             self._nft(number, f"add rule inet cut input ip saddr {{ {others} }} drop")
 
     def cut_off(self) -> None:
-        """Nobody hears anybody, whoever is on the bridge included."""
+        """Drop all packets, including those from the bridge's namespace."""
         for number in self.numbers:
             self._nft(number, "add rule inet cut input iifname wire drop")
 
     def connections(self, one: int, other: int) -> set[tuple[int, int]]:
-        """Between the two nodes, whoever of them has dialled: who, and from which port."""
+        """List the connections between two nodes, each with the initiating node and its port."""
         found = set()
         for dialler, dialled in ((one, other), (other, one)):
             listed = _run(
@@ -134,7 +134,7 @@ class Network:
         return found
 
     def swallow(self, one: int, other: int) -> set[tuple[int, int]]:
-        """What is sent over the connections that there are vanishes, both ways; a new one is sound."""
+        """Drop the packets of the existing connections in both directions. New connections work."""
         connections = self.connections(one, other)
         for dialler, port in connections:
             dialled = other if dialler == one else one
@@ -148,7 +148,7 @@ class Network:
 
 
 class NamespaceCluster(LocalCluster):
-    """Replica processes, each in its machine."""
+    """Replica processes, each in its own namespace."""
 
     def __init__(self, folder: Path, network: Network, settings: Mapping[str, object]) -> None:
         members = {NodeId(number): f"{address(number)}:{PORT}" for number in network.numbers}
@@ -164,7 +164,7 @@ class NamespaceCluster(LocalCluster):
 async def namespace_cluster(
     folder: Path, network: Network, settings: Mapping[str, object] = {}
 ) -> AsyncIterator[NamespaceCluster]:
-    """Like ``local_cluster``; from inside the bridge's namespace."""
+    """Start a cluster like ``local_cluster``. Call this from the bridge's namespace."""
     cluster = NamespaceCluster(folder, network, settings)
     cluster._format()
     try:
@@ -177,7 +177,7 @@ async def namespace_cluster(
 
 
 def run_inside(network: Network, program: Callable[[], Awaitable[None]]) -> None:
-    """Run a trio program in the bridge's namespace, in a thread of its own that ends with it."""
+    """Run a trio program in the bridge's namespace, in a temporary thread."""
     failures: list[BaseException] = []
 
     def run() -> None:
@@ -189,7 +189,8 @@ def run_inside(network: Network, program: Callable[[], Awaitable[None]]) -> None
         except BaseException as error:
             failures.append(error)
         finally:
-            # Threads that were begun in here stay in here, and trio lends them to the next test: it would reach nobody.
+            # Threads keep their namespace, and trio would reuse them in the next test, which then could not reach any
+            # node.
             THREAD_CACHE._idle_workers.clear()
 
     # The first child creates the thread that starts all later ones. That thread must not be born in the namespace.

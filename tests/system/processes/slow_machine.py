@@ -1,4 +1,4 @@
-"""A state machine whose queries take as long as somebody asks for."""
+"""A state machine whose queries take a requested time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A state machine whose process has a slow resolver: ``n1.test`` is 127.0.0.1, after longer than any dial waits."""
+"""A state machine whose process resolves ``n1.test`` to 127.0.0.1 more slowly than the connect timeout allows."""
 
 from __future__ import annotations
 

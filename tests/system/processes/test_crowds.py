@@ -1,4 +1,4 @@
-"""Crowds and strangers at real nodes: nobody ends, and those who matter get in. ``crowds`` measures the same larger."""
+"""Real nodes survive connection floods, and peers and operators can still connect. ``crowds`` runs larger ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Packets between nodes vanish and no kernel says so: the nodes notice it themselves, from both ends."""
+"""Both ends detect a peer connection that silently drops packets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real replica processes that are killed, stopped and restarted under load: no command is lost, none runs twice."""
+"""No command is lost or applied twice when real replicas are killed, stopped and restarted under load."""
 
 from __future__ import annotations
 

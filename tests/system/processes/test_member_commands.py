@@ -1,4 +1,4 @@
-"""``replog member`` and ``replog join`` against real processes: what they say, and the codes that scripts decide by."""
+"""The output and exit codes of ``replog member`` and ``replog join`` against real processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real processes whose members change under load: every acknowledged command is there, once, on those that are left."""
+"""Membership changes under load leave every acknowledged command applied once on the remaining members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real replica processes that are known by slow names, or do not hear each other, and what ``replog status`` says."""
+"""Real replicas with slow DNS or broken connections, and what ``replog status`` reports about them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes that can't hear each other, both ways or one way: commands go on where a quorum is reached, without duels."""
+"""Under one-way and two-way partitions, the side with a quorum keeps committing, without repeated elections."""
 
 from __future__ import annotations
 

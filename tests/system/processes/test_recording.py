@@ -1,4 +1,4 @@
-"""Real replica processes whose lives are recorded: what they did can be done again elsewhere, without what was said."""
+"""Execution traces of real replicas can be replayed elsewhere, and contain no payloads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queries of real replicas that take longer than a client bears silence, as it is at first."""
+"""Queries on real replicas that take longer than the client's initial failure timeout."""
 
 from __future__ import annotations
 

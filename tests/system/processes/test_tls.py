@@ -1,4 +1,4 @@
-"""Real processes that are switched over to TLS and back, and that change whom they believe, while all are served."""
+"""Real clusters enable TLS, disable it and replace their CA while they keep serving."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log-ins: counted however they come, found however they are typed, known wherever they are asked for."""
+"""Sign-in: rate limits, normalized account names and sessions."""
 
 from __future__ import annotations
 

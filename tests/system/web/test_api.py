@@ -1,4 +1,4 @@
-"""The API as programs use it: orders once under a key, each customer's own, refusals and failures as problems."""
+"""The JSON API: idempotency keys, access to a customer's own orders, and errors as problem documents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Forms with numbers that are none: each is a sentence that says how it is written, and nothing is changed."""
+"""A form with an invalid number shows the expected format and changes nothing."""
 
 from __future__ import annotations
 

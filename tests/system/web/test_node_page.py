@@ -1,6 +1,6 @@
-"""A node's own page in Chromium: the verdict first, live while a node dies, quiet, and readable on a telephone.
+"""A node's status page in Chromium: the verdict, live updates while a node dies, and the phone layout.
 
-``make web`` brings what it needs and runs it; without that it is skipped.
+``make web`` installs what the test needs and runs it. Otherwise it is skipped.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The payment provider that ships takes no money, and keeps its word: tests see by it what would be lost."""
+"""The test payment provider keeps its contract, so that other tests can detect lost payments with it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real replicas and real web processes that are killed while somebody buys: one order, one payment."""
+"""A purchase gives one order and one payment while real replicas and web processes are killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The API against its own description, by somebody else's tool: schemathesis draws requests and judges answers."""
+"""schemathesis generates requests from the OpenAPI description and checks the responses against it."""
 
 from __future__ import annotations
 

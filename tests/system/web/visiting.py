@@ -107,7 +107,7 @@ class Visit:
 
         async def receive() -> dict[str, Any]:
             if is_whole and len(parts) == 1:
-                await anyio.sleep_forever()  # a browser stays until it has the whole answer
+                await anyio.sleep_forever()  # a browser stays connected until it has the whole response
             return parts.pop(0)
 
         async def send(message: Any) -> None:

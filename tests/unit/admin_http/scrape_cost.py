@@ -1,6 +1,6 @@
-"""What a look at a node costs it. Run by hand: ``python -m tests.unit.admin_http.scrape_cost``.
+"""Measure the CPU cost of a metrics scrape: ``python -m tests.unit.admin_http.scrape_cost``.
 
-It is CPU of the node's own thread, for a small node and for one with many keys and sessions: it should be the same.
+The cost on the node's thread should be the same for a small node and for one with many keys and sessions.
 """
 
 from __future__ import annotations

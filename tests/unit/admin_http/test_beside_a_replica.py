@@ -1,4 +1,4 @@
-"""The admin listener of a real node under attack: the replica goes on as if there were none."""
+"""Abusive requests to a real node's admin listener do not affect the replica."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The admin listener answers what it should, and whatever is done to it ends there."""
+"""The admin listener answers valid requests, and contains the effects of invalid ones."""
 
 from __future__ import annotations
 

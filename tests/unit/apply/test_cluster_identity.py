@@ -1,4 +1,4 @@
-"""Two honest nodes of one cluster never say that it began otherwise: whoever can't know says nothing."""
+"""Nodes of one cluster never report different genesis values. A node that cannot know the value reports none."""
 
 from __future__ import annotations
 

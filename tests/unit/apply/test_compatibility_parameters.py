@@ -1,4 +1,4 @@
-"""In what two members must agree beside the log, and how a difference is told."""
+"""The parameters on which members must agree, and the message for a mismatch."""
 
 from __future__ import annotations
 

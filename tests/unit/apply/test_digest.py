@@ -1,4 +1,4 @@
-"""The running digest: what decides it, and what does not."""
+"""Which inputs change the running digest, and which do not."""
 
 from __future__ import annotations
 

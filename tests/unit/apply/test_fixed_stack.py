@@ -1,4 +1,4 @@
-"""How deep a command may recurse is the same however deep the caller is, and whatever its recursion limit."""
+"""A command's recursion depth does not depend on the caller's stack depth or recursion limit."""
 
 from __future__ import annotations
 

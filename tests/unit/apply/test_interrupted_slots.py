@@ -1,4 +1,4 @@
-"""A slot may be run in steps, and nobody can tell from what comes of it."""
+"""Applying a slot in several steps gives the same results as applying it at once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A state machine that can't be loaded is its author's matter: a sentence with the line, and never "a defect"."""
+"""A state machine that cannot be loaded gives a configuration error with the line, not an internal error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The membership in force where a state stands is part of it: whoever receives it has not read that slot (M12)."""
+"""The state stores the membership in force, because a snapshot's receiver has not read that slot (M12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a replica remembers that is no slot's."""
+"""The replica's stored metadata."""
 
 from __future__ import annotations
 

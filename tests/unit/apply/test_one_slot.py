@@ -1,4 +1,4 @@
-"""What one slot does, whatever is in it: nobody's session is touched by others, and everything has its limit."""
+"""Applying one slot: sessions are isolated from each other, and every limit holds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log that is run through a state machine again, by a command that somebody sits in front of."""
+"""Offline replay of a log through a state machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A scan shows what the command itself has written over what is stored, in order, from either end."""
+"""A scan merges the command's own writes with the stored rows, in both directions."""
 
 from __future__ import annotations
 

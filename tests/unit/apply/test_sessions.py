@@ -1,4 +1,4 @@
-"""Which session goes when there are too many, or too much is kept for them."""
+"""Session eviction when there are too many sessions or cached replies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a state machine may put, get, delete and scan: refused where it is called, alike over both stores."""
+"""``put``, ``get``, ``delete`` and ``scan`` validate their arguments at the call, identically for both stores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What several of these tests begin with."""
+"""Fixtures of the backup tests."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The drill: a shop under load is saved, destroyed, and brought back to a moment; then the money is counted.
+"""The restore drill: back up a shop under load, destroy it, restore it to a point in time, and compare the totals.
 
-``python -m tests.unit.backup.drill`` (``make drill``) uses 6,919 real orders, the tests a few. Backup, archive
-and restore are the commands that an operator types.
+``python -m tests.unit.backup.drill`` (``make drill``) uses 6,919 real orders, and the tests use a few. The drill runs
+the same commands as an operator.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Ends a piece of work at each of its steps in turn, as ``kill -9`` would."""
+"""Interrupt an operation at each of its steps in turn, as ``kill -9`` would."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Backups of small states, made without a cluster; and what one session says to whoever restored them."""
+"""Create small backups without a cluster, and submit commands to the restored states."""
 
 from __future__ import annotations
 

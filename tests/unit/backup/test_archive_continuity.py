@@ -1,4 +1,4 @@
-"""An archive leads on from a backup of its own log alone, and what differs is not blamed on the state machine alone."""
+"""An archive continues only a backup of the same log, and a mismatch names every possible cause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Backup and archive lead to any slot and any moment; an archive that is broken says so while the cluster lives."""
+"""A backup and an archive restore any slot or time, and the archiver reports a broken archive early."""
 
 from __future__ import annotations
 

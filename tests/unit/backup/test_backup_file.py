@@ -1,4 +1,4 @@
-"""A backup is whole or says where it is not."""
+"""A backup file is intact, or the error names the corrupt part."""
 
 from __future__ import annotations
 

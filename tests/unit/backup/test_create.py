@@ -1,4 +1,4 @@
-"""Taking a backup of nodes that only speak as nodes do: what it waits for before it takes a state for whole."""
+"""``backup create`` against fake nodes: the conditions under which it accepts a state as complete."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Five real processes are killed; from whoever is left of them comes what was acknowledged, or it is named as lost."""
+"""After five real processes are killed, recovery restores each acknowledged command or reports it as possibly lost."""
 
 from __future__ import annotations
 

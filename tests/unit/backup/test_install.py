@@ -1,4 +1,4 @@
-"""A stopped node is given the state of a backup: that one it goes on from, whatever its log would make of it."""
+"""A stopped node continues from an installed backup, whatever a replay of its log would give."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever is interrupted is given again: nothing half has the name of something whole, and nothing is in its way."""
+"""Interrupted backups and restores can be repeated, and leave no partial file under a final name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster of real processes is saved under load, lost, and brought back."""
+"""A cluster of real processes is backed up under load, destroyed and restored."""
 
 from __future__ import annotations
 

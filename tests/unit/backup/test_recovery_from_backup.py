@@ -1,4 +1,4 @@
-"""Where no state that is left leads to the logs, a backup does, and what follows on it is not lost."""
+"""Disaster recovery starts from a backup if no surviving state connects to the logs, and keeps the later slots."""
 
 from __future__ import annotations
 

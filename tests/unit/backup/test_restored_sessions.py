@@ -1,4 +1,4 @@
-"""A state that was restored runs nothing twice, and gives no number twice."""
+"""A restored cluster runs no command twice and reuses no slot or session number."""
 
 from __future__ import annotations
 

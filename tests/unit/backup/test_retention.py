@@ -1,4 +1,4 @@
-"""Which backups of a folder stay."""
+"""Which backups a retention policy keeps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is left of a cluster is looked at together only if it is of one log."""
+"""A recovery survey combines directories only if they belong to the same log."""
 
 from __future__ import annotations
 

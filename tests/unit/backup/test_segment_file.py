@@ -1,4 +1,4 @@
-"""An archive shows by itself that something of it is missing, exchanged or damaged."""
+"""An archive reveals missing, swapped and corrupt segments."""
 
 from __future__ import annotations
 

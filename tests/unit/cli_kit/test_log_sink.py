@@ -1,4 +1,4 @@
-"""A node's log may be unread, full, gone or closed: that costs lines, and nothing else."""
+"""A blocked, full or closed stderr loses log lines and has no other effect on a node."""
 
 from __future__ import annotations
 

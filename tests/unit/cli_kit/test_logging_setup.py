@@ -1,4 +1,4 @@
-"""What the commands' log lines hold, and what they never do."""
+"""What the commands' log lines contain, and what they never contain."""
 
 from __future__ import annotations
 

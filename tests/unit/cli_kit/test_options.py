@@ -1,4 +1,4 @@
-"""The small texts that options are read from."""
+"""Parsing of command-line option values."""
 
 from __future__ import annotations
 

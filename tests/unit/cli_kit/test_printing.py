@@ -1,4 +1,4 @@
-"""What is printed is data: no name, id or error is markup or a control sequence, and no output spoils what was done."""
+"""Printed data is never interpreted as markup or control sequences, and a failed print does not hide a result."""
 
 from __future__ import annotations
 

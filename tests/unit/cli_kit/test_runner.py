@@ -1,4 +1,4 @@
-"""Whatever comes out of a command becomes one exit code and one sentence."""
+"""Every exception from a command becomes one exit code and one message."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Every argument of every call of a client, wrong in every way: said at once by its name, and no other caller feels it.
+"""An invalid argument to any client method fails at once, is named in the error, and affects no other caller.
 
-The tables are held against the signatures, so a call that is new has to be in them.
+The tables are compared with the signatures, so a new method must be added to them.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""A client that was left, made wrongly or used in the wrong place says so; nobody waits for ever, and what the program
-raises is the program's."""
+"""Closed and misused clients raise errors instead of hanging, and the program's own exceptions pass unchanged."""
 
 from __future__ import annotations
 

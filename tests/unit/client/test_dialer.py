@@ -1,4 +1,4 @@
-"""How long a node that is dialled has to answer."""
+"""The client's timeout for connecting to a node."""
 
 from __future__ import annotations
 

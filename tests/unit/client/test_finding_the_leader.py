@@ -1,4 +1,4 @@
-"""A client among nodes that hang, know nothing or speak nonsense: it finds the leader, or says what is wrong."""
+"""Among hung, leaderless and faulty nodes, the client finds the leader or reports the reason."""
 
 from __future__ import annotations
 

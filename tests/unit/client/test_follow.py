@@ -1,4 +1,4 @@
-"""Reading the log, entry by entry, from nodes that hang, lie or have dropped its beginning; and what an entry holds."""
+"""Following the log on nodes that hang, misbehave or have compacted it, and decoding its entries."""
 
 from __future__ import annotations
 

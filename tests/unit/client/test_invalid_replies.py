@@ -1,4 +1,4 @@
-"""What a client makes of answers that no node should give: its callers hear an error they can handle."""
+"""Invalid replies from a node reach the caller as errors that it can handle."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client whose cluster was restored: what it sent is settled by the new one, and nothing is run twice."""
+"""After a restore, the new cluster settles a client's commands in flight, and none runs twice."""
 
 from __future__ import annotations
 

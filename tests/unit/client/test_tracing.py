@@ -1,4 +1,4 @@
-"""A client's calls as spans of OpenTelemetry: sampled by the program, with the leader's part, and without contents."""
+"""OpenTelemetry spans of client calls follow the program's sampler, include the leader's timing, and omit payloads."""
 
 from __future__ import annotations
 

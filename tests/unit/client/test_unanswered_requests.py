@@ -1,4 +1,4 @@
-"""What a question to a node ends with where nobody answers it."""
+"""The errors of requests that a node never answers."""
 
 from __future__ import annotations
 

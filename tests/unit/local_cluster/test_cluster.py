@@ -1,4 +1,4 @@
-"""A local cluster is the one that was asked for, and leaves nothing behind."""
+"""A local cluster has the requested settings, and leaves no process or file behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Connecting to a name: several addresses, several attempts, and packets that vanish."""
+"""Connecting to a host name with several addresses, with retries and dropped packets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever begins a thousand handshakes keeps nobody else from his own."""
+"""A flood of TLS handshakes from one host does not starve other hosts."""
 
 from __future__ import annotations
 

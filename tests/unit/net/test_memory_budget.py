@@ -1,4 +1,4 @@
-"""Memory that links take together: who holds most goes first, and who stands still when others wait."""
+"""The shared memory budget of connections evicts the largest user first, and stalled users when others wait."""
 
 from __future__ import annotations
 

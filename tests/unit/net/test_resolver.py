@@ -1,4 +1,4 @@
-"""Looking names up: slowly, in vain, by several at a time, and how what is known survives all of that."""
+"""DNS lookups that are slow, failing or concurrent, and the cache that outlasts them."""
 
 from __future__ import annotations
 

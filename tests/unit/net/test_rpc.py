@@ -1,4 +1,4 @@
-"""One question to one node, and why there was no answer."""
+"""One-shot requests to a node, and the reasons given for no answer."""
 
 from __future__ import annotations
 

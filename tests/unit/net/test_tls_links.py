@@ -1,4 +1,4 @@
-"""A link over TLS is a link: what is kept, counted and told of it is right, under trio and under asyncio."""
+"""Buffering, counters and errors of TLS connections, under trio and asyncio."""
 
 from __future__ import annotations
 

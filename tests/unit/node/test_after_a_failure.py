@@ -1,4 +1,4 @@
-"""After a failure a node says, applies and writes nothing more; a part of a turn that serves one client fails alone."""
+"""A failed node sends, applies and writes nothing more. A failure while serving one client affects only that client."""
 
 from __future__ import annotations
 

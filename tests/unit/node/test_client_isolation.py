@@ -1,4 +1,4 @@
-"""Clients that share a port and nothing else: what one of them can do to another, and to the log, is nothing."""
+"""One client cannot affect another client's commands or corrupt the log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes and clients in one program: what a client can ask, and what every answer promises."""
+"""Each client request and the guarantee of each reply, with nodes and clients in one process."""
 
 from __future__ import annotations
 

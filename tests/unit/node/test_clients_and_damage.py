@@ -1,4 +1,4 @@
-"""What goes wrong with a node's clients: for the state, for a query, for one client alone, or with a client's links."""
+"""Failures while a node serves clients: corrupt state, failing queries and broken connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes of two clusters with one name: what one of them has must not count for the other."""
+"""Nodes of two clusters with the same name never count each other's data or votes."""
 
 from __future__ import annotations
 

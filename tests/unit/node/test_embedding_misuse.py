@@ -1,4 +1,4 @@
-"""What an embedding program gets wrong is said at the door, by the name of what is wrong."""
+"""Invalid arguments to the embedding functions are rejected at the call, by name."""
 
 from __future__ import annotations
 

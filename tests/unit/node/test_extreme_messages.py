@@ -1,6 +1,6 @@
-"""Every kind of message with the most extreme values in every field, from a client and from a peer's double.
+"""Every message type with extreme values in every field, from a client and from a fake peer.
 
-Nothing is known here of what a message means: whatever the types allow on the wire is said.
+The tests do not interpret the messages. They send whatever the wire types allow.
 """
 
 from __future__ import annotations

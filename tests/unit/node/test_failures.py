@@ -1,4 +1,4 @@
-"""What a node does when something in it fails: it ends and says why, or mends the damage; half a node never goes on."""
+"""After an internal failure, a node repairs the damage or exits with the reason. It never keeps running partially."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members that change while nodes run: links to whom the log names, and clients that learn of them."""
+"""During membership changes, nodes connect to the new members and clients learn their addresses."""
 
 from __future__ import annotations
 

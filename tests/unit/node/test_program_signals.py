@@ -1,5 +1,4 @@
-"""A program around a replica ends as it always did: what the handler of a signal raises is no command's error, and no
-disk's."""
+"""An exception from the host's signal handler reaches the host, and never counts as a command or disk error."""
 
 from __future__ import annotations
 

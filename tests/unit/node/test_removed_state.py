@@ -1,4 +1,4 @@
-"""Somebody removes a node's damaged state, as its message says: the node fills it again."""
+"""A node rebuilds its state after the operator deletes the corrupt one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The script that measures the core's own cost measures what it says; how much that is depends on the machine."""
+"""The core's cost benchmark measures the work that it claims to. Its timings are not asserted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stories are told in the core's own words."""
+"""The text descriptions of Paxos messages that traces and scenarios use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Options that are made in a program: a value of another kind is named at once, whichever class it belongs to."""
+"""Every options class rejects a value of the wrong type, and names the field."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is said of a log that lost a quorum, against everything that was chosen in it."""
+"""The analysis of logs that lost their quorum, compared with the slots that were really chosen."""
 
 from __future__ import annotations
 

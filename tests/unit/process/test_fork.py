@@ -1,4 +1,4 @@
-"""Children that are forked off from a program with a replica: they hold nothing of it, and harm nothing by leaving."""
+"""A forked child holds none of the replica's resources, and its exit does not affect the replica."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a process lacks for a moment is told from what is wrong with a disk."""
+"""Temporary resource exhaustion is distinguished from a disk failure."""
 
 from __future__ import annotations
 

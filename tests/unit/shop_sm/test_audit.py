@@ -1,4 +1,4 @@
-"""Audits: what they find in a state that is wrong, that they find nothing in one that is right, and in pages."""
+"""Audits find every fault in a wrong state, find none in a correct one, and work in pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the web shop asks of the log: accounts, carts, check-outs at a price that was seen, idempotency keys, events."""
+"""The commands behind the web shop: accounts, carts, checkout at the displayed price, idempotency keys and events."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Products, stock and customers: what is taken, what is refused, what happens twice."""
+"""Commands for products, stock and customers: accepted, refused and repeated."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The typed client: one method a command and a query, and paging that nobody has to see."""
+"""The shop's typed client: one method per command and query, with automatic paging."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``shop demo`` is a check: right only if every replica shows every cent, and able to be wrong."""
+"""``shop demo`` passes only if every replica has the exact totals, and can fail."""
 
 from __future__ import annotations
 

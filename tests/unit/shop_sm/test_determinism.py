@@ -1,4 +1,4 @@
-"""The same log gives the same state: run under three hash seeds, and held by reading the sources."""
+"""The same log gives the same state under three hash seeds, and the source uses nothing nondeterministic."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Orders that nobody pays expire by log time, soonest due first, a bounded number a command."""
+"""Unpaid orders expire by log time, earliest first, and a limited number per command."""
 
 from __future__ import annotations
 

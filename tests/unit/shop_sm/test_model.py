@@ -1,4 +1,4 @@
-"""The shop against the model: random histories, and hypothesis looking for the one where they part."""
+"""The shop agrees with its reference model on random histories and on those that hypothesis generates."""
 
 from __future__ import annotations
 

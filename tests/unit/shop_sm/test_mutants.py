@@ -1,4 +1,4 @@
-"""The checks catch what they are there to catch."""
+"""The shop's checks catch its mutants."""
 
 from __future__ import annotations
 

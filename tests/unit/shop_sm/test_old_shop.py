@@ -1,4 +1,4 @@
-"""A shop of the first format: what it wrote is read, and what it was sent still gives the same bytes."""
+"""A shop in the first storage format can be read, and its commands still give the same bytes."""
 
 from __future__ import annotations
 

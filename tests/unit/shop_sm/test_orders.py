@@ -1,4 +1,4 @@
-"""The rules of an order, from placing to refund: each defined, each all or nothing."""
+"""The rules of an order from placing to refund. Each step is atomic."""
 
 from __future__ import annotations
 

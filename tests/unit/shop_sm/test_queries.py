@@ -1,4 +1,4 @@
-"""Every query: what it finds, how it pages, what it says when there is nothing."""
+"""Every query's results, paging and empty results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nobody sends commands that some replicas would not do."""
+"""No client sends a command that some replica does not support."""
 
 from __future__ import annotations
 

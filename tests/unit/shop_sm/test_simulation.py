@@ -1,4 +1,4 @@
-"""The shop in simulated clusters: every fault there is, invariants on every replica."""
+"""The shop's invariants hold on every replica of simulated clusters under faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A checker is believed when it has caught something: each one is told a history that is known to be wrong."""
+"""Each checker reports a history that is known to be wrong."""
 
 from __future__ import annotations
 

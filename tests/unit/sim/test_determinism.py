@@ -1,4 +1,4 @@
-"""One seed decides everything: the same seed tells the same story, to the last line, in any process."""
+"""The same seed gives the same trace in any process."""
 
 from __future__ import annotations
 

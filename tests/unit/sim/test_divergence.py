@@ -1,4 +1,4 @@
-"""A state machine that is not deterministic, under faults: what the nodes say of it, without the checkers' help."""
+"""Nodes detect a nondeterministic state machine under faults, without the simulator's checkers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How soon somebody else leads, in simulated time: a fact of the algorithm, not of this machine."""
+"""Failover time in simulated time, which does not depend on the machine."""
 
 from __future__ import annotations
 

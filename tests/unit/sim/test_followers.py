@@ -1,4 +1,4 @@
-"""The simulated followers of the log are believed when they have caught something."""
+"""The simulated log followers report histories that are known to be wrong."""
 
 from __future__ import annotations
 

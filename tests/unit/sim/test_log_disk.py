@@ -1,4 +1,4 @@
-"""The simulated disk of a log: cut anywhere, a start finds what is durable on it, and what is damaged is told."""
+"""The simulated log disk keeps durable writes through a power cut at any point, and reports corruption."""
 
 from __future__ import annotations
 

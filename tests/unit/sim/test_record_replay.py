@@ -1,4 +1,4 @@
-"""A recorded life is lived again without a difference; with another program, or another record, it names one."""
+"""A recorded run replays without a difference. With other code or another recording, the replay names one."""
 
 from __future__ import annotations
 

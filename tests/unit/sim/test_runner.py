@@ -1,4 +1,4 @@
-"""Running seeds: that the faults really strike, that a violation is found and told, and what the command prints."""
+"""Running seeds: faults are really injected, violations are reported, and the command prints its summary."""
 
 from __future__ import annotations
 

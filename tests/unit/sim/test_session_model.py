@@ -1,4 +1,4 @@
-"""The model of the sessions finds in what an Applier tells what no client should hear."""
+"""The session model detects replies from an applier that no client should receive."""
 
 from __future__ import annotations
 

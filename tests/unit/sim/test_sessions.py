@@ -1,4 +1,4 @@
-"""What the simulator found in the sessions, as small as it gets."""
+"""Minimal regression tests for session bugs that the simulator found."""
 
 from __future__ import annotations
 

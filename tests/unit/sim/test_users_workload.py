@@ -1,4 +1,4 @@
-"""A user's state machine under the simulator: a mistake in it, or in its workload, is told as what it is."""
+"""The simulator tells mistakes in a user's state machine from mistakes in its workload."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""A directory of an unknown format is refused with a sentence that says what to do, and left alone.
+"""A directory in an unknown format is refused with advice, and is not changed.
 
-``old_directory.py`` wrote one of log format 3 and state format 2; ``tests/system/migration``
-migrates such directories. One of
-the log format before this one is read, and raised (``format_4_directory.py``).
+``old_directory.py`` wrote one in log format 3 and state format 2, which ``tests/system/migration`` migrates. A
+directory in log format 4 (``format_4_directory.py``) is read and upgraded.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a node knows when it starts: beyond what its log remembers, and once log and state stand at one position."""
+"""Startup recovery: what a node learns from its state, and how it aligns the log and the state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A file that somebody named is replaced only by one of its own kind: a typing mistake costs nothing that was there."""
+"""An output file replaces only a file of the same kind, so a mistyped path destroys nothing."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a starting node answers on is durable, also what a process that was killed before its syncs left behind.
+"""A starting node makes its data durable before it answers, including writes that a killed process never synced.
 
-The writer's syncs are left out, as if it had been killed before each of them: what it wrote is there for every reader
-and on no disk. Then the directory is opened as a new process opens it, and the power fails.
+The writer skips its fsyncs, as if it were killed before each. Readers then see writes that are not on disk. The test
+opens the directory as a new process would, and cuts the power.
 """
 
 from __future__ import annotations

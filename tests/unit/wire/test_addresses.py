@@ -1,4 +1,4 @@
-"""Addresses and nodes' names: one reading of each, for settings, commands and clients alike."""
+"""Settings, commands and clients parse addresses and node names identically."""
 
 from __future__ import annotations
 

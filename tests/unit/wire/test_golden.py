@@ -1,4 +1,4 @@
-"""The bytes on the wire are the format; a change of them is a change of the format, made on purpose or not at all."""
+"""The wire encoding matches the golden file, so the format cannot change by accident."""
 
 from __future__ import annotations
 

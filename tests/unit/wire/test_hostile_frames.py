@@ -1,4 +1,4 @@
-"""Whatever arrives, it is a frame or a ``FrameError``: never another exception, and never memory taken on trust."""
+"""Any bytes decode to a frame or raise ``FrameError``, and a claimed length never causes a large allocation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says of itself, on the wire."""
+"""The wire encoding of a node's status."""
 
 from __future__ import annotations
 

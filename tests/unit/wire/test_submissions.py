@@ -1,4 +1,4 @@
-"""What a client sends to be ordered: one way to fail, the same verdict everywhere, and nothing said of the secret."""
+"""Submissions are validated identically everywhere, raise one error type, and never reveal the session secret."""
 
 from __future__ import annotations
 

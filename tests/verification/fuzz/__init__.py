@@ -1,1 +1,1 @@
-"""Whatever bytes may come over a link, and whatever order things may happen in: ``make fuzz``."""
+"""Fuzzers for network input and event order: ``make fuzz``."""

@@ -1,10 +1,9 @@
-"""Every decoder of bytes from outside, fed with ever more inputs: each is an answer or the decoder's own error.
+"""Fuzz every decoder of untrusted bytes. Each input must give a value or the decoder's documented error.
 
     python -m tests.verification.fuzz.decoders --inputs 10_000_000
 
-Inputs are sound bytes of every kind, of which some are other ones, missing or too many. One takes about a microsecond,
-so ten million for each decoder take some minutes; hypothesis, which looks closer, takes hours. What else comes out is
-told with the bytes that did it.
+Inputs are valid samples with changed, deleted or inserted bytes. One takes about a microsecond, so ten million per
+decoder take some minutes, where hypothesis would take hours. Any other exception is reported with its input.
 """
 
 from __future__ import annotations
@@ -52,12 +51,12 @@ _Nested = tuple[dict[str, tuple[int, timedelta]], Page[Tree] | Price | set[UUID]
 INPUTS = 10_000_000
 _VERIFICATION_ENTRIES = (Guard(), CodeInForce("v2", is_guarded=True), Certificate(b"p" * 16, 7, b"d" * 16, "v2", 1))
 _FROM_ONE_SAMPLE = 16
-"""So often a sample is changed further before it is taken anew."""
+"""How many successive mutations a sample gets before the fuzzer returns to the original."""
 
 
 @attrs.frozen
 class Decoder:
-    """Parameters: what is called with the bytes, what it may raise, and sound bytes."""
+    """A decoding function, the exceptions that it may raise, and valid inputs."""
 
     name: str
     decode: Callable[[bytes], object]
@@ -82,14 +81,14 @@ def _cursor(data: bytes) -> object:
 
 
 def _certificates() -> list[bytes]:
-    """A node's, a client's and an authority's."""
+    """Return the certificates of a node, a client and a CA."""
     with tempfile.TemporaryDirectory() as folder:
         made = cluster_certificates(Path(folder), "shop", nodes=1)
         return [ssl.PEM_cert_to_DER_cert(path.read_text()) for path in sorted(made.rglob("*.crt"))]
 
 
 class _Everything(Store):
-    """A service with a parameter of every kind of shape, and the recipes."""
+    """A service with a parameter of every supported type, and the recipes."""
 
     @replog.query
     def echo(self, value: _Nested) -> _Nested:
@@ -123,7 +122,7 @@ def _service_decoders() -> Iterator[Decoder]:
 
 
 def decoders() -> Iterator[Decoder]:
-    """All that looks at bytes which somebody else has made."""
+    """Return every decoder of untrusted bytes."""
     wire = list(frames().values())
     yield Decoder("frames", _split, (FrameError,), [frame for _, frame in wire])
     for kind in Kind:
@@ -146,7 +145,7 @@ def decoders() -> Iterator[Decoder]:
 
 
 def feed(decoder: Decoder, inputs: int, seed: int) -> int:
-    """How many of the inputs were sound. Raises ``AssertionError`` at an error that is none of the decoder's."""
+    """Fuzz a decoder and return how many inputs were valid. Raise ``AssertionError`` on an undocumented exception."""
     draw, decode, errors = random.Random(f"{decoder.name} {seed}"), decoder.decode, decoder.errors
     bits, samples = draw.getrandbits, decoder.samples
     sound = 0
@@ -182,7 +181,7 @@ def _change_length(data: bytearray, place: int, value: int) -> None:
 
 
 def main() -> None:
-    """Feed all of them, and say how it went."""
+    """Fuzz every decoder, and print the results."""
     parser = argparse.ArgumentParser(prog="python -m tests.verification.fuzz.decoders", description=__doc__)
     parser.add_argument("--inputs", type=int, default=INPUTS, help="for each decoder")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))

@@ -1,6 +1,6 @@
-"""Whatever a node says to a client, right or wrong and in any order: nobody waits for ever, and nothing is told twice.
+"""With any node messages in any order, no client call hangs or completes twice.
 
-``FUZZ_EXAMPLES=20000`` draws more of it (``make fuzz``).
+``FUZZ_EXAMPLES=20000`` generates more examples (``make fuzz``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Every decoder of bytes from outside gives an answer or its own error; ``make fuzz-decoders`` is the long run."""
+"""Every decoder of untrusted bytes returns a value or its own error. ``make fuzz-decoders`` is the long run."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Every kind of message, right and wrong, in any order, against drivers that run: none of them ends, and they go on.
+"""Running drivers survive valid and invalid messages of every type in any order, and keep making progress.
 
-``FUZZ_EXAMPLES=20000`` draws more of it (``make fuzz``).
+``FUZZ_EXAMPLES=20000`` generates more examples (``make fuzz``).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Bare replicas in bad weather: messages in any order, slow disks, restarts, and one change of members after the other.
+"""Bare replicas under reordered messages, slow disks, restarts and continuous membership changes.
 
-There is no driver, no state and no client here, so a life costs little, and the core is asked in orders that no driver
-would ask it in. Compared are what the nodes release, slot by slot, and each read with all that was released before it
-was asked. ``FUZZ_EXAMPLES=1000`` draws more lives (``make fuzz``); the number of one that fails plays it again.
+Without a driver, a state or a client, each run is cheap, and the core gets inputs in orders that no driver produces.
+The test compares the released slots of all nodes, and each read with everything released before it started.
+``FUZZ_EXAMPLES=1000`` adds runs (``make fuzz``), and a failing run's number reproduces it.
 """
 
 from __future__ import annotations

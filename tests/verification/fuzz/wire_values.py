@@ -1,4 +1,4 @@
-"""Values of a message's fields as they may stand on the wire: right ones, wrong ones, and the ends of every range."""
+"""Values for the fields of wire messages: valid ones, invalid ones, and the bounds of every range."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _NOISE_ONE_IN = 40
 
 
 def kinds_of(union: Any) -> list[type[msgspec.Struct]]:
-    """The messages of a union."""
+    """Return the message types of a union."""
     return list(typing.get_args(union))
 
 
 def message_values(kind: type[msgspec.Struct]) -> st.SearchStrategy[Any]:
-    """A message as plain values."""
+    """Generate a message as plain values."""
     return _values(msgspec.inspect.type_info(kind))
 
 

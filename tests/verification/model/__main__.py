@@ -1,4 +1,4 @@
-"""``python -m tests.verification.model``: check every instance of the models. Takes some minutes."""
+"""Check every instance of the models, which takes some minutes: ``python -m tests.verification.model``."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _check_verified_replies() -> bool:
 
 
 def main() -> int:
-    """Print a line an instance; 1 if one does not end as it has to."""
+    """Print one line per instance. Return 1 if any has an unexpected result."""
     is_wrong = not _check_verified_replies()
     if reason := missing():
         print(f"TLC skipped: {reason}")

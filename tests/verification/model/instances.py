@@ -1,7 +1,7 @@
-"""What TLC is asked of docs/tla/Members.tla: instances that hold, and seeded faults that it has to find.
+"""The instances of docs/tla/Members.tla that TLC checks: correct ones, and seeded faults that it must find.
 
-An instance is small on purpose: TLC looks at every state of it. It begins in a state that the protocol reaches (see
-``Init`` in the model), so that the interesting part of a history is within reach.
+Instances are small, because TLC explores every state. Each starts in a reachable state (``Init`` in the model) that is
+close to the interesting part of a history.
 """
 
 from __future__ import annotations
@@ -13,17 +13,16 @@ import attrs
 class Instance:
     """One run of TLC.
 
-    Parameters
-    ----------
-    name: unique.
-    start: where it begins.
-    ballots: era * 100 + counter * 10 + node.
-    changing: ballots whose leaders may propose a change.
-    set_a, set_b: the voters of the Memberships "A" and "B", with the versions that they carry.
-    may_lose: nodes whose disks may be lost.
-    may_go: voters that may go for good once they are removed.
-    fault: the rules left out; then a violation has to be found.
-    is_small: checked with every run of the tests, not only by ``make model``.
+    Attributes:
+        name: A unique name.
+        start: The initial state.
+        ballots: The ballots, each as era * 100 + counter * 10 + node.
+        changing: The ballots whose leaders may propose a membership change.
+        set_a, set_b: The voters of the memberships "A" and "B", with their versions.
+        may_lose: The nodes whose disks may be lost.
+        may_go: The voters that may stop permanently once they are removed.
+        fault: The rules that are left out. If there are any, TLC must find a violation.
+        is_small: Whether every test run checks the instance, and not only ``make model``.
     """
 
     name: str
@@ -43,7 +42,7 @@ class Instance:
     is_small: bool = False
 
     def config(self) -> str:
-        """The configuration file of TLC."""
+        """Return the content of TLC's configuration file."""
         constants = {
             "Nodes": _set(range(1, self.nodes + 1)),
             "NSlots": str(self.slots),

@@ -1,1 +1,1 @@
-"""Known protocol bugs, each kept as a small change of the core's text, and the command that shows each is caught."""
+"""Mutation tests: known bugs as small text replacements, and the command that checks that each is caught."""

@@ -1,13 +1,14 @@
-"""``python -m tests.verification.mutants``: break the program in every known way and see each bug caught.
+"""Insert each known bug (mutant) into a copy of the package, and check that it is caught.
 
-Each bug is applied to a copy of the package in a temporary folder. A bug of the core counts as caught when the
-stories or the simulator notice, and whoever is first ends the search; with ``--everybody`` all of them are asked, and
-the tests of the roles, which are shown and do not count. Other bugs are judged by the tests of their place. A bug that
-behaves like the original is explained in the catalogue and not counted.
+    python -m tests.verification.mutants [WORD ...]
 
-Every verdict is told as it falls. With ``--kept FILE`` it is written there, too, and what the file holds about the
-same program is not judged again: a run that was stopped goes on. ``witnesses.json`` says who caught each bug before and
-is asked first, which spares the search; ``--rewrite`` writes down who it was this time.
+A mutant of the core is caught when a scenario or the simulator fails, and the first failure ends the search.
+``--all-checks`` runs both, and also the unit tests of the Paxos roles, which are shown but do not count. Other mutants
+name their own tests. An equivalent mutant, which behaves like the original, has an explanation and is not counted.
+
+Each verdict is printed when it is known. ``--resume FILE`` also stores it, and skips the mutants that the file already
+covers for the same source. ``witnesses.json`` names the check that last caught each mutant, which runs first.
+``--rewrite`` updates it.
 """
 
 from __future__ import annotations
@@ -27,22 +28,22 @@ from rich.console import Console
 from rich.table import Table
 
 from .catalogue import CATALOGUE, MUTANTS
-from .judging import STORIES, Verdict, Witness, judge
+from .judging import SCENARIOS, Verdict, Witness, judge
 from .planting import ROOT, Mutant, copy_program
 
 WITNESSES = Path(__file__).with_name("witnesses.json")
 
 
 class Kept(msgspec.Struct):
-    """A line of the file of verdicts."""
+    """One line of the file of verdicts."""
 
     program: str
-    """Digest of the program that was broken."""
+    """The digest of the source that was mutated."""
     verdict: Verdict
 
 
 def _program() -> str:
-    """A digest of everything that a verdict depends on."""
+    """Return a digest of all files that a verdict depends on."""
     digest = hashlib.sha256()
     for path in sorted(path for folder in ("replog", "tests") for path in (ROOT / folder).rglob("*")):
         if path.suffix in (".py", ".txt"):
@@ -51,14 +52,14 @@ def _program() -> str:
 
 
 def read_kept(path: Path) -> Iterator[Kept]:
-    """Whatever is whole: of which a full disk kept half, that is judged again."""
+    """Yield the stored verdicts. Skip truncated lines, so that those mutants run again."""
     for line in path.read_bytes().splitlines():
         with suppress(msgspec.DecodeError):
             yield msgspec.json.decode(line, type=Kept)
 
 
 def read_witnesses() -> dict[str, Witness]:
-    """By the name of the bug."""
+    """Return the check that last caught each mutant, by the mutant's name."""
     return msgspec.json.decode(WITNESSES.read_bytes(), type=dict[str, Witness])
 
 
@@ -69,9 +70,9 @@ def _rewrite_witnesses(verdicts: list[Verdict]) -> None:
 
 
 def _verdicts(
-    chosen: list[tuple[Mutant, str]], kept: Path | None, notes: Console, *, by_everybody: bool
+    chosen: list[tuple[Mutant, str]], kept: Path | None, notes: Console, *, all_checks: bool
 ) -> Iterator[Verdict]:
-    """One for each chosen bug, those that are kept first, the others as they fall."""
+    """Yield a verdict for each chosen mutant: the stored ones first, and the others as they finish."""
     program = _program()
     known = {
         (line.verdict.area, line.verdict.mutant): line.verdict
@@ -85,17 +86,17 @@ def _verdicts(
         else:
             missing.append((mutant, area))
     before = read_witnesses()
-    with tempfile.TemporaryDirectory() as sound, ExitStack() as ending:
-        copy_program(Path(sound))
+    with tempfile.TemporaryDirectory() as original, ExitStack() as ending:
+        copy_program(Path(original))
         pool = ThreadPoolExecutor(len(os.sched_getaffinity(0)))
-        ending.callback(pool.shutdown, cancel_futures=True)  # else an error or Ctrl-C waits for all that are left
+        ending.callback(pool.shutdown, cancel_futures=True)  # or an error or Ctrl-C would wait for all pending mutants
         running = [
-            pool.submit(judge, mutant, area, Path(sound), first=before.get(mutant.name), by_everybody=by_everybody)
+            pool.submit(judge, mutant, area, Path(original), first=before.get(mutant.name), all_checks=all_checks)
             for mutant, area in missing
         ]
         for number, one in enumerate(as_completed(running), len(chosen) - len(missing) + 1):
             verdict = one.result()
-            notes.print(f"{number} of {len(chosen)}: {_told(verdict)}", highlight=False, markup=False)
+            notes.print(f"{number} of {len(chosen)}: {_describe(verdict)}", highlight=False, markup=False)
             if kept:
                 with kept.open("ab") as file:
                     file.write(msgspec.json.encode(Kept(program, verdict)) + b"\n")
@@ -103,50 +104,57 @@ def _verdicts(
 
 
 def _short(test: str) -> str:
-    """A story by its own name, a test by that of its function."""
+    """Return the name of a scenario, or of a test's function."""
     function, _, case = test.rpartition("::")[2].partition("[")
-    return case.removesuffix("]") if test.startswith(STORIES) and case else function
+    return case.removesuffix("]") if test.startswith(SCENARIOS) and case else function
 
 
-def _told(verdict: Verdict) -> str:
+def _describe(verdict: Verdict) -> str:
     seed = "" if verdict.first_seed is None else f"seed {verdict.first_seed} ({verdict.checker})"
-    witnesses = ", ".join(filter(None, (seed, _short(verdict.story), _short(verdict.test))))
-    by = f"by {witnesses}" if witnesses else "by nobody"
+    witnesses = ", ".join(filter(None, (seed, _short(verdict.scenario), _short(verdict.test))))
+    by = f"by {witnesses}" if witnesses else "by no check"
     if verdict.witness is not None and not verdict.is_caught:
         by = f"{witnesses} fails without the bug, too"
     word = (
-        "as expected" if verdict.is_right else "NOT CAUGHT" if not verdict.equivalent else "CAUGHT, and yet explained"
+        "as expected"
+        if verdict.is_right
+        else "NOT CAUGHT"
+        if not verdict.equivalent
+        else "CAUGHT, but marked as equivalent"
     )
     return f"{verdict.mutant} ({verdict.area}): {word}, {by}, {verdict.seconds:.0f} s"
 
 
 def main() -> int:
-    """Judge the chosen bugs; 0 only if each that can be was caught."""
+    """Run the chosen mutants. Return 0 only if every mutant that is not equivalent was caught."""
     parser = argparse.ArgumentParser(
-        "python -m tests.verification.mutants", description="Plant known bugs and see who notices."
+        "python -m tests.verification.mutants", description="Insert known bugs, and check that each is caught."
     )
-    parser.add_argument("words", nargs="*", metavar="WORD", help="only bugs whose name holds one of them")
-    parser.add_argument("--of", choices=CATALOGUE, help="only bugs of this part")
-    parser.add_argument("--kept", type=Path, metavar="FILE", help="write verdicts there; go on with what it holds")
-    parser.add_argument("--everybody", action="store_true", help="go on after somebody has noticed a bug")
-    parser.add_argument("--rewrite", action="store_true", help="write down who caught each bug, to be asked first")
-    parser.add_argument("--json", action="store_true", help="the verdicts as JSON instead of a table")
-    asked = parser.parse_args()
+    parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants whose name contains one of these")
+    parser.add_argument("--of", choices=CATALOGUE, help="only mutants of this part")
+    parser.add_argument("--resume", "--kept", type=Path, metavar="FILE", help="store verdicts, and reuse stored ones")
+    parser.add_argument(
+        "--all-checks", "--everybody", action="store_true", help="continue after the first failing check"
+    )
+    parser.add_argument("--rewrite", action="store_true", help="record the check that caught each mutant")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
+    arguments = parser.parse_args()
     chosen = [
         (mutant, area)
         for area, mutants in CATALOGUE.items()
         for mutant in mutants
-        if asked.of in (None, area) and (not asked.words or any(word in mutant.name for word in asked.words))
+        if arguments.of in (None, area)
+        and (not arguments.words or any(word in mutant.name for word in arguments.words))
     ]
     if not chosen:
-        parser.error("no bug has such a name; without a word all are judged")
+        parser.error("no mutant has such a name; omit WORD to run all")
     notes = Console(stderr=True, soft_wrap=True)
-    verdicts = list(_verdicts(chosen, asked.kept, notes, by_everybody=asked.everybody))
+    verdicts = list(_verdicts(chosen, arguments.resume, notes, all_checks=arguments.all_checks))
     order = {(area, mutant.name): place for place, (mutant, area) in enumerate(chosen)}
     verdicts.sort(key=lambda verdict: order[verdict.area, verdict.mutant])
-    if asked.rewrite:
+    if arguments.rewrite:
         _rewrite_witnesses(verdicts)
-    if asked.json:
+    if arguments.json:
         print(msgspec.json.format(msgspec.json.encode(verdicts)).decode())
     else:
         console = Console()
@@ -157,8 +165,8 @@ def main() -> int:
 
 def _table(verdicts: list[Verdict]) -> Table:
     counted = [verdict for verdict in verdicts if not verdict.equivalent]
-    table = Table(title=f"{sum(v.is_caught for v in counted)} of {len(counted)} bugs caught")
-    for heading in ("of", "bug", "pitfall", "simulator", "first seed", "story", "test", "seconds"):
+    table = Table(title=f"{sum(v.is_caught for v in counted)} of {len(counted)} mutants caught")
+    for heading in ("part", "mutant", "pitfall", "simulator", "first seed", "scenario", "test", "seconds"):
         table.add_column(heading, justify="right" if heading in ("pitfall", "first seed", "seconds") else "left")
     for verdict in verdicts:
         table.add_row(
@@ -167,7 +175,7 @@ def _table(verdicts: list[Verdict]) -> Table:
             str(verdict.pitfall or "-"),
             verdict.checker or (f"none: {verdict.equivalent}" if verdict.equivalent else "-"),
             "-" if verdict.first_seed is None else str(verdict.first_seed),
-            _short(verdict.story) or "-",
+            _short(verdict.scenario) or "-",
             _short(verdict.test) or "-",
             f"{verdict.seconds:.0f}",
             style=None if verdict.is_caught else "dim" if verdict.equivalent else "bold red",

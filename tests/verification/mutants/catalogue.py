@@ -1,4 +1,4 @@
-"""All known bugs, by what they break."""
+"""All mutants, by the part that they break."""
 
 from __future__ import annotations
 

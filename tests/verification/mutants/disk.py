@@ -1,6 +1,6 @@
-"""Known mistakes of the log's writer and its journal that stories and simulated lives notice.
+"""Mutants of the log writer and its journal, which the scenarios or the simulator must catch.
 
-What the bytes of a journal hide, and what only two threads or a sync can do wrong, is in ``journal``.
+Mutants of the journal's bytes, threads and fsyncs are in ``journal``.
 """
 
 from __future__ import annotations

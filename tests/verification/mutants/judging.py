@@ -1,7 +1,7 @@
-"""Whether anybody notices one bug: stories, tests, the simulator.
+"""Find out whether a scenario, a test or the simulator catches one mutant.
 
-A witness is a seed, a story or a test that fails with the bug and passes without it, under the same conditions. Both
-are seen in every run; who was the witness the last time only decides who is asked first.
+A witness is a seed, scenario or test that fails with the mutant and passes without it. Every run checks both. The
+previous witness only decides which check runs first.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from .planting import Mutant, plant
 
 SEEDS_MAX = 2_000
 SEEDS_FIRST = 25
-"""Most bugs show in so many lives already, which takes less time than the stories."""
-SEEDS_BESIDE_A_STORY_MAX = 200
-"""Where a story has noticed the bug, or nobody can, the simulator is asked for so long whether it does, too."""
-STORIES = "tests/verification/scenarios/test_scenarios.py"
+"""Most mutants fail within this many seeds, which take less time than the scenarios."""
+SEEDS_AFTER_SCENARIO_MAX = 200
+"""The number of seeds to try if a scenario has already caught the mutant, or if the mutant is equivalent."""
+SCENARIOS = "tests/verification/scenarios/test_scenarios.py"
 ROLES = "tests/unit/paxos"
 _TESTS_S_MAX = 600.0
-"""Tests that take longer with a bug in the program have noticed it: the longest file takes a minute."""
+"""Tests that exceed this time have caught the mutant. The longest file normally takes a minute."""
 _SEEDS_S_MAX = 1_800.0
-"""Lives that take longer have noticed a bug that loops: 2,000 of them take some minutes."""
+"""Simulations that exceed this time have caught an endless loop. 2,000 seeds normally take some minutes."""
 _MEMORY_BYTES_MAX = 4 * 2**30
 _PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:replog", "--assert=plain", "--tb=line")
 _OUT_OF_DATE = re.compile(
     r"NameError|AttributeError: (?!'NoneType')|TypeError: .*(keyword argument|positional argument|not callable)"
 )
-"""What comes of a bug whose text names something that the program has no more: nobody has noticed the bug by that."""
+"""Errors from a mutant that uses a name which no longer exists. They do not count as catching it."""
 _SIMULATE = """
 import sys
 from replog.sim import run_seed
@@ -49,75 +49,74 @@ for seed in range(int(sys.argv[1]), int(sys.argv[2])):
 
 
 Witness = int | str
-"""A seed, or pytest's name of a story or a test."""
+"""A seed, or the pytest id of a scenario or a test."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What became of one bug."""
+    """The result for one mutant."""
 
     mutant: str
     area: str
     pitfall: int
     checker: str
-    """The simulator's checker that noticed, or empty."""
+    """The simulator's checker that failed, or empty."""
     first_seed: int | None
-    story: str
-    """The first story that ended otherwise, as pytest names it, or empty."""
+    scenario: str
+    """The pytest id of the first scenario that failed, or empty."""
     test: str
-    """The first test that failed, as pytest names it, or empty."""
+    """The pytest id of the first test that failed, or empty."""
     witness: Witness | None
-    """Who counts: a story or a seed; where a bug is none of the core's, a test of its place."""
+    """The check that counts: a scenario or a seed, or a test if the mutant names its own tests."""
     is_caught: bool
-    """There is a witness, and it passes without the bug."""
+    """Whether there is a witness that passes without the mutant."""
     equivalent: str
-    """Why nobody can notice, or empty."""
+    """Why no check can catch the mutant, or empty."""
     seconds: float
 
     @property
     def is_right(self) -> bool:
-        """Caught where it can be, and only there."""
+        """Whether the mutant was caught, or is equivalent and was not caught."""
         return self.is_caught != bool(self.equivalent)
 
 
 def judge(
-    mutant: Mutant, area: str, sound: Path, *, first: Witness | None = None, by_everybody: bool = False
+    mutant: Mutant, area: str, original: Path, *, first: Witness | None = None, all_checks: bool = False
 ) -> Verdict:
-    """Run against one bug what is to notice it; nothing in the tree is touched.
+    """Run the checks that should catch one mutant, in a temporary copy of the source.
 
-    Parameters
-    ----------
-    sound: the program without a bug, see ``copy_program``.
-    first: who is asked before all others, if it is one of those that are to notice.
-    by_everybody: go on after somebody has noticed, and ask the tests of the roles, too.
+    Args:
+        original: The unchanged source, from ``copy_program``.
+        first: The check to run first, if it is one of those that count for this mutant.
+        all_checks: Continue after the first failure, and also run the unit tests of the Paxos roles.
     """
     began_s = time.monotonic()
-    seed, checker, story, test = None, "", "", ""
-    files = mutant.tests or (STORIES,)
+    seed, checker, scenario, test = None, "", "", ""
+    files = mutant.tests or (SCENARIOS,)
     known = (first,) if isinstance(first, str) and first.partition("::")[0] in files else ()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        plant(mutant, sound, folder)
+        plant(mutant, original, folder)
         if mutant.tests:
             test = next(filter(None, (_failed_test(folder, tests) for tests in known + files)), "")
         else:
             if known:
-                story = _failed_test(folder, *known)
+                scenario = _failed_test(folder, *known)
             elif isinstance(first, int):
                 seed, checker = _first_violation(folder, range(first, first + 1), area)
-            if not checker and (by_everybody or not story):
+            if not checker and (all_checks or not scenario):
                 seed, checker = _first_violation(folder, range(SEEDS_FIRST), area)
-            if not story and (by_everybody or not checker):
-                story = _failed_test(folder, STORIES)
-            if by_everybody:
+            if not scenario and (all_checks or not checker):
+                scenario = _failed_test(folder, SCENARIOS)
+            if all_checks:
                 test = _failed_test(folder, ROLES)
-            if not checker and (by_everybody or not story):
-                seeds_max = SEEDS_BESIDE_A_STORY_MAX if story or mutant.equivalent else SEEDS_MAX
+            if not checker and (all_checks or not scenario):
+                seeds_max = SEEDS_AFTER_SCENARIO_MAX if scenario or mutant.equivalent else SEEDS_MAX
                 seed, checker = _first_violation(folder, range(SEEDS_FIRST, seeds_max), area)
-    witness = (test if mutant.tests else story) or seed
-    is_caught = witness is not None and _passes(witness, sound, area)
+    witness = (test if mutant.tests else scenario) or seed
+    is_caught = witness is not None and _passes(witness, original, area)
     seconds = round(time.monotonic() - began_s, 1)
     return Verdict(
-        mutant.name, area, mutant.pitfall, checker, seed, story, test, witness, is_caught, mutant.equivalent, seconds
+        mutant.name, area, mutant.pitfall, checker, seed, scenario, test, witness, is_caught, mutant.equivalent, seconds
     )
 
 
@@ -129,11 +128,10 @@ def _passes(witness: Witness, folder: Path, area: str) -> bool:
 
 
 def _failed_test(folder: Path, tests: str) -> str:
-    """The first of ``tests`` that fails in ``folder``, or nothing; ``tests`` itself if they don't end.
+    """Return the first of ``tests`` that fails in ``folder``, "" if all pass, or ``tests`` itself on a timeout.
 
-    Raises
-    ------
-    RuntimeError: they did not run. That a single test is not there any more is no error.
+    Raises:
+        RuntimeError: pytest could not run. A single test that no longer exists is not an error.
     """
     try:
         done = subprocess.run(
@@ -144,7 +142,7 @@ def _failed_test(folder: Path, tests: str) -> str:
             text=True,
             check=False,
             timeout=_TESTS_S_MAX,
-            preexec_fn=_bounded,
+            preexec_fn=_limit_memory,
         )
     except subprocess.TimeoutExpired:
         return tests
@@ -160,8 +158,8 @@ def _environment(folder: Path) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
-def _bounded() -> None:
-    """A bug may make a test gather messages for ever. Not by its address space: commands would warn of that."""
+def _limit_memory() -> None:
+    """Limit memory, since a mutant may queue messages forever. A limit on address space would make commands warn."""
     resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY_BYTES_MAX, _MEMORY_BYTES_MAX))
 
 
@@ -175,10 +173,10 @@ def _first_violation(folder: Path, seeds: range, area: str) -> tuple[int | None,
             text=True,
             check=False,
             timeout=_SEEDS_S_MAX,
-            preexec_fn=_bounded,
+            preexec_fn=_limit_memory,
         )
     except subprocess.TimeoutExpired:
-        return seeds.start, "a life that does not end"
+        return seeds.start, "the simulation did not end"
     if done.stdout.strip():
         seed, checker, sentence = done.stdout.split("\t", 2)
         return (None, "") if _OUT_OF_DATE.search(sentence) else (int(seed), checker)

@@ -1,4 +1,4 @@
-"""A known bug as text, and a copy of the package with the bug in it."""
+"""Describe a mutant as text replacements, and apply it to a copy of the package."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[3]
 _COPIED = ("replog", "tests")
-_BESIDE = ("shop_sm", "bench", "examples", "docs")
-"""What tests of the edges import or read; nothing is planted there."""
+_LINKED = ("shop_sm", "bench", "examples", "docs")
+"""Directories that tests import or read, but that no mutant changes."""
 
 
 class Change(NamedTuple):
-    """Replace ``old``, which stands exactly once in ``path`` (below the package), by ``new``."""
+    """Replace ``old`` with ``new``. ``old`` must occur exactly once in ``path``, which is relative to the package."""
 
     path: str
     old: str
@@ -22,15 +22,14 @@ class Change(NamedTuple):
 
 
 class Mutant(NamedTuple):
-    """One bug.
+    """One deliberate bug.
 
-    Parameters
-    ----------
-    name: what the broken program does.
-    pitfall: the numbered mistake it repeats, or 0 for one of our own.
-    changes: the bug as text.
-    equivalent: empty, or why the changed program does the same: such a one is explained and not counted.
-    tests: the files of tests that are to notice it; none where the stories and the simulator are.
+    Attributes:
+        name: What the broken program does.
+        pitfall: Its number in docs/internals/pitfalls.md, or 0.
+        changes: The text replacements.
+        equivalent: Why the change does not affect behaviour, or empty. An equivalent mutant is not counted.
+        tests: The test files that must catch it. If empty, the scenarios or the simulator must.
     """
 
     name: str
@@ -41,24 +40,24 @@ class Mutant(NamedTuple):
 
 
 UNCHECKED = Change("sim/swarm.py", "are_invariants_checked=True", "are_invariants_checked=False")
-"""The simulated core does not compare what it keeps with itself: the question is whether somebody outside notices."""
+"""Disables the core's own invariant checks, because an outside check must catch each mutant."""
 
 
 def copy_program(folder: Path) -> None:
-    """The package and its tests without a bug, compiled once for all: the tree may change while bugs are judged."""
+    """Copy and compile the unchanged package and its tests, so that the checkout may change during the run."""
     for name in _COPIED:
         shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", folder)
-    for name in _BESIDE:
+    for name in _LINKED:
         (folder / name).symlink_to(ROOT / name)
     _change(UNCHECKED, folder)
     for name in _COPIED:
         compileall.compile_dir(folder / name, quiet=1)
 
 
-def plant(mutant: Mutant, sound: Path, folder: Path) -> None:
-    """A copy of the program in ``sound`` with the bug in it. Raises ``ValueError`` if the bug does not fit."""
-    shutil.copytree(sound, folder, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".*"))
+def plant(mutant: Mutant, original: Path, folder: Path) -> None:
+    """Copy ``original`` to ``folder`` and apply the mutant. Raise ``ValueError`` if its text does not match."""
+    shutil.copytree(original, folder, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".*"))
     for change in mutant.changes:
         _change(change, folder)
 
@@ -66,8 +65,8 @@ def plant(mutant: Mutant, sound: Path, folder: Path) -> None:
 def _change(change: Change, folder: Path) -> None:
     path = folder / "replog" / change.path
     text = path.read_text()
-    if text.count(change.old) != 1:  # judged all the same, it would look like a bug that nobody notices
-        raise ValueError(f"{change.path} does not have this text once: {change.old}")
+    if text.count(change.old) != 1:  # otherwise it would look like a surviving mutant
+        raise ValueError(f"{change.path} must contain this text exactly once: {change.old}")
     path.write_text(text.replace(change.old, change.new))
-    for compiled in path.parent.glob(f"__pycache__/{path.stem}.*"):  # Python would go by size and second
+    for compiled in path.parent.glob(f"__pycache__/{path.stem}.*"):  # Python compares only size and time in seconds
         compiled.unlink()

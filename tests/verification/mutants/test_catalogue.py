@@ -1,4 +1,4 @@
-"""The catalogue of known bugs fits the program it breaks."""
+"""Every mutant applies to the current source, and the mutant runner judges correctly."""
 
 from __future__ import annotations
 

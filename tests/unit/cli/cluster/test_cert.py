@@ -1,4 +1,4 @@
-"""``replog cert``: the way a person goes, and what he is told when something is wrong."""
+"""``replog cert``: the usual workflows and the error messages."""
 
 from __future__ import annotations
 

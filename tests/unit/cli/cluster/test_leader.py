@@ -1,4 +1,4 @@
-"""``replog leader transfer``: asks the leader, and says so only when another one leads."""
+"""``replog leader transfer`` reports success only once another node leads."""
 
 from __future__ import annotations
 

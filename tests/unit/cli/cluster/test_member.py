@@ -1,4 +1,4 @@
-"""What ``replog member`` refuses before it asks anybody for a change."""
+"""Invalid ``replog member`` requests are refused before a change is submitted."""
 
 from __future__ import annotations
 

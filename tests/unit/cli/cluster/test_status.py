@@ -1,4 +1,4 @@
-"""``replog status`` as a person and as a script see it."""
+"""The text and JSON output of ``replog status``."""
 
 from __future__ import annotations
 

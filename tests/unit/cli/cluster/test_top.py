@@ -1,4 +1,4 @@
-"""``replog top``, ``status --slow`` and ``debug bundle``: what nodes tell of themselves, for people and in one file."""
+"""The output of ``replog top``, ``status --slow`` and ``debug bundle``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``replog archive`` where it can't work: said at once, and not when the first segment is due."""
+"""``replog archive`` reports an unusable setup at startup, not when the first segment is due."""
 
 from __future__ import annotations
 

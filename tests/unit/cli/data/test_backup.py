@@ -1,4 +1,4 @@
-"""``replog backup`` and ``replog restore`` on backups that are there."""
+"""``replog backup`` and ``replog restore`` on existing backup files."""
 
 from __future__ import annotations
 

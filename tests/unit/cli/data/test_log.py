@@ -1,4 +1,4 @@
-"""``replog log tail``: which slots are printed, and what is said about those that are gone."""
+"""``replog log tail``: which slots it prints, and how it reports compacted ones."""
 
 from __future__ import annotations
 

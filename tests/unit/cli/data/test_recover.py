@@ -1,4 +1,4 @@
-"""``replog recover`` on what is left of a cluster."""
+"""``replog recover`` on surviving data directories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``replog submit`` and ``replog query``: one's own state machine from the command line, against a real replica."""
+"""``replog submit`` and ``replog query`` against a real replica."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``replog config check``: the effective settings, their origins, and what is only suspicious."""
+"""``replog config check``: the effective settings, their origins, and warnings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``replog inspect`` and ``replog verify`` on directories as nodes leave them, whole and damaged."""
+"""``replog inspect`` and ``replog verify`` on intact and corrupt data directories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``replog sim`` as somebody with a state machine of their own runs it."""
+"""``replog sim`` with a user's state machine."""
 
 from __future__ import annotations
 

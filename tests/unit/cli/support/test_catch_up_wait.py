@@ -1,4 +1,4 @@
-"""When a newcomer has caught up, as the commands see it."""
+"""How the commands decide that a new member has caught up."""
 
 from __future__ import annotations
 

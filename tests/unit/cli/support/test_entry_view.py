@@ -1,4 +1,4 @@
-"""One slot on one line, and whole in JSON."""
+"""The one-line and JSON forms of a log slot."""
 
 from __future__ import annotations
 

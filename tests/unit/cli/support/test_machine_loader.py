@@ -1,4 +1,4 @@
-"""State machines by name, where people write them: in a file of the folder that they work in."""
+"""Loading a state machine by name from the working directory."""
 
 from __future__ import annotations
 

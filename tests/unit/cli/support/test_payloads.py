@@ -1,4 +1,4 @@
-"""Standard input as others leave it, and what is said when it, or the cluster, fails between two lines."""
+"""Non-blocking standard input, and the errors when the input or the cluster fails between two lines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a cluster looks on a screen, at the widths people have."""
+"""The status table at common terminal widths."""
 
 from __future__ import annotations
 

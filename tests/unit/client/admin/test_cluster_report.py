@@ -1,4 +1,4 @@
-"""The verdict about a cluster: never better than the cluster is, and always with what still works."""
+"""The cluster's health verdict is never too optimistic, and always says what still works."""
 
 from __future__ import annotations
 

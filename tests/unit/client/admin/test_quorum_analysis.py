@@ -1,4 +1,4 @@
-"""Who hears whom, and what may fail: by hand for small clusters, by trying everything for random ones."""
+"""Connectivity and failure tolerance, on examples and by brute force on random clusters."""
 
 from __future__ import annotations
 

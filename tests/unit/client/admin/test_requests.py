@@ -1,4 +1,4 @@
-"""One given node is asked, whoever leads, from programs of either kind."""
+"""Requests to one specific node, under trio and asyncio."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reading a node's state over links as they are."""
+"""Downloading a node's state over unreliable connections."""
 
 from __future__ import annotations
 

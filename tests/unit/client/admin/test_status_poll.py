@@ -1,4 +1,4 @@
-"""From any endpoint to the whole cluster: who is found, how each is named, and what counts as a voter."""
+"""Discovering the whole cluster from any endpoint: which nodes are found, their names, and which count as voters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever got no answer to a command asks whether it was done: what he hears stays true."""
+"""After ``OutcomeUnknown``, a query's answer about the command is final."""
 
 from __future__ import annotations
 

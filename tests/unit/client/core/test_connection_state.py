@@ -1,4 +1,4 @@
-"""The connection as a table of states, and the pauses between what is tried again."""
+"""The connection's state table and its retry delays."""
 
 from __future__ import annotations
 

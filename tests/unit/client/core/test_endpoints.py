@@ -1,4 +1,4 @@
-"""Where a client looks for its cluster: what it was given, and what nodes have told it since."""
+"""The client's list of endpoints: the configured ones and those learned from nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a silent node is left: what has come from it counts, and how far what it was asked has come."""
+"""When the client leaves an unresponsive node, given the bytes that it has received and sent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which commands of a session are sent again: none that a node was not sent is forgotten."""
+"""Which commands a session resends. No undelivered command is forgotten."""
 
 from __future__ import annotations
 

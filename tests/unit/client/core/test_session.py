@@ -1,4 +1,4 @@
-"""The pure session: a number is given once, repeated as it was, and what is refused never runs twice."""
+"""The sans-IO session assigns each sequence number once, resends commands unchanged, and runs none twice."""
 
 from __future__ import annotations
 

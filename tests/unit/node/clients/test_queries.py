@@ -1,4 +1,4 @@
-"""What a query does wrong is its answer, and nothing of it is left behind in the node."""
+"""A failing query becomes its own error reply, and leaves nothing behind in the node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What one client may take of a node, and that the others have theirs."""
+"""Per-client quotas keep one client from starving the others."""
 
 from __future__ import annotations
 

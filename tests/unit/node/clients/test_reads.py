@@ -1,4 +1,4 @@
-"""Reads that wait for a client which does not take its answers are in nobody's way."""
+"""Reads that wait for a client which does not read its replies block no other client."""
 
 from __future__ import annotations
 

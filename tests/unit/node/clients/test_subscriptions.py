@@ -1,4 +1,4 @@
-"""Who follows the log and has all of it costs a node nothing until there is more."""
+"""A log subscriber that has caught up costs a node nothing until there are new slots."""
 
 from __future__ import annotations
 

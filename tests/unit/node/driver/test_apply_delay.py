@@ -1,4 +1,4 @@
-"""A follower for whose state nobody waits applies several slots in a row; whoever comes to wait ends that."""
+"""A follower without waiting clients applies slots in batches, until a client starts to wait."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A link over which nothing comes: it is closed from both sides, and made anew."""
+"""Both ends close and reopen a peer connection on which nothing arrives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A lone command goes first to whom it needs; everybody gets everything, in order."""
+"""A single command goes first to the peers that its quorum needs. Every peer gets every message, in order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where the others are, who dials whom, and whose link is taken; without a link."""
+"""The address book: peers' addresses, which end connects, and which connections are accepted."""
 
 from __future__ import annotations
 

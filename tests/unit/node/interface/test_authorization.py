@@ -1,4 +1,4 @@
-"""Who may ask what of a node, and whose a session is: the same at every node, and told in a sentence."""
+"""Roles and session ownership are the same on every node, and a denial gives its reason."""
 
 from __future__ import annotations
 

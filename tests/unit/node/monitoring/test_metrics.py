@@ -1,4 +1,4 @@
-"""What a node shows of itself: metrics as Prometheus reads them, probes, events."""
+"""A node's Prometheus metrics, health probes and events."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node does when somebody says that it once had more (P9): it keeps silent until he has answered at home."""
+"""After a peer claims a disk rollback, the node stops voting until that peer answers at its known address (P9)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Work in a thread: waited for whatever happens, but in a child that is forked off, where nobody is there to do it."""
+"""Work in a thread is always awaited, except in a forked child, which has no such thread."""
 
 from __future__ import annotations
 

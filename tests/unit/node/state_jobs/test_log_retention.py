@@ -1,4 +1,4 @@
-"""How long the log stays for a node that was sent a state."""
+"""How long the log is retained for a node that was sent a snapshot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who reads which snapshot of a node's state, and what of its log waits for that."""
+"""Sharing open snapshots between readers, and the log retention that they cause."""
 
 from __future__ import annotations
 

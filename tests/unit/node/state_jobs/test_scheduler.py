@@ -1,4 +1,4 @@
-"""Whose turn it is on the state's disk, where one job is in the way of another."""
+"""The order of state jobs that conflict with each other."""
 
 from __future__ import annotations
 

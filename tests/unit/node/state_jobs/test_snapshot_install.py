@@ -1,4 +1,4 @@
-"""A node that goes on from another's state: what it does meanwhile, and what a crash in between leaves."""
+"""A node's behaviour while it installs a snapshot, and after a crash during the install."""
 
 from __future__ import annotations
 

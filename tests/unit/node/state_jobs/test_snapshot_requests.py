@@ -1,4 +1,4 @@
-"""In which order pieces of the state are made, and for how many."""
+"""The order and the limits in which snapshot chunks are served."""
 
 from __future__ import annotations
 

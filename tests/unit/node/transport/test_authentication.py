@@ -1,4 +1,4 @@
-"""Who is let in over TLS, and what becomes of everybody else: his link ends, and nothing besides."""
+"""TLS authentication. A rejected connection is closed and has no other effect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Places for links: clients fill theirs and no others."""
+"""Connection limits. Clients cannot use the capacity that is reserved for other connections."""
 
 from __future__ import annotations
 

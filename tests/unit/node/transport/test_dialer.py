@@ -1,4 +1,4 @@
-"""Whom a node dials, and until when."""
+"""Which peers a node connects to, and for how long it retries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is logged of links: strangers can't flood the log, and can't switch off what is told of others."""
+"""Connection events are rate-limited, so one host can neither flood the log nor suppress other hosts' events."""
 
 from __future__ import annotations
 

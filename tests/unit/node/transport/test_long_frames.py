@@ -1,4 +1,4 @@
-"""Frames that take longer than a moment to come."""
+"""Frames that arrive slowly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What may connect to a node, and what happens to a link that brings something else."""
+"""Which connections a node accepts, and how it handles invalid data."""
 
 from __future__ import annotations
 

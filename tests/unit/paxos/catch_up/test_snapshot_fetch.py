@@ -1,4 +1,4 @@
-"""Which answers belong to the question for the next chunk of a state, where questions and answers get lost."""
+"""Matching snapshot chunks to their requests when messages are lost."""
 
 from __future__ import annotations
 

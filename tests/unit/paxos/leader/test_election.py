@@ -1,4 +1,4 @@
-"""Who ought to lead, from what heartbeats say."""
+"""Choosing a candidate from heartbeats."""
 
 from __future__ import annotations
 

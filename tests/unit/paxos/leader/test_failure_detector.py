@@ -1,4 +1,4 @@
-"""Who is silent, and who only seems so because a long message of its is on the way."""
+"""The failure detector tells a silent peer from one whose long message is still arriving."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who ought to lead, by its own room, disk and state machine."""
+"""A node's fitness to lead, by its free space, its disk and its state machine."""
 
 from __future__ import annotations
 

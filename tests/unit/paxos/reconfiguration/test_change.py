@@ -1,4 +1,4 @@
-"""A change of members: what is refused, what is proposed and adopted, and who has a voice meanwhile (M1 to M13)."""
+"""Membership changes: which are refused, proposed and adopted, and who votes meanwhile (M1 to M13)."""
 
 from __future__ import annotations
 

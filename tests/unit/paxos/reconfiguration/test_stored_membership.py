@@ -1,4 +1,4 @@
-"""A membership that is known chosen is what a replica's next start begins with."""
+"""A replica restarts with the last membership that it knew to be chosen."""
 
 from __future__ import annotations
 

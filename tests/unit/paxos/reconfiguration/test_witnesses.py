@@ -1,4 +1,4 @@
-"""Witnesses: voters that keep the log and no state (W1, W2). Who may be one, what it keeps, and where it goes on."""
+"""Witnesses (W1, W2): which nodes may be one, which slots it retains, and where it resumes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The acceptor's promises, kept whatever order messages come in."""
+"""The acceptor keeps its promises in any message order."""
 
 from __future__ import annotations
 

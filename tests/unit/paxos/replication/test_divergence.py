@@ -1,4 +1,4 @@
-"""Digests that differ: the odd node ends, and where nobody is odd everybody tells, for as long as it is so."""
+"""A node whose digest differs from a majority's exits. Without a majority, every node reports the contradiction."""
 
 from __future__ import annotations
 

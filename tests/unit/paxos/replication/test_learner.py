@@ -1,4 +1,4 @@
-"""What is known chosen, in order."""
+"""The learner releases chosen slots in order."""
 
 from __future__ import annotations
 

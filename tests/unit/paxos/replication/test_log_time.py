@@ -1,4 +1,4 @@
-"""Log time: a quorum's clocks steer it, no minority moves it, and it never goes back (P11)."""
+"""Log time follows a quorum's clocks, cannot be moved by a minority, and never decreases (P11)."""
 
 from __future__ import annotations
 

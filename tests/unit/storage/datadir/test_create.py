@@ -1,4 +1,4 @@
-"""Formatting a data directory from a program: by names, and the same as ``replog init`` does."""
+"""``format_directory`` gives the same result as ``replog init``."""
 
 from __future__ import annotations
 

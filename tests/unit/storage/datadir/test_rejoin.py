@@ -1,4 +1,4 @@
-"""A directory that becomes another node's: whichever step is the last of a process, nobody speaks for the old one."""
+"""After a crash at any step of a rejoin, no node runs under the old id."""
 
 from __future__ import annotations
 

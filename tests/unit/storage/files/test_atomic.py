@@ -1,4 +1,4 @@
-"""A small file is its owner's alone, whoever was at its place before."""
+"""Atomically written files are private to their owner, whatever was at their path before."""
 
 from __future__ import annotations
 

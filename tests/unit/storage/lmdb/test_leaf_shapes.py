@@ -1,4 +1,4 @@
-"""A leaf that is known by its shape is judged as if it had been looked at record by record."""
+"""The fast check of a leaf page by its shape agrees with the check of each record."""
 
 from __future__ import annotations
 

@@ -1,10 +1,9 @@
-"""Every bit of a small log is flipped: each flip is detected, or the log says exactly what it said before.
+"""Every bit flip in a small log is detected or has no effect on its contents.
 
-Bytes of pages that neither of the two newest trees has are never read, so flipping them can't matter; that they are
-never read is checked. In the pages in use every bit is flipped, but for free space inside a page, which is sampled.
-Flips in root pages are judged by opening the whole store anew. Other pages are judged by the same checks in the same
-order, the structure first and then every record, over a file that LMDB has open already: only that makes tens of
-thousands of flips cheap. A sample of them goes through the whole store as well.
+Pages outside the two newest trees are never read, which the tests check. In the pages in use, every bit is flipped,
+except that free space inside a page is sampled. After a flip in a root page, the whole store is reopened. Other pages
+get the same checks in the same order on a file that LMDB already has open, which makes tens of thousands of flips
+cheap. A sample of those also goes through the whole store.
 """
 
 from __future__ import annotations

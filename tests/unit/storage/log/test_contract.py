@@ -1,6 +1,6 @@
-"""One contract for every ``LogStore``: LMDB and memory, here as the simulator's, must not differ in it.
+"""The LMDB log and the simulator's in-memory log meet the same ``LogStore`` contract.
 
-``again`` closes the store and opens what is durable as a new process would.
+``again`` closes the store and reopens its durable contents, as a new process would.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Damaged, absent and empty are three things (P10): what each damaged record of a log costs.
+"""The effect of each corrupt log record. Corrupt, absent and empty are different (P10).
 
-The records are tampered with through LMDB itself, in transactions that carry the right number, so that the structure
-is sound and only the records' own checks can find it.
+The tests change records through LMDB, in transactions with the right number. The structure therefore stays valid, and
+only the records' own checksums can detect the change.
 """
 
 from __future__ import annotations

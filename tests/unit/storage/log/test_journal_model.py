@@ -1,4 +1,4 @@
-"""Random lives of a log with its journal, held to the log in memory: written, killed, stopped, turned off."""
+"""Random writes, kills, stops and setting changes on a journaled log, compared with the in-memory log."""
 
 from __future__ import annotations
 

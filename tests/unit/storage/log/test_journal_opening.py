@@ -1,6 +1,6 @@
-"""A node that starts on its journal: what it takes over, and what it refuses, by the files alone.
+"""Which journals a starting node replays, and which it refuses.
 
-Each case is a directory as a process left it that was killed or stopped, with something done to its journal since.
+Each case is the directory of a killed or stopped process, whose journal was modified afterwards.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Looking at a directory whose journal is ahead of its log: what a start would make of it, and without writing.
+"""Read-only access to a directory whose journal is ahead of its log shows what a start would recover.
 
-``inspect`` and ``verify`` run beside the node, too: nothing that a writer is at may look like damage (J20).
+``inspect`` and ``verify`` also run while the node does, so a write in progress must never look corrupt (J20).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What a power cut, a flipped bit or another file leaves of a journal, and what is read from it: nothing is forgotten.
+"""Reading a journal after a power cut, a bit flip or replacement by another file loses no acknowledged record.
 
-The rule that the node rests on: a record that is whole is found, a record that a cut tore was never acknowledged, and
-whatever else stands there is damage. All of it is a matter of bytes, so all of it is tried.
+The node depends on three rules: a complete record is found, a torn record was never acknowledged, and anything else is
+corruption. The tests try every byte position.
 """
 
 from __future__ import annotations

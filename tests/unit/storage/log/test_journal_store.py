@@ -1,4 +1,4 @@
-"""The journal and the log behind it as one store: who sees what while a checkpoint is made, and what room it needs."""
+"""The journal and LMDB as one store: visibility during a checkpoint, and space reservation."""
 
 from __future__ import annotations
 

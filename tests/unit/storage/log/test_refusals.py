@@ -1,6 +1,6 @@
-"""A disk that forgot, or that is somebody else's, is refused with the file's name and the next step.
+"""A directory that has lost data or belongs to another node is refused, with the file's name and the next step.
 
-A node that does not remember its promises must not vote (P9), so none of these may ever end in a fresh start.
+A node that has forgotten its promises must not vote (P9), so no case may result in a fresh start.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The log's file stays within a derived bound, and a full disk is a wait, not a failure.
+"""The log file stays within a derived bound, and a full disk delays writes instead of failing them.
 
-The bound, as ``docs/internals/log-storage.md`` derives it: pages in use for the retained slots and one compaction step,
-three times what one transaction turns over, what is allocated ahead of use.
+``docs/internals/log-storage.md`` derives the bound: the pages for the retained slots and one compaction step, three
+times the turnover of one transaction, and the preallocated space.
 """
 
 from __future__ import annotations

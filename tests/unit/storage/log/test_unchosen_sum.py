@@ -1,4 +1,4 @@
-"""The unchosen sum, kept by runs, is the sum of what a plain table would hold."""
+"""The incrementally maintained sum of unchosen slots equals the sum over a plain table."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""The log's writer: order, groups, one word a group, and silence after a failure.
+"""The log writer: ordering, group commit, one notification per group, and no notification after a failure.
 
-``GatedLog`` is the simulator's disk, whose contract the LMDB log shares, with a gate before each call: a disk that is
-as slow as the test wants.
+``GatedLog`` is the simulator's disk with a gate before each call, so that a test controls its speed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Bits of a small state are flipped: each flip is detected, or the state says exactly what it said before.
+"""Every bit flip in a small state is detected or has no effect on its contents.
 
-Every byte of every page in use has a bit flipped, and every bit where a single one decides most: root pages, heads of
-pages and their lists of records. Flips in root pages are judged by ``verify`` and by opening the store and reading all
-of it, the others by the same checks over a file that is open already, which makes them cheap.
+One bit of every byte in use is flipped, and every bit of root pages, page headers and record indexes. After a flip in a
+root page, the test runs ``verify``, opens the store and reads all of it. Other pages get the same checks on a file that
+is already open, which is cheaper.
 """
 
 from __future__ import annotations

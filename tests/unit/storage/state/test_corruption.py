@@ -1,6 +1,6 @@
-"""Rows of the state that are other than they were written: whoever reads one says so, and the scrub reads all of them.
+"""Every read of a corrupt row raises an error, and the scrub reads all rows.
 
-A damaged file is made by writing to it beside the store that has it open, as a disk would change it.
+The tests write to the file while the store has it open, as a failing disk would change it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A state whose disk takes nothing more can still be given away: it may be the only one."""
+"""A state on a full disk can still be sent as a snapshot, because it may be the only copy."""
 
 from __future__ import annotations
 

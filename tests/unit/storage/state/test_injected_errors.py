@@ -1,6 +1,6 @@
-"""Every storage call of a state's flushes and of an install fails once: the process stops, and the state is whole.
+"""Each storage call of a flush or a snapshot install fails once. The process exits, and the state is intact.
 
-Other than the workload of ``tests/system/faults/test_injected.py``, this one makes its state and installs another one.
+Unlike the workload of ``tests/system/faults/test_injected.py``, this one creates its state and installs another.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The durable state store: its file, its map, its disk, its crashes."""
+"""The LMDB state store: its file, memory map, disk space and crash recovery."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stream of a snapshot: what is refused though every digest in it is right, and how early damage is told."""
+"""Snapshot streams that are invalid despite correct digests are refused, and corruption is reported early."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes that lie over a file, in key order."""
+"""The write buffer merges unflushed changes with the stored rows in key order."""
 
 from __future__ import annotations
 

@@ -6,9 +6,12 @@ the simulator, whatever the program's recursion limit is.
 
 CPython 3.11 counts Python frames and C recursion together, so adjusting the limit is enough, and costs under a
 microsecond per slot. Later versions count C recursion separately (3.12) or measure the C stack (3.14), and neither is
-adjustable. There the call runs on a dedicated thread with a fixed stack size. An embedded replica also uses that thread
-(``share_process``), because signal handlers raise in the main thread, and their exceptions must not look like the
+adjustable. There the call starts at the bottom of a thread with a fixed stack size. An embedded replica also needs
+another thread than the main one, because signal handlers raise there, and their exceptions must not look like the
 command's own.
+
+Switching threads for each slot is slow, so a node's whole event loop normally runs on such a thread (``LoopThread``).
+Other callers, such as the simulator, hand their work to one shared thread (``in_thread``).
 
 The limit on the digits of integer-string conversion is also fixed, at Python's default.
 
@@ -36,10 +39,15 @@ from replog.process.dedicated import is_process_dedicated
 from replog.process.fork import end_child
 from replog.process.operating_system import register_at_fork
 
+if sys.version_info >= (3, 12):
+    import greenlet
+
 FRAMES = 1000
 """The number of frames that a call may use before Python raises RecursionError."""
 STACK_BYTES = 16 * 2**20
-"""The C stack size of the dedicated apply thread."""
+"""The C stack size of the threads that apply commands."""
+NEEDS_THREAD = sys.version_info >= (3, 12)
+"""Whether this interpreter needs a thread with a fixed stack even in a process that replog owns."""
 DIGITS = sys.int_info.default_max_str_digits
 """The limit on the digits of integer-string conversion during a call."""
 
@@ -95,6 +103,19 @@ def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Con
             _caller = 0
 
 
+_starting = threading.Lock()
+"""Held while the process-wide stack size for new threads is changed."""
+
+
+def _start_thread(name: str, run: Callable[[], None]) -> None:
+    with _starting:
+        before = threading.stack_size(STACK_BYTES)
+        try:
+            threading.Thread(target=run, name=name, daemon=True).start()
+        finally:
+            threading.stack_size(before)
+
+
 class _Thread:
     """A dedicated thread that runs one call at a time at a fixed stack depth, while the caller blocks."""
 
@@ -109,11 +130,7 @@ class _Thread:
         self._error: BaseException | None = None
         self.is_abandoned = False
         """Whether a caller stopped waiting. The thread exits after that call, and later calls need a new thread."""
-        before = threading.stack_size(STACK_BYTES)
-        try:
-            threading.Thread(target=self._run, name="replog apply", daemon=True).start()
-        finally:
-            threading.stack_size(before)
+        _start_thread("replog apply", self._run)
 
     def call(self, call: Callable[[], object]) -> object:
         self._call = call
@@ -151,8 +168,8 @@ _thread_lock = threading.Lock()
 
 def _forget_thread() -> None:
     """Reset the locks and limits in a forked child, which has none of its parent's other threads."""
-    global _thread_lock, _caller, _calling, _thread
-    _thread, _thread_lock = None, threading.Lock()
+    global _thread_lock, _caller, _calling, _starting, _thread
+    _thread, _thread_lock, _starting = None, threading.Lock(), threading.Lock()
     if _caller != get_ident():
         _calling = threading.Lock()
         if _caller:
@@ -174,24 +191,63 @@ def in_thread(work: Callable[[], _T]) -> _T:
         return _thread.call(work)  # type: ignore[return-value]
 
 
-def _here(work: Callable[[], _T]) -> _T:
-    return work()
-
-
 def call_in_thread(call: Callable[..., _T], *arguments: Any, context: Context | None = None) -> _T:
     """Call a function on the dedicated apply thread, with exactly ``FRAMES`` stack frames available."""
     return in_thread(lambda: call_with_moved_limit(call, *arguments, context=context))
 
 
-in_place: Callable[[Callable[[], Any]], Any] = _here if sys.version_info < (3, 12) else in_thread
-"""Runs a function on the thread that applies commands. Group many calls in one, since switching threads is slow."""
+class _Place(threading.local):
+    """Where the current thread's commands run."""
+
+    run: Callable[[Callable[[], Any]], Any] | None = staticmethod(in_thread) if NEEDS_THREAD else None
+    """Runs a function elsewhere and returns its result. None if commands run on the caller's own stack."""
+    is_loop_thread = False
+
+
+_place = _Place()
+
+
+def in_place(work: Callable[[], _T]) -> _T:
+    """Run ``work`` on the stack that applies commands. Group many calls in one, since this may switch threads."""
+    run = _place.run
+    return work() if run is None else run(work)
 
 
 def share_process() -> None:
-    """Use the dedicated thread from now on if replog is embedded in another program. Call when a replica starts."""
-    global in_place
-    if not is_process_dedicated():
-        in_place = in_thread
+    """Keep this thread's commands away from a host program's signal handlers. Call this when a replica starts."""
+    if not (is_process_dedicated() or _place.is_loop_thread):
+        _place.run = in_thread
+
+
+class LoopThread:
+    """A thread with the fixed stack that runs an event loop, and applies that loop's commands itself.
+
+    From CPython 3.12 on, the loop runs in a greenlet. ``in_place`` sets the loop's part of the C stack aside, so that a
+    command starts exactly as deep as on the shared thread. That takes about a microsecond.
+
+    Args:
+        main: Runs the event loop. It must not raise.
+    """
+
+    def __init__(self, name: str, main: Callable[[], None]) -> None:
+        self._main = main
+        _start_thread(name, self._run)
+
+    def _run(self) -> None:
+        _place.is_loop_thread = True
+        if sys.version_info >= (3, 12):
+            _place.run = greenlet.getcurrent().switch
+            loop = greenlet.greenlet(self._main)
+            work = loop.switch()
+            while not loop.dead:
+                try:
+                    result = work()  # at the same depth as in ``_Thread._run``
+                except BaseException as error:
+                    work = loop.throw(type(error), error, error.__traceback__)
+                else:
+                    work = loop.switch(result)
+        else:
+            self._main()
 
 
 @contextlib.contextmanager

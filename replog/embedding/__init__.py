@@ -4,8 +4,7 @@ Use ``open_replica`` in a program that also submits commands, and ``run_replica`
 log. Commands from the embedding program go to the leader over TCP like those of any client, so they run exactly once
 and survive a leader change. Reads are answered in-process.
 
-The replica always runs on trio: in the program's event loop if that is trio, and otherwise in a thread of its own. A
-failure of the replica always reaches the program.
+The replica runs on trio, in a thread of its own. A failure of the replica always reaches the program.
 """
 
 from .leadership import Term as Term

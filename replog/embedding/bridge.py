@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -84,9 +85,16 @@ class Bridge:
         Raises:
             Unavailable: The node's event loop has ended.
         """
-        if trio.lowlevel.in_trio_run():
+        if trio.lowlevel.in_trio_run() and trio.lowlevel.current_trio_token() is self._token:
             return function()
-        try:
-            return trio.from_thread.run_sync(function, trio_token=self._token)
-        except trio.RunFinishedError:
+        result: Future[_T] = Future()
+
+        def call() -> None:
+            try:
+                result.set_result(function())
+            except BaseException as error:
+                result.set_exception(error)
+
+        if not self.to_node(call):
             raise Unavailable("this replica has stopped.") from self.node.failure
+        return result.result()

@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-import threading
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 from types import TracebackType
 
 import anyio
 import attrs
-import sniffio
 import trio
 
 from replog.client import Client, ClientOptions, connect
 from replog.config import ReplicaConfig, load_config
 from replog.errors import ReplogError
 from replog.node.event_log import SteadyLog
-from replog.node.server import Node, unwrapped
+from replog.node.server import Node
 from replog.paxos.ballot import node_name
 from replog.process.logger import Logger
 from replog.state_machine import StateMachine
 
 from .bridge import Bridge, CallSoon, current_call_soon
-from .cancellation import TaskScope
+from .cancellation import TaskScope, cancel_scope
+from .node_thread import NodeThread
 from .process_exit import exit_now, exit_soon
 from .replica import EmbeddedReplica
 from .runner import check_arguments, run_replica
@@ -44,8 +41,8 @@ def open_replica(
     """Return an async context manager that runs a replica inside this program. Works with trio and asyncio.
 
     The block starts once the replica is listening. Leaving it transfers leadership and flushes the state. If the
-    replica fails, the block is cancelled and the replica's exception is raised. Under asyncio the replica runs in a
-    thread of its own.
+    replica fails, the block is cancelled and the replica's exception is raised. The replica runs in a thread of its
+    own.
 
     A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
     or call ``os._exit`` without returning to the event loop. docs/guide/embedding.md lists the other rules for the
@@ -78,7 +75,7 @@ def open_replica(
 
 @attrs.define
 class _Launch:
-    """The parts of running an embedded replica that are the same under trio and asyncio."""
+    """The arguments of ``open_replica``, and the steps that start the node and its client."""
 
     config: ReplicaConfig
     machine: StateMachine
@@ -133,8 +130,7 @@ class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):
         self._process = os.getpid()
         launch = self._launch
         async with AsyncExitStack() as stack:
-            host = _node_in_task(launch) if sniffio.current_async_library() == "trio" else _NodeInThread(launch)
-            replica = await launch.connect(stack, await stack.enter_async_context(host))
+            replica = await launch.connect(stack, await stack.enter_async_context(_NodeInThread(launch)))
             self._stack = stack.pop_all()
         return replica
 
@@ -149,99 +145,56 @@ class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):
                 exit_now(launch.failure)
 
 
-@asynccontextmanager
-async def _node_in_task(launch: _Launch) -> AsyncIterator[Bridge]:
-    """Run the node in the program's own trio event loop."""
-    block_error: Exception | None = None
-    try:
-        async with trio.open_nursery() as nursery:
-            bridge = await launch.start_node(nursery, current_call_soon())
-            try:
-                yield bridge
-            except Exception as error:
-                block_error = error  # raised below, so that it is not wrapped in a group
-            nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        raise unwrapped(group) from block_error
-    if block_error is not None:
-        raise block_error
-
-
 class _NodeInThread(AbstractAsyncContextManager[Bridge]):
-    """Runs the node on trio in a thread of its own, for an asyncio program. A failure cancels the block."""
+    """Runs the node in a thread of its own while the block runs. A failure of the node cancels the block."""
 
     def __init__(self, launch: _Launch) -> None:
         self._launch = launch
-        self._process = os.getpid()
         self._call_in_program = current_call_soon()
-        self._is_started, self._is_ended = asyncio.Event(), asyncio.Event()
+        self._is_started = anyio.Event()
         self._bridge: Bridge | None = None
-        self._error: BaseException | None = None
-        self._block: TaskScope | None = None
-        self._is_stopping = False
-        self._cancel_node: Callable[[], object] = lambda: None
+        self._block: trio.CancelScope | TaskScope | None = None
 
     # --- on the program's event loop ---
 
     async def __aenter__(self) -> Bridge:
-        threading.Thread(target=self._thread_main, name="replog replica", daemon=True).start()
+        thread = self._thread = NodeThread(self._run, self._on_error, self._on_ended)
         try:
             await self._is_started.wait()
         except BaseException:
-            await self._stop()
+            await thread.stop()
             raise
-        if self._is_ended.is_set():
-            assert self._error is not None
-            raise self._error
+        if thread.ended.is_set():
+            assert thread.error is not None
+            raise thread.error
         assert self._bridge is not None
-        self._block = TaskScope()
+        self._block = cancel_scope().__enter__()
         return self._bridge
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if os.getpid() != self._process:
-            return  # A forked child has no node thread.
         assert self._block is not None
-        is_cancelled_by_failure = self._block.__exit__(kind, error, traceback)
-        await self._stop()
-        if self._error is not None:
-            raise self._error from (self._error.__cause__ if error is None or is_cancelled_by_failure else error)
-
-    async def _stop(self) -> None:
-        """Stop the node gracefully, and wait until it has released its directory and its port."""
-        self._is_stopping = True
-        with suppress(trio.RunFinishedError):
-            self._cancel_node()
-        with anyio.CancelScope(shield=True):
-            await self._is_ended.wait()
+        try:
+            if self._block.__exit__(kind, error, traceback):
+                error = None  # It was only the cancellation that the node's failure caused.
+        finally:
+            await self._thread.stop()
+            if (failure := self._thread.error) is not None:
+                raise failure from (error or failure.__cause__)
 
     def _on_ended(self) -> None:
-        self._is_ended.set()
         self._is_started.set()
         if self._block is not None:
             self._block.cancel()
 
     # --- in the node's thread ---
 
-    def _thread_main(self) -> None:
-        try:
-            trio.run(self._run)
-        except BaseException as error:
-            self._error = unwrapped(error)
-            if self._block is not None:
-                self._launch.on_failed(self._error)
-        finally:
-            self._tell_program(self._on_ended)
-
     async def _run(self) -> None:
         async with trio.open_nursery() as nursery:
-            token = trio.lowlevel.current_trio_token()
-            self._cancel_node = lambda: token.run_sync_soon(nursery.cancel_scope.cancel)
-            if not self._is_stopping:  # ``_stop`` sets this flag first, so it never misses both.
-                self._bridge = await self._launch.start_node(nursery, self._call_in_program)
-                self._tell_program(self._is_started.set)
+            self._bridge = await self._launch.start_node(nursery, self._call_in_program)
+            self._bridge.to_program(self._is_started.set)
 
-    def _tell_program(self, function: Callable[[], None]) -> None:
-        with suppress(RuntimeError):  # The program's event loop is closed.
-            self._call_in_program(function)
+    def _on_error(self, error: BaseException) -> None:
+        if self._block is not None:
+            self._launch.on_failed(error)

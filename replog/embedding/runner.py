@@ -44,6 +44,8 @@ from replog.storage.state.environment import remove_directory
 from replog.wire.addresses import split_address
 from replog.wire.principal import identity_mismatch
 
+from .node_thread import run_in_node_thread
+
 log = Logger(__name__)
 
 ADMIN_TIMEOUT_S: Final = 1.0
@@ -64,7 +66,8 @@ async def run_replica(
             In bootstrap mode it may be empty, and the replica starts once it has founded or joined the cluster.
         machine: An instance of the state machine. All members must use the same class.
         recorder: Records an execution trace that ``replog sim --replay-record`` can replay.
-        task_status: Used by ``nursery.start``, which returns once the replica is listening.
+        task_status: Used by ``nursery.start``, which returns the node once it is listening. The node then runs in the
+            caller's event loop instead of a thread of its own, and must switch threads to apply each slot.
 
     Raises:
         Refused: The data directory is not formatted, or another process is using it.
@@ -82,6 +85,15 @@ async def run_replica(
     check_arguments(config, machine)
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError("run_replica must run under trio. In an asyncio program, use replog.open_replica.")
+    if task_status is trio.TASK_STATUS_IGNORED:
+        await run_in_node_thread(partial(_run_node, config, machine, recorder, task_status))
+    else:
+        await _run_node(config, machine, recorder, task_status)
+
+
+async def _run_node(
+    config: ReplicaConfig, machine: StateMachine, recorder: Recorder | None, task_status: trio.TaskStatus[Node]
+) -> None:
     if config.bootstrap.is_enabled:
         await _format_if_blank(config)
     with _opened_node(config, machine, recorder) as node:

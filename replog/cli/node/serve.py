@@ -8,7 +8,7 @@ a terminal, SIGHUP reloads the TLS certificates.
 from __future__ import annotations
 
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -154,36 +154,39 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
     import structlog
     import trio
 
+    from replog.apply.fixed_stack import NEEDS_THREAD
     from replog.cli_kit.signals import stopped_by_signals
     from replog.embedding import run_replica
+    from replog.embedding.node_thread import run_in_node_thread
     from replog.node.monitoring.health import live_checks, ready_checks
     from replog.process.service_manager import ServiceManager
 
     manager = ServiceManager()
-    nodes: list[Node] = []
+    nodes: list[tuple[Node, trio.lowlevel.TrioToken]] = []
 
     def reload_certificates() -> None:
         if settings.tls.mode == "off":
             reason = "without [tls] there are no certificates to read again; SIGTERM stops a node"
             structlog.get_logger(__name__).info("hangup_ignored", reason=reason)
-        for node in nodes:
-            node.certificates.look_now()
+        for node, loop in nodes:
+            with suppress(trio.RunFinishedError):
+                loop.run_sync_soon(node.certificates.look_now)
 
     def on_stop(name: str) -> None:
         structlog.get_logger(__name__).info("stopping", signal=name)
         manager.report_stopping()
 
-    def is_alive() -> bool:
+    def is_alive(node: Node) -> bool:
         return not any(check.problem for check in live_checks(node))
 
-    def status() -> str:
+    def status(node: Node) -> str:
         problems = "; ".join(check.problem for check in (*live_checks(node), *ready_checks(node)) if check.problem)
         return f"not ready: {problems}" if problems else "ready, leader" if node.replica.is_leading else "ready"
 
-    with closing(manager), stopped_by_signals(on_stop=on_stop, next_one=end_at_once, on_hangup=reload_certificates):
+    async def serve_node() -> None:
         async with trio.open_nursery() as nursery:
             node = await nursery.start(partial(run_replica, settings, machine, recorder=recorder))
-            nodes.append(node)
+            nodes.append((node, trio.lowlevel.current_trio_token()))
             structlog.get_logger(__name__).info(
                 "serving",
                 address=node.address,
@@ -192,4 +195,7 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
                 code=node.driver.verifier.code,
             )
             settle_in()
-            await manager.report_forever(is_alive, status)
+            await manager.report_forever(partial(is_alive, node), partial(status, node))
+
+    with closing(manager), stopped_by_signals(on_stop=on_stop, next_one=end_at_once, on_hangup=reload_certificates):
+        await (run_in_node_thread(serve_node) if NEEDS_THREAD else serve_node())

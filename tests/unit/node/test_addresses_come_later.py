@@ -26,7 +26,7 @@ def asked_until_done(replica: EmbeddedReplica, asked: ChangeMembers) -> bool:
     membership = node.replica.membership
     if (membership.voters, membership.learners) == (asked.voters, asked.learners):
         return True
-    node.put(asked)
+    replica._bridge.to_node(node.put, asked)
     return False
 
 

@@ -202,7 +202,7 @@ async def test_a_replica_that_fails_ends_the_block_with_its_reason(tmp_path: Pat
     with trio.fail_after(DEADLINE_S), pytest.raises(StorageError, match="on purpose"):  # noqa: PT012 - as above
         async with replog.open_replica(config, Ledger()) as replica:
             await replica.submit(b"a")
-            replica._node.fail(StorageError("on purpose"))
+            replica._bridge.to_node(replica._node.fail, StorageError("on purpose"))
             await trio.sleep_forever()
 
 
@@ -211,7 +211,7 @@ async def test_a_replica_that_fails_says_so_in_the_log(tmp_path: Path, unused_po
     config = formatted(tmp_path, 1, unused_ports[:1])
     with structlog.testing.capture_logs() as lines, trio.fail_after(DEADLINE_S), pytest.raises(StorageError):  # noqa: PT012
         async with replog.open_replica(config, Ledger()) as replica:
-            replica._node.fail(StorageError("on purpose"))
+            replica._bridge.to_node(replica._node.fail, StorageError("on purpose"))
             with trio.CancelScope(shield=True):
                 await eventually(lambda: any(line["event"] == "failed" for line in lines))
     assert [line["reason"] for line in lines if line["event"] == "failed"] == ["on purpose"]

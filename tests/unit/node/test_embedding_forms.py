@@ -428,7 +428,7 @@ error = replog.StorageError("on purpose")
 
 async def under_trio():
     async with replog.open_replica(config, Ledger(), exit_on_failure=True) as replica:
-        replica._node.fail(error)
+        replica._bridge.to_node(replica._node.fail, error)
         await trio.sleep_forever()
 
 def in_a_block_that_ignores_interrupts():

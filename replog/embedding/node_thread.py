@@ -1,0 +1,89 @@
+"""Run a node's trio event loop in a thread of its own, for a trio or asyncio program.
+
+That thread applies commands itself (``apply.fixed_stack``), so no slot has to wait for another thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import anyio
+import trio
+
+from replog.apply.fixed_stack import LoopThread
+from replog.node.server import unwrapped
+
+from .bridge import current_call_soon
+
+
+class NodeThread:
+    """Starts a thread that runs the async function ``main`` on trio. Use the methods on the program's event loop.
+
+    Args:
+        on_error: Called in the thread if ``main`` raises.
+        on_ended: Called on the program's event loop when ``main`` has ended.
+    """
+
+    def __init__(
+        self,
+        main: Callable[[], Awaitable[None]],
+        on_error: Callable[[BaseException], None] = lambda _error: None,
+        on_ended: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._main = main
+        self._on_error = on_error
+        self._on_ended = on_ended
+        self._process = os.getpid()
+        self._call_in_program = current_call_soon()
+        self._is_stopping = False
+        self._cancel: Callable[[], object] = lambda: None
+        self.ended = anyio.Event()
+        self.error: BaseException | None = None
+        """The exception that ``main`` raised."""
+        LoopThread("replog replica", self._thread_main)
+
+    async def stop(self) -> None:
+        """Cancel ``main``, and wait until it has ended, even if the caller is cancelled."""
+        if os.getpid() != self._process:
+            return  # A forked child has no such thread.
+        self._is_stopping = True
+        with suppress(trio.RunFinishedError):
+            self._cancel()
+        with anyio.CancelScope(shield=True):
+            await self.ended.wait()
+
+    def _end(self) -> None:
+        self.ended.set()
+        self._on_ended()
+
+    # --- in the thread ---
+
+    def _thread_main(self) -> None:
+        try:
+            trio.run(self._run)
+        except BaseException as error:
+            self.error = unwrapped(error)
+            self._on_error(self.error)
+        finally:
+            with suppress(RuntimeError):  # The program's event loop is closed.
+                self._call_in_program(self._end)
+
+    async def _run(self) -> None:
+        token = trio.lowlevel.current_trio_token()
+        with trio.CancelScope() as scope:
+            self._cancel = lambda: token.run_sync_soon(scope.cancel)
+            if not self._is_stopping:  # ``stop`` sets this flag first, so it never misses both.
+                await self._main()
+
+
+async def run_in_node_thread(main: Callable[[], Awaitable[None]]) -> None:
+    """Run ``main`` in a ``NodeThread`` as if it were awaited here: pass a cancellation to it, and raise its error."""
+    thread = NodeThread(main)
+    try:
+        await thread.ended.wait()
+    finally:
+        await thread.stop()
+        if thread.error is not None:
+            raise thread.error

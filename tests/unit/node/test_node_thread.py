@@ -1,0 +1,98 @@
+"""A node that has a thread of its own applies commands there, with the same stack as every other caller."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import threading
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+import replog
+from replog.apply.applier import Applier
+from replog.apply.fixed_stack import in_place
+from replog.embedding.node_thread import run_in_node_thread
+from replog.state_machine import Command, State
+from tests.unit.apply.running import Run
+from tests.unit.apply.test_fixed_stack import deepest_json, deepest_python
+
+from .machines import Ledger
+from .stage import DEADLINE_S
+from .test_embedding import formatted
+
+
+class Probe(Ledger):
+    """Replies with the name of its thread, or with how deep it can recurse in C and in Python."""
+
+    def apply(self, state: State, command: Command) -> bytes:
+        if command.payload == b"thread":
+            return threading.current_thread().name.encode()
+        return b"%d %d" % (deepest_json(), deepest_python())
+
+
+async def test_an_embedded_replica_applies_in_the_thread_of_its_loop(tmp_path: Path, unused_ports: list[int]) -> None:
+    async with replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Probe()) as replica:
+        assert (await replica.submit(b"thread", timeout=DEADLINE_S)).reply == b"replog replica"
+
+
+@pytest.mark.parametrize(("start", "thread"), [("start_soon", b"replog replica"), ("start", b"replog apply")])
+async def test_run_replica_never_applies_in_the_programs_thread(
+    tmp_path: Path, unused_ports: list[int], start: str, thread: bytes
+) -> None:
+    config = formatted(tmp_path, 1, unused_ports[:1])
+    async with trio.open_nursery() as nursery, replog.connect(list(config.members.values())) as client:
+        if start == "start":
+            await nursery.start(replog.run_replica, config, Probe())
+        else:
+            nursery.start_soon(replog.run_replica, config, Probe())
+        assert (await client.submit(b"thread", timeout=DEADLINE_S)).reply == thread
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path, unused_ports: list[int]) -> None:
+    """Offline, embedded and under ``replog serve``. From Python 3.12 on, the depth in C depends on the thread."""
+    offline = Run(Probe().apply)
+    offline.applier = Applier(Probe(), offline.store)  # without the frame of the helper's own machine
+    machine = f"{__name__}:Probe"
+    async with (
+        replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Probe()) as replica,
+        replog.local_cluster(replicas=1, state_machine=machine, data_dir=tmp_path / "served") as cluster,
+        replog.connect(cluster.endpoints) as client,
+    ):
+        for _ in range(3):  # code that has seldom run takes a little more
+            depths = [offline(b"depth")[0]]
+            depths += [(await node.submit(b"depth", timeout=DEADLINE_S)).reply for node in (replica, client)]
+    assert depths == [depths[0]] * 3
+
+
+async def test_results_and_errors_of_commands_return_to_the_loop() -> None:
+    async def main() -> None:
+        assert in_place(lambda: (1, 2)) == (1, 2)
+        with pytest.raises(ZeroDivisionError):
+            in_place(partial(divmod, 1, 0))
+        in_place(partial({}.__getitem__, "missing"))
+
+    with pytest.raises(KeyError, match="missing"):
+        await run_in_node_thread(main)
+
+
+ABANDONING = """
+import asyncio, sys, replog
+from tests.unit.node.machines import Ledger
+
+async def main():
+    config = replog.ReplicaConfig(data_dir=sys.argv[1], members={"n1": sys.argv[2]})
+    await replog.open_replica(config, Ledger()).__aenter__()
+
+asyncio.new_event_loop().run_until_complete(main())
+"""
+
+
+def test_a_program_may_exit_while_its_replica_runs(tmp_path: Path, unused_ports: list[int]) -> None:
+    config = formatted(tmp_path, 1, unused_ports[:1])
+    command = [sys.executable, "-c", ABANDONING, str(config.data_dir), *config.members.values()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
+    assert done.returncode == 0, done.stderr

@@ -115,8 +115,10 @@ class _Launch:
 
 
 def _embedded(kind: type[Client]) -> type[EmbeddedReplica]:
-    """Return the variant of ``EmbeddedReplica`` that builds on the client class ``kind``, such as the traced one."""
-    return EmbeddedReplica if kind is Client else type("EmbeddedReplica", (EmbeddedReplica, kind), {})
+    """Return the variant of ``EmbeddedReplica`` that the client class ``kind``, such as the traced one, wraps."""
+    if kind is Client:
+        return EmbeddedReplica
+    return type("EmbeddedReplica", (kind, EmbeddedReplica), {"__init__": EmbeddedReplica.__init__})
 
 
 class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):

@@ -40,18 +40,36 @@ class LocalReads:
         self._sent: dict[int, Read] = {}
         self._ids = itertools.count(1)
         self._is_closed = False
-        # trio expects every async call to yield. Under asyncio it is enough that a loop of reads starves no other task.
-        self._must_yield = itertools.cycle([True] if isinstance(loop, TrioLoop) else [True, *[False] * 15])
+        self.must_yield = itertools.cycle([True] if isinstance(loop, TrioLoop) else [True, *[False] * 31])
+        """Whether the next stale read must yield to other tasks first.
 
-    async def read(self, read: Read) -> bool:
-        """Give ``read`` its answer or its error. Return False instead if another node must answer it."""
+        trio expects every async call to yield. Under asyncio it is enough that a loop of reads starves no other task.
+        """
+
+    def answer_at_once(self, request: bytes, min_slot: int) -> Answer | None:
+        """Run a stale read in this thread. Return None if the node is busy, behind or stopped.
+
+        Raises:
+            CommandFailed: The query raised.
+            Unavailable: The state could not be read, which stops the node.
+        """
         if self._link is None:
             self._open_link()  # A follower without a client delays applying, which would make stale reads staler.
-        if read.is_stale:
-            if next(self._must_yield):
-                await anyio.lowlevel.checkpoint()
-            if self._answer_at_once(read):
-                return True
+        node = self._bridge.node
+        try:
+            answered = node.query_between_turns(request, min_slot)
+        except StorageError as error:
+            self._bridge.to_node(node.fail, error)
+            raise Unavailable("this replica has failed; see the error that stopped it") from error
+        if answered is None:
+            return None
+        reply, is_failed, applied_through = answered
+        if is_failed:
+            raise query_failed(reply)
+        return Answer(reply, applied_through)
+
+    async def read(self, read: Read) -> bool:
+        """Have the driver give ``read`` its answer or its error. Return False if another node must answer it."""
         if self._is_closed:
             return False
         if not self._queued:
@@ -66,17 +84,6 @@ class LocalReads:
             needs = f" The read needs slot {read.min_slot} (min_slot)." if read.min_slot else ""
             read.error = Unavailable(f"no answer in time: this replica is behind, busy or waiting for a leader.{needs}")
         return read.answer is not None or read.error is not None
-
-    def _answer_at_once(self, read: Read) -> bool:
-        node = self._bridge.node
-        try:
-            answered = node.query_between_turns(read.request, read.min_slot)
-        except StorageError as error:
-            self._bridge.to_node(node.fail, error)
-            raise Unavailable("this replica has failed; see the error that stopped it") from error
-        if answered is not None:
-            _complete(read, *answered)
-        return answered is not None
 
     def _open_link(self) -> _InProcessLink:
         self._link = _InProcessLink(self._bridge, self)
@@ -103,7 +110,8 @@ class LocalReads:
             if isinstance(message, QueryAnswers):
                 for position, reply in enumerate(message.answers):
                     if (read := self._sent.pop(message.first_id + position, None)) is not None:
-                        _complete(read, reply, position in message.failed, message.applied_through)
+                        read.answer = Answer(reply, message.applied_through)
+                        read.error = query_failed(reply) if position in message.failed else None
                         self._loop.wake(read)
             elif isinstance(message, QueryRefused):
                 for number in range(message.first_id, message.first_id + message.count):
@@ -125,11 +133,6 @@ class LocalReads:
         sent, self._sent, self._link = self._sent, {}, None
         for read in sent.values():
             self._loop.wake(read)
-
-
-def _complete(read: Read, reply: bytes, is_failed: bool, applied_through: int) -> None:
-    read.answer = Answer(reply, applied_through)
-    read.error = query_failed(reply) if is_failed else None
 
 
 class _InProcessLink:

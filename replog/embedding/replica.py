@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
+import anyio
+
 from replog.client import Client
-from replog.client.core.reads import Read
+from replog.client.arguments import min_slot_checked, payload_checked, size_checked, timeout_checked
+from replog.client.client import Consistency
+from replog.client.core.reads import Answer, Read
 from replog.node.server import Node
 from replog.wire.status import NodeStatus
 
@@ -54,6 +58,27 @@ class EmbeddedReplica(Client):
         """Return this replica's status, without a network request."""
         self._check_usable()
         return self._bridge.wait_for_node(self._node.status)
+
+    async def read(
+        self,
+        request: bytes,
+        *,
+        consistency: Consistency = "linearizable",
+        min_slot: int = 0,
+        timeout: float | None = None,  # noqa: ASYNC109
+    ) -> Answer:
+        """Run a query like ``Client.read``. A stale read runs in the calling thread if the replica is idle."""
+        if consistency == "stale":
+            self._check_usable()
+            if timeout is not None:
+                timeout_checked(timeout)
+            request, min_slot = payload_checked(request, "request"), min_slot_checked(min_slot)
+            size_checked(request, "a query", self._io_loop.session.command_bytes_max)
+            if next(self._local_reads.must_yield):
+                await anyio.lowlevel.checkpoint()
+            if (answer := self._local_reads.answer_at_once(request, min_slot)) is not None:
+                return answer
+        return await super().read(request, consistency=consistency, min_slot=min_slot, timeout=timeout)
 
     async def _run_read(self, read: Read) -> None:
         if not (self._may_read_locally(read) and await self._local_reads.read(read)):

@@ -174,10 +174,30 @@ def test_a_linearizable_read_waits_for_a_command_whose_caller_gave_up(single: re
     asyncio.run(program())
 
 
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ({"request": "text"}, TypeError),
+        ({"request": bytes(2**21)}, replog.CommandTooLarge),
+        ({"request": b"a", "min_slot": -1}, ValueError),
+        ({"request": b"a", "timeout": -1.0}, ValueError),
+    ],
+    ids=["text", "size", "min_slot", "timeout"],
+)
+async def test_a_stale_read_checks_its_arguments(
+    single: replog.ReplicaConfig, arguments: dict[str, Any], error: type[Exception]
+) -> None:
+    async with replog.open_replica(single, Ledger()) as replica:
+        await replica.submit(b"a", timeout=DEADLINE_S)  # The handshake brings the size limit.
+        with pytest.raises(error):
+            await replica.read(**arguments, consistency="stale")
+
+
 def test_a_traced_replica_still_reads_locally(single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         options = replog.ClientOptions(tracing=True, timeout_s=DEADLINE_S)
         async with asyncio.timeout(DEADLINE_S), replog.open_replica(single, NamedLedger(), options=options) as replica:
+            assert type(replica).read is TracedClient.read
             assert isinstance(replica, TracedClient)
             assert (await replica.submit(b"a")).reply == b"1"
             while await replica.query(b"thread", consistency="stale") != b"MainThread":

@@ -113,11 +113,14 @@ class Link:
         self._received = _scratch.received
         self._wait_readable = _readable_of_this_loop()
         self._serving: _Serving | None = None
-        self._write_buffer_bytes_max = write_buffer_bytes_max
+        self.write_buffer_bytes_max = write_buffer_bytes_max
         self._unsent: deque[bytes | memoryview] = deque()
-        self._unsent_bytes = 0
+        self.unsent_bytes = 0
+        """The size of the write buffer's contents."""
         self._budget = budget
         self._partial_frame_bytes = 0
+        self.is_inside_frame = False
+        """Whether a part of a frame has arrived, and the rest has not."""
         self._has_unsent = anyio.Event()
         self._is_drained = anyio.Event()
         self._is_drained.set()
@@ -143,10 +146,6 @@ class Link:
         return address_of(self._sock)
 
     @property
-    def unsent_bytes(self) -> int:
-        return self._unsent_bytes
-
-    @property
     def bytes_sent(self) -> int:
         """The number of bytes that the socket has accepted, including TLS overhead."""
         return self._bytes_sent if self._tls is None else self._tls.bytes_sent
@@ -160,15 +159,7 @@ class Link:
     def flow(self) -> Flow:
         """The received, acknowledged and unacknowledged byte counts. Reading this costs a system call."""
         in_flight_bytes = 0 if self.is_closed else unacknowledged_bytes(self._sock)
-        return Flow(self.bytes_received, self.bytes_sent - in_flight_bytes, in_flight_bytes + self._unsent_bytes)
-
-    @property
-    def write_buffer_bytes_max(self) -> int:
-        return self._write_buffer_bytes_max
-
-    @property
-    def is_inside_frame(self) -> bool:
-        return self._splitter.is_inside_frame
+        return Flow(self.bytes_received, self.bytes_sent - in_flight_bytes, in_flight_bytes + self.unsent_bytes)
 
     # --- TLS ---
 
@@ -232,14 +223,14 @@ class Link:
 
     def _update_budget(self) -> None:
         if self._budget is not None:
-            self._budget.hold(self, self._partial_frame_bytes + self._unsent_bytes)
+            self._budget.hold(self, self._partial_frame_bytes + self.unsent_bytes)
 
     def write(self, frame: bytes) -> bool:
         """Send or buffer a frame without waiting. Return False if the link is closed or the write buffer is full."""
         if self.is_closed:
             return False
         if self._unsent:
-            if self._unsent_bytes + len(frame) > self._write_buffer_bytes_max:
+            if self.unsent_bytes + len(frame) > self.write_buffer_bytes_max:
                 self.frames_dropped += 1
                 return False
             self._buffer(frame)
@@ -261,7 +252,7 @@ class Link:
     def _buffer(self, data: bytes | memoryview) -> None:
         """Append ``data`` to the write buffer. The memory budget may close this link as a result."""
         self._unsent.append(data)
-        self._unsent_bytes += len(data)
+        self.unsent_bytes += len(data)
         self._update_budget()
 
     async def drain_forever(self) -> None:
@@ -297,7 +288,7 @@ class Link:
             if sent < len(piece):
                 self._unsent.appendleft(_rest(piece, sent))
             self._bytes_sent += sent
-            self._unsent_bytes -= sent
+            self.unsent_bytes -= sent
             self._update_budget()
 
     def _take_chunk(self) -> memoryview:
@@ -395,7 +386,8 @@ class Link:
             raise LinkClosed("the other end closed the link")
         self._bytes_received += count
         frames = self._splitter.feed(self._received[:count])
-        if self._partial_frame_bytes or self._splitter.is_inside_frame:
+        if self.is_inside_frame or self._splitter.is_inside_frame:
+            self.is_inside_frame = self._splitter.is_inside_frame
             self._partial_frame_bytes = self._splitter.held_bytes
             self._update_budget()
         return frames
@@ -411,7 +403,8 @@ class Link:
             self._serving.error = LinkClosed(_CLOSED_HERE)
             self.pause()
         self._unsent.clear()
-        self._unsent_bytes = self._partial_frame_bytes = 0
+        self.unsent_bytes = self._partial_frame_bytes = 0
+        self.is_inside_frame = False
         self._splitter.forget()
         if self._budget is not None:
             self._budget.forget(self)

@@ -192,8 +192,8 @@ MUTANTS = (
     _mutant(
         "a lone write is checkpointed at once",
         JOURNALED,
-        "            self._checkpoint_at_s = self._clock() + self._age_s * journal.spread\n",
-        "            self._checkpoint_at_s = self._clock()\n",
+        "            self.checkpoint_at_s = self._clock() + self._age_s * journal.spread\n",
+        "            self.checkpoint_at_s = self._clock()\n",
     ),
     _mutant(
         "beside a writer the first look counts",

@@ -57,27 +57,22 @@ class Ring:
         id: 16 random bytes, generated with the file. They seed the checksums, so sectors of another journal are
             invalid.
         size_bytes: The size of the ring, excluding the header block.
+        blocks: The number of blocks in the file, including the header block.
+        record_blocks_max: The size limit of a journal record in blocks, at most an eighth of the ring buffer. Larger
+            batches of writes go directly to LMDB.
     """
 
     id: bytes
     size_bytes: int
+    blocks: int = attrs.field(init=False)
+    record_blocks_max: int = attrs.field(init=False)
     _id_crc: int = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        record_bytes_max = min(JOURNAL_RECORD_BYTES_MAX, self.size_bytes // 8)
+        object.__setattr__(self, "blocks", FIRST_BLOCK + self.size_bytes // BLOCK_BYTES)
+        object.__setattr__(self, "record_blocks_max", record_bytes_max // BLOCK_BYTES)
         object.__setattr__(self, "_id_crc", crc32c(self.id))
-
-    @property
-    def blocks(self) -> int:
-        """The number of blocks in the file, including the header block."""
-        return FIRST_BLOCK + self.size_bytes // BLOCK_BYTES
-
-    @property
-    def record_blocks_max(self) -> int:
-        """The size limit of a journal record in blocks, at most an eighth of the ring buffer.
-
-        Larger batches of writes go directly to LMDB.
-        """
-        return min(JOURNAL_RECORD_BYTES_MAX, self.size_bytes // 8) // BLOCK_BYTES
 
     def takes(self, body_bytes: int) -> bool:
         """Return whether a body of this size fits into one journal record."""

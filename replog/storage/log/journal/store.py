@@ -114,7 +114,8 @@ class JournaledLogStore:
         self._journal: Journal | None = None
         self._overlay = Overlay(log.position.compacted_through)
         self._age_s = CHECKPOINT_AGE_S
-        self._checkpoint_at_s = math.inf
+        self.checkpoint_at_s = math.inf
+        """When the next checkpoint is due: a delay after the first journaled write, or at once after 1 MiB (J12)."""
         self.lack = ""
         """Why the store runs without a journal although one is configured; otherwise empty."""
 
@@ -175,10 +176,10 @@ class JournaledLogStore:
         except BaseException as error:
             raise self.log.failure.of(journal.path, error) from error
         if not self._overlay.writes:
-            self._checkpoint_at_s = self._clock() + self._age_s * journal.spread
+            self.checkpoint_at_s = self._clock() + self._age_s * journal.spread
         self._overlay.add(writes)
         if journal.pending_bytes >= journal.due_bytes:
-            self._checkpoint_at_s = -math.inf
+            self.checkpoint_at_s = -math.inf
 
     def _reserve(self, journal: Journal, writes: list[LogWrite]) -> bool:
         """Reserve space for a batch of writes in LMDB and the journal, checkpointing first if necessary (J9).
@@ -202,11 +203,6 @@ class JournaledLogStore:
         self.checkpoint()
         self.log.write(writes)
 
-    @property
-    def checkpoint_at_s(self) -> float:
-        """When the next checkpoint is due: a delay after the first journaled write, or at once after 1 MiB (J12)."""
-        return self._checkpoint_at_s
-
     def checkpoint(self) -> None:
         """Copy all journaled writes into LMDB in one durable transaction (J11)."""
         if self._overlay.writes:
@@ -223,7 +219,7 @@ class JournaledLogStore:
     def _begin_overlay(self) -> None:
         """Empty the in-memory copy of journaled writes. Those writes must be in LMDB, where readers look next."""
         self._overlay = Overlay(self.log.position.compacted_through)
-        self._checkpoint_at_s = math.inf
+        self.checkpoint_at_s = math.inf
 
     def compaction_target(self, through: Slot, *, retained_slots: int, retained_bytes: int) -> Slot:
         """Return the slot to compact through now: at most ``through``, and lower if the retention limits keep more."""

@@ -1,1 +1,1 @@
-"""Data import and the replica audit."""
+"""Imports, exports and the replica audit."""

@@ -159,7 +159,8 @@ def _number(cell: str) -> tuple[dict[str, Decimal], str]:
     readings = {}
     for mark in ".,":
         whole, _, fraction = match["digits"].partition(mark)
-        if re.fullmatch("[0-9]*", fraction) and (re.fullmatch("[0-9]*", whole) or GROUPED.fullmatch(whole)):
+        is_grouped = GROUPED.fullmatch(whole) and not match["exponent"]
+        if re.fullmatch("[0-9]*", fraction) and (re.fullmatch("[0-9]*", whole) or is_grouped):
             value = Decimal(f"0{re.sub('[^0-9]', '', whole)}.{fraction}{match['exponent'] or ''}")
             if value < 10**15:
                 readings[mark] = -value if signs in ("-", "()") else value

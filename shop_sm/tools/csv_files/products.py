@@ -22,7 +22,7 @@ from shop_sm.model.validation import check_imported_product
 from .notation import DAY_MS
 from .reader import Options, Reader
 from .table import Format, Row, open_table
-from .text_cells import derived_id, escaped, read_choice, read_id, read_text
+from .text_cells import derived_id, escaped, read_choice, read_id, read_text, with_digest
 
 Rows = list[tuple[int, Row]]
 
@@ -178,7 +178,9 @@ def from_shopify(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
             if not sku or sku in skus:
                 why = "an earlier variant has the same SKU" if sku else "no SKU"
                 reader.note(f"{why}, so one is derived from the handle and the options")
-                sku = derived_id(" ".join([row["handle"], *values]))
+                source = " ".join([row["handle"], *values])
+                sku = derived_id(source)
+                sku = with_digest(sku, source) if sku in skus else sku  # options such as A+ and A-
             skus.add(sku)
             parent = parents[row["handle"]]
             name = " - ".join(filter(None, [parent["name"], " / ".join(values)])) if parent["name"] else ""

@@ -57,7 +57,7 @@ def read_id(field: str, cell: str) -> str:
 def read_choice(field: str, cell: str, choices: Mapping[str, Choice]) -> Choice:
     """Look up a keyword in any letter case. Raises ``ValueError`` if it is unknown."""
     try:
-        return choices[re.sub("(?<=[a-z])[ _-]", " ", read_text(cell).casefold())]
+        return choices[re.sub("(?<=[a-z])[ _-]", " ", read_id(field, cell).casefold())]
     except KeyError:
         raise ValueError(f"{field} {cell[:40]!r} is not one of {', '.join(filter(None, choices))}") from None
 
@@ -70,7 +70,8 @@ def derived_id(text: str) -> str:
     """Make an ID from a name: ``Linen apron - S`` gives ``linen-apron-s``. A digest stands in for what is left out."""
     letters = "".join(one for one in unicodedata.normalize("NFKD", text.casefold()) if not unicodedata.combining(one))
     slug = "-".join(re.findall("[a-z0-9]+", letters))
-    return slug if letters.isascii() and is_identifier(slug) else with_digest(slug, text)
+    is_complete = all(one.isascii() for one in letters if one.isalnum())
+    return slug if is_complete and is_identifier(slug) else with_digest(slug, text)
 
 
 def with_digest(slug: str, text: str) -> str:

@@ -56,12 +56,12 @@ def size_checked(payload: bytes, what: str, bytes_max: float) -> None:
         raise too_large(payload, what, bytes_max)
 
 
-def sizes_checked(
-    payloads: Sequence[bytes], together_bytes: int, command_bytes_max: float, call_bytes_max: float
-) -> None:
+def sizes_checked(payloads: Sequence[bytes], command_bytes_max: float, call_bytes_max: float) -> None:
     """Raise ``CommandTooLarge`` if one command, or all commands of a call together, exceed their size limit."""
-    for payload in payloads:
-        size_checked(payload, "a command", command_bytes_max)
+    together_bytes = sum(map(len, payloads))
+    if together_bytes > command_bytes_max:
+        for payload in payloads:
+            size_checked(payload, "a command", command_bytes_max)
     if len(payloads) > 1 and together_bytes > call_bytes_max:
         raise CommandTooLarge(
             f"{len(payloads):,} commands of {together_bytes:,} bytes are too many for one call, which is limited to "

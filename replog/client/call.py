@@ -1,13 +1,19 @@
-"""One ``submit`` or ``submit_many`` call, and the receipts of its commands."""
+"""The records of ``submit`` and ``submit_many`` calls, and the receipts of their commands.
+
+A ``Call`` has one caller. ``submit`` calls that are made together usually succeed together, so they share one
+``CallGroup``. The group is split into a ``Call`` per caller when their outcomes can differ.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from replog.errors import CommandFailed, ReplogError
 from replog.paxos.ballot import node_name
 from replog.wire.client_messages import SlotTiming
+
+from .waiters import Parked, ParkedGroup
 
 
 class Timing(NamedTuple):
@@ -68,7 +74,7 @@ class Receipt(NamedTuple):
     sequence: int = 0
 
 
-class Call:
+class Call(Parked):
     """The commands of one ``submit`` or ``submit_many`` call. The caller waits until all of them have a result.
 
     Args:
@@ -79,6 +85,7 @@ class Call:
     __slots__ = ("deadline_s", "error", "first_sequence", "is_abandoned", "is_queued", "left", "payloads", "results")
 
     def __init__(self, payloads: Sequence[bytes], deadline_s: float) -> None:
+        self.waiter = None
         self.payloads = payloads
         self.deadline_s = deadline_s
         self.first_sequence = 0
@@ -90,12 +97,16 @@ class Call:
         self.is_abandoned = False
         """Whether the caller was cancelled. Sent commands are still resent, because sequence numbers must have no gaps.
         """
-
         self.is_queued = False
         """Whether the call is in the backlog and counts towards ``waiting_commands_max``."""
 
     def abandon(self) -> None:
         self.is_abandoned = True
+
+    def leave(self, raise_cancel: object = None) -> Any:
+        """Abandon the call as soon as its task is cancelled, so that an unsent command is not sent."""
+        self.abandon()
+        return super().leave(raise_cancel)
 
     @property
     def is_waited_for(self) -> bool:
@@ -121,3 +132,44 @@ class Call:
         message = f"{which} failed in the state machine, its writes undone (slot {slot}): {text}"
         error = self.results[index] = CommandFailed(message, slot=slot, offset=offset, text=text)
         self.error = self.error or error
+
+
+class CallGroup(ParkedGroup):
+    """Consecutive ``submit`` calls that are numbered, sent and answered as one. Each list has one item per caller.
+
+    A group handles only the case in which all its commands succeed in one reply. A retry, a cancellation, a timeout or
+    a failed command first calls ``split``, so the rules for those cases exist only for ``Call``.
+    """
+
+    __slots__ = ("calls", "deadlines_s", "first_sequence", "payloads", "receipts")
+
+    def __init__(self) -> None:
+        self.payloads: list[bytes] = []
+        self.deadlines_s: list[float] = []
+        self.waiters = []
+        self.first_sequence = 0
+        self.receipts: Sequence[Receipt] = ()
+        """Empty unless the group was answered as one."""
+        self.calls: Sequence[Call] = ()
+        """Empty until the group is split. They then hold the state, and the queues replace the group by them."""
+
+    def split(self) -> Sequence[Call]:
+        """Return one ``Call`` per caller, in the state that the group has reached. Later calls return the same ones."""
+        if not self.calls:
+            self.calls = [self._new_call(index) for index in range(len(self.payloads))]
+        return self.calls
+
+    def _new_call(self, index: int) -> Call:
+        call = Call((self.payloads[index],), self.deadlines_s[index])
+        call.waiter = self.waiters[index]
+        if self.first_sequence:
+            call.first_sequence = self.first_sequence + index
+        else:
+            call.is_queued = True
+        if self.receipts:
+            call.results[0], call.left = self.receipts[index], 0
+        return call
+
+    def leave(self, index: int, raise_cancel: object = None) -> Any:
+        """Handle the cancellation of caller ``index``. See ``Call.leave``."""
+        return self.split()[index].leave(raise_cancel)

@@ -47,8 +47,9 @@ from .arguments import (
     size_checked,
     sizes_checked,
     timeout_checked,
+    too_large,
 )
-from .call import Receipt
+from .call import Call, Receipt
 from .core.endpoints import Endpoints
 from .core.reads import AdminRequest, Answer, Read
 from .core.retry import Backoff
@@ -58,7 +59,7 @@ from .io_loop import IoLoop
 from .members import ChangeRequest, Members, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
 from .typed_calls import AsyncCalls
-from .waiters import Loop, ParkedCall, current_loop
+from .waiters import Loop, current_loop
 from .watch import K_co, V_co, Watch, Watchable
 
 Consistency = Literal["linearizable", "stale"]
@@ -135,12 +136,21 @@ class Client(AsyncCalls):
             CommandFailed: The state machine raised an exception. The command's writes were rolled back.
         """
         command = payload if type(payload) is bytes else payload_checked(payload, "payload")
-        call = self._begin((command,), len(command), timeout)
+        deadline_s, session = self._deadline_s(timeout), self._io_loop.session
+        if len(command) > session.command_bytes_max:
+            raise too_large(command, "a command", session.command_bytes_max)
+        group = session.join(command, deadline_s)
+        index = len(group.payloads) - 1
         try:
-            await self._loop.park(call)
+            self._io_loop.on_queued()
+            await self._loop.park_in(group, index)
         except BaseException:
-            self._io_loop.session.abandon_call(call)
+            group.leave(index)
+            session.abandon_call(group.calls[index])
             raise
+        if group.receipts:
+            return group.receipts[index]
+        call = group.calls[index]
         if call.error is not None:
             raise call.error
         receipt = call.results[0]
@@ -173,11 +183,15 @@ class Client(AsyncCalls):
         if not commands:
             self._check_usable()
             return []
-        call = self._begin(commands, sum(map(len, commands)), timeout)
+        deadline_s, session = self._deadline_s(timeout), self._io_loop.session
+        sizes_checked(commands, session.command_bytes_max, self._options.call_bytes_max)
+        call = Call(commands, deadline_s)
+        session.add(call)
         try:
+            self._io_loop.on_queued()
             await self._loop.park(call)
         except BaseException:
-            self._io_loop.session.abandon_call(call)
+            session.abandon_call(call)
             raise
         if call.error is not None:
             call.error.results = tuple(call.results)
@@ -509,18 +523,6 @@ class Client(AsyncCalls):
     def _deadline_s(self, timeout: float | None) -> float:
         self._check_usable()
         return self._loop.now_s() + (self._options.timeout_s if timeout is None else timeout_checked(timeout))
-
-    def _begin(self, payloads: tuple[bytes, ...], together_bytes: int, timeout: float | None) -> ParkedCall:
-        self._check_usable()
-        now_s = self._loop.now_s()
-        timeout_s = self._options.timeout_s if timeout is None else timeout_checked(timeout)
-        command_bytes_max, call_bytes_max = self._io_loop.session.command_bytes_max, self._options.call_bytes_max
-        if together_bytes > command_bytes_max or together_bytes > call_bytes_max:
-            sizes_checked(payloads, together_bytes, command_bytes_max, call_bytes_max)
-        call = ParkedCall(payloads, now_s + timeout_s)
-        call.waiter = None
-        self._io_loop.begin(call, now_s)
-        return call
 
     def _run_read(self, read: Read) -> Awaitable[None]:
         """Give ``read`` its answer or its error. An embedded replica overrides this to answer in-process."""

@@ -27,7 +27,7 @@ from .core.protocol import ClientProtocol
 from .core.reads import AdminRequest, Read
 from .core.watches import WatchState
 from .options import ClientOptions
-from .waiters import Loop, Parked, ParkedCall
+from .waiters import Loop, Parked
 
 DIAL_ERRORS = (OSError, LinkClosed, FrameError, TimeoutError, ValueError, ReplogError)
 """The exceptions that a failed connection attempt can raise."""
@@ -77,16 +77,11 @@ class IoLoop:
 
     # --- requests from callers ---
 
-    def begin(self, call: ParkedCall, now_s: float) -> None:
-        """Queue a call. Under low load, send it immediately without waking the sending task.
-
-        Raises:
-            Overloaded: The send queue is full.
-        """
+    def on_queued(self) -> None:
+        """Have a call sent that was just queued in ``session``. Under low load, send it without waking another task."""
         is_lone = self._was_alone and self.session.is_ready
-        self.session.add(call)
         self._unflushed_calls += 1
-        if (is_lone or self._unflushed_calls >= GROUP_CALLS) and self._flush(now_s):
+        if (is_lone or self._unflushed_calls >= GROUP_CALLS) and self._flush(self._now_s()):
             return
         # Otherwise an earlier caller has already woken the tasks.
         if not self._is_notified or self._connector.waiter is not None:

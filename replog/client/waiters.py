@@ -6,10 +6,12 @@ asyncio a future is resolved. An ``anyio.Event`` per caller would cost twice as 
 
 from __future__ import annotations
 
+import abc
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any, Protocol
 
 import anyio
@@ -17,8 +19,6 @@ import sniffio
 import trio
 
 from replog.errors import leaves
-
-from .call import Call
 
 _WRONG_LOOP = (
     "this client belongs to another event loop or thread: create a client where it is used, or use replog.blocking, "
@@ -44,19 +44,22 @@ class Parked:
         return trio.lowlevel.Abort.SUCCEEDED
 
 
-class ParkedCall(Call):
-    """A pending ``submit`` call on which the calling task sleeps until the replies arrive.
+class ParkedGroup(abc.ABC):
+    """An object that several tasks wait on, and that is woken only once. ``waiters`` has one item for each task."""
 
-    The waiting interface (``Parked``) is added here so that the base class ``Call`` stays independent of the event
-    loop.
-    """
+    __slots__ = ("waiters",)
+    waiters: list[Any]
 
-    __slots__ = ("waiter",)
+    @abc.abstractmethod
+    def leave(self, index: int, raise_cancel: object = None) -> trio.lowlevel.Abort:
+        """Handle cancellation of task ``index``, like ``Parked.leave``."""
 
-    def leave(self, _raise_cancel: object = None) -> trio.lowlevel.Abort:
-        self.waiter = None
-        self.is_abandoned = True
-        return trio.lowlevel.Abort.SUCCEEDED
+
+def _take_waiters(parked: Parked | ParkedGroup) -> Sequence[Any]:
+    if not isinstance(parked, Parked):
+        return parked.waiters
+    waiter, parked.waiter = parked.waiter, None
+    return (waiter,)
 
 
 class Loop(Protocol):
@@ -68,14 +71,17 @@ class Loop(Protocol):
     def now_s(self) -> float:
         """Return the loop's monotonic time in seconds, without the cost of detecting the running loop."""
 
-    def park(self, parked: Parked | ParkedCall) -> Awaitable[None]:
+    def park(self, parked: Parked) -> Awaitable[None]:
         """Suspend the current task until ``wake(parked)``. If the task is cancelled, a later ``wake`` does nothing.
 
         The calling task must await the result immediately.
         """
 
-    def wake(self, parked: Any) -> None:
-        """Resume the task that is waiting on ``parked``, if there is one."""
+    def park_in(self, group: ParkedGroup, index: int) -> Awaitable[None]:
+        """Suspend the current task as caller ``index`` of a group, until the group or the task's own call is woken."""
+
+    def wake(self, parked: Parked | ParkedGroup) -> None:
+        """Resume the tasks that are waiting on ``parked``, if there are any."""
 
     def beside(
         self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]
@@ -103,16 +109,21 @@ class TrioLoop:
             raise RuntimeError(_WRONG_LOOP)
 
     @trio.lowlevel.enable_ki_protection
-    async def park(self, parked: Parked | ParkedCall) -> None:
+    async def park(self, parked: Parked) -> None:
         """Suspend the current task. Ctrl-C is deferred, because waking a task that never slept would crash trio."""
         parked.waiter = trio.lowlevel.current_task()
         await trio.lowlevel.wait_task_rescheduled(parked.leave)
 
     @trio.lowlevel.enable_ki_protection
-    def wake(self, parked: Any) -> None:
-        task, parked.waiter = parked.waiter, None
-        if task is not None:
-            trio.lowlevel.reschedule(task)
+    async def park_in(self, group: ParkedGroup, index: int) -> None:
+        group.waiters[index] = trio.lowlevel.current_task()
+        await trio.lowlevel.wait_task_rescheduled(partial(group.leave, index))
+
+    @trio.lowlevel.enable_ki_protection
+    def wake(self, parked: Parked | ParkedGroup) -> None:
+        for task in _take_waiters(parked):
+            if task is not None:
+                trio.lowlevel.reschedule(task)
 
     @asynccontextmanager
     async def beside(
@@ -168,7 +179,7 @@ class AsyncioLoop:
         if loop is not self._loop:
             raise RuntimeError(_WRONG_LOOP)
 
-    async def park(self, parked: Parked | ParkedCall) -> None:
+    async def park(self, parked: Parked) -> None:
         future = self._loop.create_future()
         parked.waiter = future
         try:
@@ -177,10 +188,14 @@ class AsyncioLoop:
             parked.leave()
             raise
 
-    def wake(self, parked: Any) -> None:
-        future, parked.waiter = parked.waiter, None
-        if future is not None and not future.done():
-            future.set_result(None)
+    def park_in(self, group: ParkedGroup, index: int) -> Awaitable[None]:
+        future = group.waiters[index] = self._loop.create_future()
+        return future
+
+    def wake(self, parked: Parked | ParkedGroup) -> None:
+        for future in _take_waiters(parked):
+            if future is not None and not future.done():
+                future.set_result(None)
 
     def beside(
         self, run: Callable[[], Awaitable[None]], leave: Callable[[], Awaitable[None]]

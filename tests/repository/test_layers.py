@@ -38,7 +38,7 @@ INNER_LAYERS = {
         ("runtime",), ("monitoring",), ("recording",), ("assembly",), ("server",),
     ),
     "replog.client": (
-        ("call", "options"), ("waiters",), ("core",), ("io_loop", "admin"), ("follow", "members"), ("client",),
+        ("waiters", "options"), ("call",), ("core",), ("io_loop", "admin"), ("follow", "members"), ("client",),
     ),
     "replog.sim": (
         ("service_workload",), ("scheduler", "disk", "workload"), ("checkers", "network"), ("host", "shrinking"),

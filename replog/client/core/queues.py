@@ -1,4 +1,7 @@
-"""A session's two queues: ``Backlog`` for unsent calls, and ``Pending`` for numbered commands that await a reply."""
+"""A session's two queues: ``Backlog`` for unsent calls, and ``Pending`` for numbered commands that await a reply.
+
+Both also hold groups of calls (``CallGroup``). Every method that returns calls splits the groups among them.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
 from replog.apply.outcomes import Replies
-from replog.client.call import Call, Receipt, Timing
+from replog.client.call import Call, CallGroup, Receipt, Timing
 
 CommandPosition = tuple[int, int]
 """A command's position among all commands of a client: (session generation, sequence number)."""
@@ -19,8 +22,8 @@ class Pending:
     """The in-flight commands of a session, by sequence number. Replies may arrive out of order and leave holes."""
 
     def __init__(self) -> None:
-        self.calls: dict[int, Call] = {}
-        """The call of each sequence number, in ascending order."""
+        self.calls: dict[int, Call | CallGroup] = {}
+        """The call or group of each sequence number, in ascending order."""
         self.bytes = 0
         self.next_sequence = 1
         self._first = 1
@@ -61,30 +64,59 @@ class Pending:
         if call.is_sent and call.left:
             self.abandoned_through = max(self.abandoned_through, call.first_sequence + len(call.payloads) - 1)
 
-    def settle(self, message: Replies, wake: Callable[[Call], None]) -> None:
-        """Store each reply in its call and wake the calls that are complete. This is the client's hot loop."""
-        calls = self.calls
-        sequence, slot, offset = message.first_sequence, message.slot, message.first_offset
-        session, failed = message.session, frozenset(message.failed)
+    def settle(self, message: Replies, wake: Callable[[Call | CallGroup], None]) -> None:
+        """Store each reply in its call or group, and wake those that are complete."""
+        first, slot, session = message.first_sequence, message.slot, message.session
+        sequences = range(first, first + len(message.replies))
         timing = self.timing[1] if self.timing is not None and self.timing[0] == slot else None
-        settled_bytes = 0
-        for position, reply in enumerate(message.replies):
-            call = calls.pop(sequence, None)
-            if call is not None:
-                index = sequence - call.first_sequence
-                settled_bytes += len(call.payloads[index])
-                if position in failed:
-                    call.fail(index, reply, slot, offset)
-                else:
-                    call.results[index] = _new_tuple(Receipt, (reply, slot, offset, timing, session, sequence))
-                call.left -= 1
-                if not call.left and not call.is_abandoned:
-                    wake(call)
-            sequence += 1
-            offset += 1
-        self.bytes -= settled_bytes
+        to_offset = message.first_offset - first
+        receipts = [
+            _new_tuple(Receipt, (reply, slot, sequence + to_offset, timing, session, sequence))
+            for sequence, reply in enumerate(message.replies, first)
+        ]
+        group = self.calls.get(first)
+        if (
+            isinstance(group, CallGroup)
+            and (group.first_sequence, len(group.payloads)) == (first, len(receipts))
+            and not (group.calls or message.failed)
+        ):
+            for sequence in sequences:
+                del self.calls[sequence]
+            self.bytes -= sum(map(len, group.payloads))
+            group.receipts = receipts
+            wake(group)
+        else:
+            self._settle_each(receipts, {first + position for position in message.failed}, wake)
         if self.doubtful:
-            self.doubtful.difference_update(range(message.first_sequence, sequence))
+            self.doubtful.difference_update(sequences)
+
+    def _settle_each(self, receipts: list[Receipt], failed: set[int], wake: Callable[[Call], None]) -> None:
+        calls = self.calls
+        for receipt in receipts:
+            sequence = receipt.sequence
+            call = calls.get(sequence)
+            if call is None:
+                continue
+            if isinstance(call, CallGroup):
+                call = self.call_of(sequence)
+            del calls[sequence]
+            index = sequence - call.first_sequence
+            self.bytes -= len(call.payloads[index])
+            if sequence in failed:
+                call.fail(index, receipt.reply, receipt.slot, receipt.offset)
+            else:
+                call.results[index] = receipt
+            call.left -= 1
+            if not call.left and not call.is_abandoned:
+                wake(call)
+
+    def call_of(self, sequence: int) -> Call:
+        """Return the call that owns a sequence number in flight. If a group owns it, replace the group by its calls."""
+        call = self.calls[sequence]
+        if isinstance(call, Call):
+            return call
+        self.calls.update(enumerate(call.split(), call.first_sequence))
+        return call.calls[sequence - call.first_sequence]
 
     def from_number(self, first: int) -> list[int]:
         return [sequence for sequence in self.calls if sequence >= first]
@@ -97,14 +129,14 @@ class Pending:
                 if run:
                     yield first, run
                 first, run = sequence, []
-            call = self.calls[sequence]
+            call = self.call_of(sequence)
             run.append(call.payloads[sequence - call.first_sequence])
         if run:
             yield first, run
 
     def calls_of(self, sequences: Iterable[int]) -> list[Call]:
         """Return the distinct calls that own these sequence numbers, in order."""
-        return list({call.first_sequence: call for call in map(self.calls.__getitem__, sequences)}.values())
+        return list({call.first_sequence: call for call in map(self.call_of, sequences)}.values())
 
     def is_whole_and_certain(self, call: Call) -> bool:
         """Return whether all commands of ``call`` are unanswered and were sent only to the current leader.
@@ -120,7 +152,8 @@ class Pending:
     def take_back(self, sequences: Iterable[int]) -> None:
         """Remove commands that definitely did not run and will not be resent under these numbers."""
         for sequence in sequences:
-            call = self.calls.pop(sequence)
+            call = self.call_of(sequence)
+            del self.calls[sequence]
             self.bytes -= len(call.payloads[sequence - call.first_sequence])
             self.doubtful.discard(sequence)
 
@@ -144,10 +177,26 @@ class Backlog:
     """The queue of calls that have not been sent yet. Their commands have no sequence numbers and cannot have run."""
 
     def __init__(self) -> None:
-        self.calls: deque[Call] = deque()
+        self.calls: deque[Call | CallGroup] = deque()
         self.commands = 0
         """The number of queued commands, not counting cancelled calls."""
         self.is_any_gone = False
+
+    def __iter__(self) -> Iterator[Call]:
+        for call in self.calls:
+            yield from call.split() if isinstance(call, CallGroup) else (call,)
+
+    def join(self, payload: bytes, deadline_s: float) -> CallGroup:
+        """Queue one command as the last caller of the last group, and return that group."""
+        group = self.calls[-1] if self.calls else None
+        if not isinstance(group, CallGroup) or group.calls:
+            group = CallGroup()
+            self.calls.append(group)
+        group.payloads.append(payload)
+        group.deadlines_s.append(deadline_s)
+        group.waiters.append(None)
+        self.commands += 1
+        return group
 
     def add(self, call: Call) -> None:
         self.calls.append(call)
@@ -175,32 +224,35 @@ class Backlog:
         """
         payloads: list[bytes] = []
         waiting, in_flight = self.calls, pending.calls
-        sequence, in_flight_bytes, taken = pending.next_sequence, pending.bytes, 0
-        while waiting and len(in_flight) < commands_max and in_flight_bytes < bytes_max:
+        while waiting and len(in_flight) < commands_max and pending.bytes < bytes_max:
             call = waiting.popleft()
-            if not call.is_queued:
-                continue
-            call.is_queued = False
-            taken += len(call.payloads)
-            if call.is_abandoned or not call.left:
-                continue
-            call.first_sequence = sequence
-            for payload in call.payloads:
+            count, size = len(call.payloads), sum(map(len, call.payloads))
+            if isinstance(call, CallGroup):
+                # One call may exceed the limits, but a group may not.
+                if call.calls or len(in_flight) + count > commands_max or pending.bytes + size > bytes_max:
+                    waiting.extendleft(reversed(call.split()))
+                    continue
+                self.commands -= count
+            else:
+                self.commands -= count if call.is_queued else 0
+                call.is_queued = False
+                if not call.is_waited_for:
+                    continue
+            call.first_sequence = pending.next_sequence
+            pending.next_sequence += count
+            pending.bytes += size
+            for sequence in range(call.first_sequence, pending.next_sequence):
                 in_flight[sequence] = call
-                in_flight_bytes += len(payload)
-                sequence += 1
             payloads += call.payloads
-        pending.next_sequence, pending.bytes = sequence, in_flight_bytes
-        self.commands -= taken
         return payloads
 
     def clear(self) -> list[Call]:
         """Remove and return all calls."""
-        calls, self.calls = self.calls, deque()
+        calls, self.calls = list(self), deque()
         self.commands, self.is_any_gone = 0, False
         for call in calls:
             call.is_queued = False
-        return list(calls)
+        return calls
 
     def drop_unwanted(self) -> None:
         """Remove the calls that were cancelled or have already failed."""

@@ -51,7 +51,7 @@ from math import inf
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.client.arguments import too_large
-from replog.client.call import Call, timing_of
+from replog.client.call import Call, CallGroup, timing_of
 from replog.client.options import ClientOptions
 from replog.errors import (
     ClusterReplaced,
@@ -88,7 +88,7 @@ class ClientSession:
     """Assigns sequence numbers to a client's commands, resends them, and matches replies to the waiting calls.
 
     Args:
-        wake: Called once for each call that has finished.
+        wake: Called once for each call or group of calls that has finished.
         new_secret: Returns 16 random bytes, the secret of a new session.
         options: Queue limits and retry delays.
         random: Source of the backoff jitter.
@@ -96,7 +96,7 @@ class ClientSession:
 
     def __init__(
         self,
-        wake: Callable[[Call], None],
+        wake: Callable[[Call | CallGroup], None],
         new_secret: Callable[[], bytes],
         options: ClientOptions | None = None,
         random: random_module.Random | None = None,
@@ -126,17 +126,24 @@ class ClientSession:
 
     def add(self, call: Call) -> None:
         """Queue a call. Raises ``Overloaded`` if ``waiting_commands_max`` commands are queued already."""
-        backlog = self._backlog
-        if backlog.commands >= self._options.waiting_commands_max:
+        self._admit(call.deadline_s)
+        self._backlog.add(call)
+
+    def join(self, payload: bytes, deadline_s: float) -> CallGroup:
+        """Queue a call of one command, like ``add``. Return the group of which it is now the last caller."""
+        self._admit(deadline_s)
+        return self._backlog.join(payload, deadline_s)
+
+    def _admit(self, deadline_s: float) -> None:
+        if self._backlog.commands >= self._options.waiting_commands_max:
             if self._last_refusal is not None and self._last_refusal.code == _STORAGE_FULL:
                 raise StorageFull(f"the command was not submitted: {self._last_refusal.reason}")
             raise Overloaded(
-                f"the client's send queue is full ({backlog.commands} commands, see waiting_commands_max); "
+                f"the client's send queue is full ({self._backlog.commands} commands, see waiting_commands_max); "
                 "the command was not submitted. Slow down and retry"
             )
-        backlog.add(call)
-        if call.deadline_s < self._next_deadline_s:
-            self._next_deadline_s = call.deadline_s
+        if deadline_s < self._next_deadline_s:
+            self._next_deadline_s = deadline_s
 
     def abandon_call(self, call: Call) -> None:
         """Record that the caller of ``call`` was cancelled. Commands that were sent are still resent until answered."""
@@ -242,7 +249,7 @@ class ClientSession:
         again = self._resending.begin(pending, is_probe=retry.is_probing)
         if not again:
             return []
-        is_wanted = any(pending.calls[sequence].is_waited_for for sequence in again)
+        is_wanted = any(pending.call_of(sequence).is_waited_for for sequence in again)
         if retry.is_probing and self._last_refusal and not is_wanted:
             pending.stop_resending(again)  # No caller waits for these commands: see "Refusals" in the module docstring.
             self._resending.withdraw()
@@ -268,7 +275,7 @@ class ClientSession:
         """Adopt the connected node's size limit, and fail queued calls that exceed it with ``CommandTooLarge``."""
         self.submission_bytes_max = submission_bytes_max
         self.command_bytes_max = submission_bytes_max - COMMAND_ENVELOPE_BYTES
-        for call in list(self._backlog.calls):
+        for call in list(self._backlog):
             if len(largest := max(call.payloads, key=len)) > self.command_bytes_max:
                 self._end(call, too_large(largest, "a command", self.command_bytes_max))
         self._backlog.drop_unwanted()
@@ -471,7 +478,7 @@ class ClientSession:
         self._give_up(list(self._calls()), f"because {why}.")
 
     def _calls(self) -> Iterator[Call]:
-        return chain(self._pending.calls.values(), self._backlog.calls)
+        return chain(self._pending.calls_of(self._pending.calls), self._backlog)
 
     def _give_up(self, calls: Iterable[Call], why: str) -> None:
         for call in calls:
@@ -495,7 +502,7 @@ class ClientSession:
         Commands that were already sent are still resent, because the new cluster may know their outcome.
         """
         self.identity.retired, self._is_replaced = why, True
-        self._give_up(list(self._backlog.calls), f"because {why}.")
+        self._give_up(list(self._backlog), f"because {why}.")
 
 
 def _gave_up(call: Call, last_refusal: SubmissionRefused | None, why: str, *, is_replaced: bool) -> ReplogError:

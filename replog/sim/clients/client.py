@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 
 import attrs
 
-from replog.client.call import Call
+from replog.client.call import Call, CallGroup
 from replog.client.core.reads import Read
 from replog.client.core.session_identity import Identity
 from replog.client.core.watches import WatchState
@@ -63,14 +63,20 @@ class ClientParameters:
     """The probability, every ``RESTART_CHECK_S`` seconds, that the application exits or crashes and then restarts."""
 
 
-class _Call(Call):
-    """A call, with the highest log position that any client had observed when the call started."""
+@attrs.define(eq=False)
+class _Caller:
+    """The counterpart of a task that waits in ``submit`` or ``submit_many``.
 
-    __slots__ = ("floor",)
+    Attributes:
+        floor: The highest log position that any client had observed when the call started.
+        commands: The number of commands in the call.
+        record: The call, or the group in which this caller has position ``index``.
+    """
 
-    def __init__(self, payloads: Sequence[bytes], deadline_s: float, floor: Place) -> None:
-        super().__init__(payloads, deadline_s)
-        self.floor = floor
+    floor: Place
+    commands: int
+    record: Call | CallGroup
+    index: int = 0
 
 
 class Client:
@@ -101,7 +107,7 @@ class Client:
         self._workload = workload
         self._parameters = parameters
         self._random: random_module.Random = scheduler.stream(f"client {number}")
-        self._calls: dict[_Call, None] = {}
+        self._calls: dict[_Caller, None] = {}
         self._reads: dict[Read, Place] = {}
         self._command_number = 0
         self._read_random = scheduler.stream(f"client reads {number}")
@@ -172,7 +178,7 @@ class Client:
 
     def _ask_commands(self) -> None:
         random, parameters = self._random, self._parameters
-        room = parameters.outstanding_max - sum(len(call.payloads) for call in self._calls)
+        room = parameters.outstanding_max - sum(caller.commands for caller in self._calls)
         count = min(room, random.randint(1, parameters.burst_max))
         if count <= 0:
             return
@@ -182,18 +188,25 @@ class Client:
             payloads.append(self._workload.command(random, self.number, self._command_number))
         is_group = count > 1 and random.random() < parameters.group_rate
         deadline_s, floor = self._deadline_s(), self._history.floor
-        calls = [_Call(group, deadline_s, floor) for group in ([payloads] if is_group else [[one] for one in payloads])]
-        for call in calls:
-            self._begin(call)
+        for together in [payloads] if is_group else [[one] for one in payloads]:
+            self._begin(together, deadline_s, floor)
         self._io_loop.wake_up()
 
-    def _begin(self, call: _Call) -> None:
-        self._calls[call] = None
+    def _begin(self, payloads: list[bytes], deadline_s: float, floor: Place) -> None:
+        """Queue one command as ``submit`` does, or several as ``submit_many`` does."""
+        session, call = self._io_loop.session, Call(payloads, deadline_s)
+        caller = call.waiter = _Caller(floor, len(payloads), call)
+        self._calls[caller] = None
         try:
-            self._io_loop.session.add(call)
+            if len(payloads) > 1:
+                session.add(call)
+            else:
+                group = session.join(payloads[0], deadline_s)
+                caller.record, caller.index = group, len(group.payloads) - 1
+                group.waiters[caller.index] = caller
         except (Overloaded, StorageFull) as error:
             call.error = error
-            self._on_ended(call)
+            self._on_call_ended(call)
 
     def _ask_read(self) -> None:
         if self._is_reader and self.is_idle and self._read_random.random() < READER_MOVE_RATE:
@@ -212,24 +225,32 @@ class Client:
     def _deadline_s(self) -> float:
         return self._scheduler.now_s + self._random.choice(self._parameters.timeouts_s)
 
-    def _abandon(self, call: _Call) -> None:
+    def _abandon(self, caller: _Caller) -> None:
         """Cancel a call. Its caller receives no result."""
         self.count["client_abandoned"] += 1
-        self._io_loop.session.abandon_call(call)
-        del self._calls[call]
+        record = caller.record
+        self._io_loop.session.abandon_call(record if isinstance(record, Call) else record.split()[caller.index])
+        del self._calls[caller]
 
     # --- results ---
 
-    def _on_ended(self, ended: _Call | Read | WatchState) -> None:
-        if isinstance(ended, WatchState):
-            assert self.watcher is not None
-            self.watcher.on_woken()
-            return
-        if isinstance(ended, Read):
-            self._on_read_ended(ended)
-            return
-        del self._calls[ended]
-        self._history.on_call_ended(ended, self.session, ended.floor, self._scheduler.now_s)
+    def _on_ended(self, ended: Call | CallGroup | Read | WatchState) -> None:
+        match ended:
+            case CallGroup():
+                for call in ended.split():
+                    self._on_call_ended(call)
+            case Call():
+                self._on_call_ended(ended)
+            case Read():
+                self._on_read_ended(ended)
+            case WatchState():
+                assert self.watcher is not None
+                self.watcher.on_woken()
+
+    def _on_call_ended(self, ended: Call) -> None:
+        caller: _Caller = ended.waiter
+        del self._calls[caller]
+        self._history.on_call_ended(ended, self.session, caller.floor, self._scheduler.now_s)
         done = len(ended.payloads) - ended.results.count(None)
         self.answered += done
         if done:

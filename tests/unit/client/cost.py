@@ -7,7 +7,6 @@ from math import inf
 
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submissions import OpenSession, decode_submission
-from replog.client.call import Call
 from replog.client.core.session import ClientSession
 from replog.paxos.ballot import Slot
 
@@ -19,7 +18,7 @@ PAYLOAD = b"x" * 175
 def opened() -> ClientSession:
     session = ClientSession(lambda _: None, lambda: bytes(16))
     session.on_connected(1)
-    session.add(Call((PAYLOAD,), inf))
+    session.join(PAYLOAD, inf)
     (opening,) = session.take_submissions(0.0)
     submission = decode_submission(opening.submission)
     assert isinstance(submission, OpenSession)
@@ -35,7 +34,7 @@ def cost_us(callers: int) -> float:
     began_s = time.process_time()
     for _ in range(COMMANDS // callers):
         for _ in range(callers):
-            session.add(Call((PAYLOAD,), inf))
+            session.join(PAYLOAD, inf)
         session.take_submissions(0.0)
         session.on_replies(Replies(1, first, Slot(2), 0, replies))
         first += callers

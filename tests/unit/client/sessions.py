@@ -10,8 +10,9 @@ from replog.apply.metadata import write_settings
 from replog.apply.outcomes import SubmissionRefused
 from replog.apply.sessions import SessionOptions
 from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
-from replog.client.call import Call
+from replog.client.call import Call, CallGroup
 from replog.client.core.session import ClientSession
+from replog.client.options import ClientOptions
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView
@@ -50,11 +51,11 @@ class Bench:
     reliably and in order until ``reconnect``.
     """
 
-    def __init__(self, options: SessionOptions | None = None) -> None:
-        self.woken: list[Call] = []
+    def __init__(self, options: SessionOptions | None = None, client_options: ClientOptions | None = None) -> None:
+        self.woken: list[Call | CallGroup] = []
         self._secrets = 0
         self.now_s = 0.0
-        self.session = ClientSession(self.woken.append, self._new_secret)
+        self.session = ClientSession(self.woken.append, self._new_secret, client_options)
         self.session.on_connected(NODE)
         store = MemoryStateStore()
         if options is not None:
@@ -75,6 +76,11 @@ class Bench:
         call = Call(payloads, deadline_s)
         self.session.add(call)
         return call
+
+    def group(self, *payloads: bytes, deadline_s: float = inf) -> CallGroup:
+        """Submit each payload as a call of its own, and return the group that they joined."""
+        (group,) = {self.session.join(payload, deadline_s) for payload in payloads}
+        return group
 
     # --- the connection ---
 

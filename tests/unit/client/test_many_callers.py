@@ -64,8 +64,9 @@ def refuse(session: ClientSession) -> None:
 
 def leave_and_return(session: ClientSession) -> None:
     """One caller is cancelled, and asks again."""
-    session.abandon_call(session._backlog.calls[-1])
-    session.add(Call([b"x"], 1_000.0))
+    last = session._backlog.calls[-1]
+    session.abandon_call(last if isinstance(last, Call) else last.split()[-1])
+    session.join(b"x", 1_000.0)
 
 
 @pytest.mark.parametrize("work", [refuse, leave_and_return, lambda session: session.end_overdue(0.0)])
@@ -78,7 +79,7 @@ def test_a_full_client_looks_through_no_queue(work: Callable[[ClientSession], ob
 def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> None:
     """Whatever becomes of the call first: it is counted once."""
     session = crowded(10)
-    gone, late, *others = session._backlog.calls
+    gone, late, *others = session._backlog
     session.abandon_call(gone)
     session.abandon_call(gone)
     late.abandon()  # its task has heard of it, and the session not yet
@@ -91,7 +92,7 @@ def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> 
 
 def test_each_caller_is_ended_when_his_time_is_over() -> None:
     """Also who came before others with less patience."""
-    ended: list[Call] = []
+    ended: list[object] = []
     session = ClientSession(ended.append, lambda: bytes(16))
     calls = [Call([b"x"], deadline_s) for deadline_s in (3.0, 1.0, 2.0)]
     for call in calls:

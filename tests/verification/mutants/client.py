@@ -6,6 +6,7 @@ from .planting import Change, Mutant
 
 TESTS = (
     "tests/unit/client/core/test_session.py",
+    "tests/unit/client/core/test_call_groups.py",
     "tests/unit/client/core/test_exactly_once.py",
     "tests/unit/client/core/test_connection_state.py",
 )
@@ -78,6 +79,15 @@ MUTANTS = (
         "client/call.py",
         "self.error, self.left = error, 0",
         "self.error = error",
+    ),
+    _mutant("a failed command of a group gets a receipt", PENDING, "(group.calls or message.failed)", "group.calls"),
+    _mutant("a cancelled caller is woken with its group", PENDING, "(group.calls or message.failed)", "message.failed"),
+    _mutant(
+        "a cancelled caller is sent with its group", PENDING, "if call.calls or len(in_flight)", "if len(in_flight)"
+    ),
+    _mutant("a caller joins a group that was split", PENDING, "CallGroup) or group.calls:", "CallGroup):"),
+    _mutant(
+        "the calls of a sent group count as unsent", "client/call.py", "if self.first_sequence:", "if self.receipts:"
     ),
     _mutant("a hole in the numbers is closed", PENDING, "if sequence != first + len(run):", "if not run:"),
     _mutant(

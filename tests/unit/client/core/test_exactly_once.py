@@ -8,14 +8,14 @@ may be ordered at any time later, or never. A refusal is true: what a leader ref
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.apply.sessions import SessionOptions
-from replog.client.call import Call, Receipt
+from replog.client.call import Call, CallGroup, Receipt
 from replog.client.core.queues import CommandPosition
 from replog.errors import CommandTooLarge, OutcomeUnknown, Overloaded, Refused, SessionExpired, StorageFull
 from replog.paxos.ballot import NodeId
@@ -26,7 +26,7 @@ NOT_DONE = (Overloaded, StorageFull, CommandTooLarge, Refused)
 
 ACTIONS = st.one_of(
     st.tuples(st.just("call"), st.integers(1, 4)),
-    st.tuples(st.just("call"), st.integers(1, 4)),
+    st.tuples(st.just("group"), st.integers(1, 4)),
     st.tuples(st.just("take"), st.just(0)),
     st.tuples(st.just("take"), st.just(0)),
     st.tuples(st.just("order"), st.integers(1, 3)),
@@ -45,6 +45,10 @@ ACTIONS = st.one_of(
 JUMPS = st.tuples(st.just("idle"), st.integers(500, 3_000))
 
 
+def calls_of(record: Call | CallGroup) -> Sequence[Call]:
+    return [record] if isinstance(record, Call) else record.split()
+
+
 class Story:
     """A bench, the wire to its leader, and what old connections still hold."""
 
@@ -53,7 +57,7 @@ class Story:
         self.bench.session.submission_bytes_max = 90  # a few commands: calls are cut into several submissions
         self.wire: list[Submit] = []
         self.limbo: list[Submit] = []
-        self.calls: list[Call] = []
+        self.records: list[Call | CallGroup] = []
         self.asked: list[tuple[CommandPosition, list[bytes]]] = []
         """Reads that wait, and the commands that they ask about."""
         self.told: list[tuple[bytes, int]] = []
@@ -79,7 +83,8 @@ class Story:
 
     def _ask(self) -> None:
         """A linearizable read, by whoever had no answer."""
-        gone = [call for call in self.calls if call.is_abandoned or isinstance(call.error, OutcomeUnknown)]
+        calls = [call for each in self.records for call in ([each] if isinstance(each, Call) else each.calls)]
+        gone = [call for call in calls if call.is_abandoned or isinstance(call.error, OutcomeUnknown)]
         payloads = [payload for call in gone for payload in call.payloads]
         self.asked.append((self.bench.session.abandoned_through, payloads))
 
@@ -87,7 +92,10 @@ class Story:
         bench = self.bench
         match name:
             case "call":
-                self.calls.append(bench.call(*(next(self._names) for _ in range(argument))))
+                self.records.append(bench.call(*(next(self._names) for _ in range(argument))))
+            case "group":
+                group = bench.group(*(next(self._names) for _ in range(argument)))
+                self.records += [] if group in self.records else [group]
             case "take":
                 self.wire += bench.take()
             case "order" if self.wire:
@@ -112,8 +120,9 @@ class Story:
                 answers = list(bench.answers)
                 bench.order(self.limbo.pop(argument % len(self.limbo)))
                 bench.answers = type(bench.answers)(answers)  # nobody is connected where it was sent
-            case "abandon" if self.calls:
-                bench.session.abandon_call(self.calls[argument % len(self.calls)])
+            case "abandon" if self.records:
+                calls = calls_of(self.records[argument % len(self.records)])
+                bench.session.abandon_call(calls[argument % len(calls)])
             case "ask":
                 self._ask()
             case "idle":
@@ -131,6 +140,10 @@ class Story:
             self.bench.order(message)
         self.bench.answers = type(self.bench.answers)(answers)
         self.check()
+
+    @property
+    def calls(self) -> list[Call]:
+        return [call for record in self.records for call in calls_of(record)]
 
     @property
     def commands(self) -> list[bytes]:
@@ -201,7 +214,17 @@ def test_a_session_that_expires_never_lets_a_command_run_twice(
 
 def test_the_stories_reach_what_they_are_about() -> None:
     """Random stories do repeat, refuse and move commands; else they would show nothing."""
-    weights = {"call": 6, "take": 6, "order": 6, "answer": 6, "refuse": 2, "reconnect": 1, "late": 2, "rest": 4}
+    weights = {
+        "call": 3,
+        "group": 3,
+        "take": 6,
+        "order": 6,
+        "answer": 6,
+        "refuse": 2,
+        "reconnect": 1,
+        "late": 2,
+        "rest": 4,
+    }
     sessions_opened = commands_repeated = repeats_met = 0
     for seed in range(5):
         choice, story = random.Random(seed), Story()
@@ -219,7 +242,17 @@ def test_the_stories_reach_what_they_are_about() -> None:
 
 def test_who_asks_hears_what_stays_true() -> None:
     """Among refusals and changes of leader: "not done" is said only of what will never be done."""
-    weights = {"call": 2, "take": 6, "order": 2, "answer": 6, "refuse": 4, "reconnect": 2, "late": 1, "rest": 4}
+    weights = {
+        "call": 1,
+        "group": 1,
+        "take": 6,
+        "order": 2,
+        "answer": 6,
+        "refuse": 4,
+        "reconnect": 2,
+        "late": 1,
+        "rest": 4,
+    }
     weights |= {"abandon": 4, "ask": 4}
     told = 0
     for seed in range(20):

@@ -2,6 +2,9 @@
 
 Commands that are queued together are sent in one frame, and one frame of replies wakes all their callers. All protocol
 decisions are made in ``core.protocol``.
+
+Sending and receiving are callbacks of the event loop's reactor (``replog.net.reactor``), so a frame costs no task
+switch. Tasks do only what waits: connecting, retrying after a delay, and checking timeouts.
 """
 
 from __future__ import annotations
@@ -10,14 +13,16 @@ import math
 import os
 import random as random_module
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 import anyio
 import anyio.abc
 
 from replog.errors import ClusterReplaced, ReplogError
 from replog.net.dial import Dial, in_words
-from replog.net.link import Link, LinkClosed
-from replog.wire.client_messages import ClientMessage, NodeMessage, Query, Submit
+from replog.net.link import Frames, Link, LinkClosed
+from replog.net.reactor import Reactor, current_reactor
+from replog.wire.client_messages import ClientMessage, Query, Submit
 from replog.wire.codec import MESSAGES_MAX, FrameError, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.watch_messages import WatchStart
 
@@ -48,7 +53,7 @@ A lower value would give the leader small batches, which take about as long to f
 
 
 class IoLoop:
-    """The background tasks of one client: connecting and receiving, sending, and checking timeouts."""
+    """The connection of one client, with its callbacks and background tasks."""
 
     def __init__(
         self, endpoints: Endpoints, options: ClientOptions, dial: Dial, loop: Loop, random: random_module.Random
@@ -67,24 +72,31 @@ class IoLoop:
         """Called when the cluster has been replaced by another one."""
         self._options = options
         self._dial = dial
-        self._sender, self._connector = Parked(), Parked()
-        """Where the sending task and the connecting task sleep until they have work."""
-        self._is_notified = False
-        """Whether there is new work that the sending task has not seen yet."""
-        self._was_alone = False
+        self._reactor: Reactor
+        """Set with the first connection."""
+        self._connector, self._retrier = Parked(), Parked()
+        """Where the connecting task and the retrying task sleep until they have work."""
+        self._retry_at_s = math.inf
+        """When the retrying task will next flush."""
+        self._is_flush_scheduled = False
+        self._flush_error: BaseException | None = None
+        """The exception of a scheduled flush. The reactor's callbacks must not raise, so the retrying task does."""
         self._unflushed_calls = 0
         """The number of calls queued since the last flush."""
+        self._was_alone = False
+        """Whether the last flush found exactly one new call."""
 
     # --- requests from callers ---
 
     def on_queued(self) -> None:
-        """Have a call sent that was just queued in ``session``. Under low load, send it without waking another task."""
-        is_lone = self._was_alone and self.session.is_ready
+        """Send the call that was just queued in ``session``, together with those of the other tasks that are ready.
+
+        A caller that has been alone does not wait for others.
+        """
         self._unflushed_calls += 1
-        if (is_lone or self._unflushed_calls >= GROUP_CALLS) and self._flush(self._now_s()):
-            return
-        # Otherwise an earlier caller has already woken the tasks.
-        if not self._is_notified or self._connector.waiter is not None:
+        if self._unflushed_calls >= GROUP_CALLS or (self._was_alone and self.session.is_ready):
+            self._flush()
+        elif not self._is_flush_scheduled:
             self._notify()
 
     def trace(self, traceparent: str) -> None:
@@ -121,12 +133,12 @@ class IoLoop:
         self._notify()
 
     def _notify(self) -> None:
-        """Wake the sending task and the connecting task."""
-        self._is_notified = True
-        if self._sender.waiter is not None:
-            self._wake(self._sender)
-        if self._connector.waiter is not None:
+        """Schedule a flush for when the tasks that are ready now have run. Without a connection, ask for one."""
+        if self.link is None:
             self._wake(self._connector)
+        elif not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._reactor.call_soon(self._scheduled_flush)
 
     # --- lifecycle ---
 
@@ -134,7 +146,7 @@ class IoLoop:
         """Run the background tasks until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._stay_connected)
-            tasks.start_soon(self._send_forever)
+            tasks.start_soon(self._retry_forever)
             tasks.start_soon(self._watch_forever)
 
     async def leave(self) -> None:
@@ -161,6 +173,7 @@ class IoLoop:
                 return
             address = connection.dial(self._now_s())
             try:
+                self._reactor = current_reactor()  # Like dialing, this can fail for lack of file descriptors.
                 link, welcome = await self._dial(address, self.cluster)
             except DIAL_ERRORS as error:
                 connection.on_unreached(in_words(error), self._now_s())
@@ -187,9 +200,7 @@ class IoLoop:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(link.drain_forever)
             try:
-                while True:
-                    for _, payload in await link.receive():
-                        self._on_messages(link, decode_payload(Kind.NODE, payload, list))
+                await link.serve(partial(self._on_frames, link))
             except (LinkClosed, FrameError) as lost:
                 problem = None if link.is_closed else in_words(lost)  # A local close has recorded its own reason.
             finally:
@@ -200,6 +211,7 @@ class IoLoop:
 
     def _open(self, link: Link, welcome: Welcome) -> None:
         self.link = link
+        link.on_drained = self._notify
         self.cluster = welcome.cluster
         self._protocol.meet(welcome.members, welcome.version)
         self._protocol.limit(welcome.submission_bytes_max or SUBMISSION_BYTES_MAX)
@@ -210,51 +222,52 @@ class IoLoop:
 
     # --- sending ---
 
-    async def _send_forever(self) -> None:
-        """Flush the queued messages whenever there is new work or a retry is due, pausing while the socket is backed
-        up.
-        """
-        while True:
-            deadline_s = self._protocol.deadline_s
-            if self._is_notified:
-                await anyio.lowlevel.checkpoint()
-            elif deadline_s == math.inf or self.link is None:
-                await self._park(self._sender)
-            else:
-                with anyio.move_on_after(max(0.0, deadline_s - self._now_s())):
-                    await self._park(self._sender)
-            self._is_notified = False
-            self._flush(self._now_s())
-            link = self.link
-            if link is not None and link.unsent_bytes > self._options.unsent_bytes_max:
-                await link.wait_drained()
+    def _scheduled_flush(self) -> None:
+        self._is_flush_scheduled = False
+        try:
+            self._flush()
+        except BaseException as error:
+            self._flush_error = error
+            self._wake(self._retrier)
 
-    def _flush(self, now_s: float) -> bool:
-        """Write all messages that may be sent now. Return whether there were any."""
-        session = self.session
-        before, self._unflushed_calls = session.commands_in_flight, 0
-        messages = self._protocol.take(now_s)
-        self._was_alone = session.commands_in_flight - before == 1
-        if messages:
-            self._write(messages)
-        return bool(messages)
+    def _flush(self) -> None:
+        """Write all messages that may be sent now, unless the socket is backed up. ``link.on_drained`` then resumes."""
+        link, protocol = self.link, self._protocol
+        self._was_alone, self._unflushed_calls = self._unflushed_calls == 1, 0
+        if link is None or link.is_closed:
+            self._wake(self._connector)
+        elif link.unsent_bytes <= self._options.unsent_bytes_max:
+            if messages := protocol.take(self._now_s()):
+                self._write(messages)
+            if (deadline_s := protocol.deadline_s) < self._retry_at_s:
+                self._retry_at_s = deadline_s
+                self._wake(self._retrier)
+
+    async def _retry_forever(self) -> None:
+        """Flush whenever a backoff delay ends."""
+        while self._flush_error is None:
+            if self._now_s() < self._retry_at_s:
+                with anyio.CancelScope(deadline=self._retry_at_s):
+                    await self._park(self._retrier)
+            else:
+                self._retry_at_s = math.inf
+                self._notify()
+        raise self._flush_error
 
     def _write(self, messages: Sequence[ClientMessage]) -> None:
         link = self.link
         if link is not None:
             for frame in in_frames(messages, self.session.submission_bytes_max) if len(messages) > 1 else (messages,):
-                self._write_frame(link, frame)
-
-    def _write_frame(self, link: Link, frame: Sequence[ClientMessage]) -> None:
-        if not link.write(encode_frame(Kind.CLIENT, frame)):
-            link.close()  # A frame was dropped, so later frames must not be sent.
+                if not link.write(encode_frame(Kind.CLIENT, frame)):
+                    link.close()  # A frame was dropped, so later frames must not be sent.
 
     # --- receiving ---
 
-    def _on_messages(self, link: Link, messages: Sequence[NodeMessage]) -> None:
-        if self._protocol.on_messages(messages, self._now_s()):
-            link.close()
-        if self._protocol.is_waited_for:
+    def _on_frames(self, link: Link, frames: Frames) -> None:
+        for _, payload in frames:
+            if self._protocol.on_messages(decode_payload(Kind.NODE, payload, list), self._now_s()):
+                link.close()
+        if frames and self._protocol.is_waited_for:
             self._notify()
 
     # --- timeouts and failure detection ---

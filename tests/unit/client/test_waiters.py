@@ -34,5 +34,5 @@ async def test_whoever_parks_or_wakes_a_task_is_not_interrupted(
         await client.submit(b"a", timeout=DEADLINE_S)
         await client.query(b"", timeout=DEADLINE_S)
         await client.status(timeout=DEADLINE_S)
-    assert {name for name, _ in seen} >= {"park", "wake", "_call_forever", "call_soon", "result"}
+    assert {name for name, _ in seen} >= {"park", "park_in", "wake", "_call_forever", "call_soon", "result"}
     assert [name for name, is_protected in seen if not is_protected] == []

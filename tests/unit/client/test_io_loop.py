@@ -1,0 +1,130 @@
+"""The client's I/O loop on every kind of event loop: callers, retries, backpressure and failures in callbacks."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import anyio
+import anyio.from_thread
+import pytest
+import trio
+
+import replog
+from replog.apply.outcomes import SubmissionRefused
+from replog.client.core.protocol import ClientProtocol
+from tests.unit.net.test_reactor import Run, run
+
+from .scripted_nodes import Script, ScriptedNode, Visit, scripted_nodes
+from .test_finding_the_leader import leads
+
+__all__ = ["run"]
+
+PATIENT = replog.ClientOptions(timeout_s=600, dial_timeout_s=600, ping_after_s=600, hung_after_s=600)
+
+
+@contextmanager
+def node_in_thread(script: Script) -> Iterator[ScriptedNode]:
+    with (
+        anyio.from_thread.start_blocking_portal("trio") as portal,
+        portal.wrap_async_context_manager(scripted_nodes(script)) as (node,),
+    ):
+        yield node
+
+
+def test_a_cancelled_caller_leaves_the_rest_of_its_group_alone(run: Run) -> None:
+    receipts: dict[bytes, replog.Receipt] = {}
+
+    async def submit(client: replog.Client, payload: bytes) -> None:
+        with anyio.CancelScope() as scope:
+            if payload == b"cancelled":
+                scope.cancel()
+            receipts[payload] = await client.submit(payload)
+
+    async def test() -> None:
+        async with replog.connect([node.address], options=PATIENT) as client:
+            for payloads in ([b"a", b"cancelled", b"b"], [b"c", b"d", b"e"]):
+                async with anyio.create_task_group() as callers:
+                    for payload in payloads:
+                        callers.start_soon(submit, client, payload)
+
+    with node_in_thread(leads) as node:
+        run(test)
+    sent = [payload for commands in node.commands for payload in commands.payloads]
+    assert {payload: sent[receipt.sequence - 1] for payload, receipt in receipts.items()} == {
+        payload: payload for payload in (b"a", b"b", b"c", b"d", b"e")
+    }
+
+
+def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
+    async def refuses_twice(visit: Visit) -> None:
+        visit.welcome()
+        for _ in range(2):
+            await visit.heard()
+            visit.say(SubmissionRefused(0, 0, "overloaded", "the queue is full"))
+        await visit.serve()
+
+    async def test() -> None:
+        async with replog.connect([node.address], options=PATIENT) as client:
+            assert (await client.submit(b"a")).reply == b"reply"
+
+    with node_in_thread(refuses_twice) as node:
+        run(test)
+    assert node.visits == 1
+
+
+def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> None:
+    may_read = threading.Event()
+
+    async def reads_late(visit: Visit) -> None:
+        visit.welcome()
+        while not visit.node.commands:
+            for message in await visit.heard():
+                visit.answer(message)
+        await trio.to_thread.run_sync(may_read.wait)
+        await visit.serve()
+
+    async def test() -> None:
+        options = replog.ClientOptions(
+            timeout_s=600, ping_after_s=600, hung_after_s=600, unsent_bytes_max=1, in_flight_bytes_max=2**30
+        )
+        async with replog.connect([node.address], options=options) as client, anyio.create_task_group() as callers:
+            await client.submit(b"first")
+            link, session = client._io_loop.link, client._io_loop.session
+            assert link is not None
+            callers.start_soon(client.submit_many, [bytes(2**19)] * 48)
+            while not link.unsent_bytes:  # noqa: ASYNC110
+                await anyio.sleep(0.01)
+            callers.start_soon(client.submit, b"last")
+            await anyio.wait_all_tasks_blocked()
+            assert session.commands_in_flight == 48
+            may_read.set()
+
+    with node_in_thread(reads_late) as node:
+        try:
+            run(test)
+        finally:
+            may_read.set()
+    assert node.commands[-1].payloads == [b"last"]
+
+
+@pytest.mark.parametrize("method", ["take", "on_messages"])
+def test_a_bug_in_a_callback_fails_only_that_client(run: Run, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    working = getattr(ClientProtocol, method)
+
+    async def submit_and_fail() -> None:
+        async with replog.connect([node.address], options=PATIENT) as client:
+            with pytest.raises(replog.Unavailable, match="ZeroDivisionError"):
+                await client.submit(b"a")
+
+    async def test() -> None:
+        monkeypatch.setattr(ClientProtocol, method, lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            await submit_and_fail()
+        monkeypatch.setattr(ClientProtocol, method, working)
+        async with replog.connect([node.address], options=PATIENT) as client:
+            assert (await client.submit(b"a")).reply == b"reply"
+
+    with node_in_thread(leads) as node:
+        run(test)

@@ -33,6 +33,9 @@ class LoopWithoutReaders(asyncio.SelectorEventLoop):
     def add_reader(self, *_arguments: Any) -> NoReturn:  # type: ignore[override]
         raise NotImplementedError
 
+    def remove_reader(self, *_arguments: Any) -> NoReturn:  # type: ignore[override]
+        raise NotImplementedError
+
 
 @pytest.fixture(params=["trio", "trio with select", "asyncio", "asyncio without add_reader"])
 def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Run:

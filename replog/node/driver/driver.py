@@ -329,7 +329,7 @@ class Driver:
         self.dispatcher.serve(self._is_over, self.now_s)
         if self.watchers.is_retaining or self.replica.has_heard_of_watchers:
             self.watchers.update_retention(self.now_s)
-        if self.now_s >= self.verifier.due_s:
+        if self.now_s >= self.verifier.due_s or (self.verifier.wants_batch and self.replica.submissions_waiting):
             self.verifier.step(self.now_s)
         self._execute(self.replica.take_effects())
 

@@ -54,11 +54,8 @@ class SpaceGuard:
         """Whether the available space is below the reserve. It stays true until there is 1.25 times as much."""
         self.is_short = False
         """Whether ``submit`` must be used in place of ``Replica.submit``, even if no disk is full."""
-
-    @property
-    def flush_keys_max(self) -> int:
+        self.flush_keys_max = UNLIMITED_BYTES
         """The number of changed keys whose flush still fits into the available space."""
-        return max(_FLUSH_KEYS_MIN, self._room_bytes // _FLUSH_BYTES_PER_KEY)
 
     def measure(self, now_s: float) -> None:
         """Read the available space from the store, and forget the admitted writes that it includes."""
@@ -67,6 +64,7 @@ class SpaceGuard:
             self._store.reserve_bytes,
         )
         self.due_s = now_s + self._interval_s
+        self.flush_keys_max = max(_FLUSH_KEYS_MIN, room_bytes // _FLUSH_BYTES_PER_KEY)
         self.is_low = room_bytes < (reserve_bytes * 5 // 4 if self.is_low else reserve_bytes)
         self.is_short = room_bytes < reserve_bytes + SHORT_BYTES
         admitted, replica = self._admitted, self._replica

@@ -10,7 +10,7 @@ The log decides what counts (``apply.verified_results``), so an entry that is lo
 from __future__ import annotations
 
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -47,8 +47,7 @@ class _Member:
     report: DigestReport | None = None
 
 
-@attrs.frozen
-class _Census:
+class _Census(msgspec.Struct, frozen=True, gc=False):
     """The reports of the running members, this node's first, and what follows from them.
 
     Attributes:
@@ -224,7 +223,9 @@ class Certifier:
                 codes[node] = report.code
                 stateless += is_urgent and report.chain is None
                 is_permanent = is_permanent or report.wants_guard
-        slots = [base.slot, *(slot for chain in chains.values() for slot in chain.digests)]
+        slots = [base.slot]
+        for chain in chains.values():
+            slots += chain.digests
         quorum = membership.quorum_count
         needed = min(quorum, running - stateless) if running >= quorum else None  # V9
         return _Census({replica.node: applier.digest_chain(slots), **chains}, codes, needed, is_complete, is_permanent)
@@ -283,13 +284,14 @@ class Certifier:
 
     def _set_rule(self, census: _Census, state: CodeState, now_s: float) -> None:
         """Queue a change of the guard or of the code in force, if the voters' code calls for it."""
-        codes = Counter(census.codes.values())
+        running = list(census.codes.values())
+        codes = dict.fromkeys(running)
         entry: VerificationEntry | None = None
         if not state.is_guarded:
             entry = Guard() if census.is_permanent or codes.keys() != {state.in_force} else None
         elif census.needed is not None and census.is_complete:
-            code, count = codes.most_common(1)[0]
-            has_quorum = count >= min(self._replica.membership.quorum_count, codes.total())
+            code = max(codes, key=running.count)
+            has_quorum = running.count(code) >= min(self._replica.membership.quorum_count, len(running))
             stays_guarded = census.is_permanent or len(codes) > 1
             # An unguarded slot must be certified while the log still names the code that it was written for.
             is_certified = census.chains[self._replica.node].unguarded_through <= state.certified_slot
@@ -305,8 +307,11 @@ class Certifier:
         Otherwise this leader, whose code is not in force, would refute each of their snapshots with the next command.
         """
         is_short = census.needed is not None and census.needed < self._replica.membership.quorum_count
-        refuted = (node for node, code in census.codes.items() if code == state.in_force and node not in census.chains)
-        if not (is_short and self._code != state.in_force and any(refuted)):
+        if not (
+            is_short
+            and self._code != state.in_force
+            and any(code == state.in_force and node not in census.chains for node, code in census.codes.items())
+        ):
             self._outnumbered_since_s = None
             return False
         if self._outnumbered_since_s is None:

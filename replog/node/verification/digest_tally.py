@@ -35,9 +35,12 @@ def agreed(
 
     The chains are tried as the reference in their order, so the caller puts the most complete one first.
     """
-    for node in chains:
+    ahead = [node for node, chain in chains.items() if chain.digests and max(chain.digests) > base.slot]
+    if len(ahead) < needed:
+        return None
+    for node in ahead:
         for agreement in _agreements(base, chains, node):
-            if sum(supporter in voters for supporter in agreement.nodes) >= needed:
+            if len(set(agreement.nodes).intersection(voters)) >= needed:
                 return agreement
     return None
 
@@ -71,4 +74,8 @@ def extends(chain: DigestChain, base: Point) -> bool:
 
 
 def _matched_through(chain: DigestChain, digests: Mapping[Slot, bytes]) -> Slot:
-    return max((slot for slot, digest in chain.digests.items() if digests.get(slot) == digest), default=BEFORE_LOG)
+    """Return the last slot after which ``chain`` has the digest that ``digests`` has."""
+    for slot in sorted(chain.digests, reverse=True):
+        if digests.get(slot) == chain.digests[slot]:
+            return slot
+    return BEFORE_LOG

@@ -15,7 +15,6 @@ addresses or vary between library versions. Queries never see a partly applied s
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import nullcontext
 from contextvars import Context
 from typing import Any, TypeVar
 
@@ -49,7 +48,7 @@ from .metadata import (
     write_meta,
     write_safe,
 )
-from .recent_results import CommandHistory, WriteRecorder
+from .recent_results import CommandHistory
 from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
 from .space_estimate import SpaceEstimate, estimate_space
@@ -105,8 +104,6 @@ class ReadRunner:
 BYTES_A_KEY = 1024
 
 log = Logger(__name__)
-
-_AS_IS = nullcontext()
 
 
 class Applier:
@@ -174,7 +171,11 @@ class Applier:
         self.refutation: Refutation | None = None
         """The certificate that this state contradicts, if any. Such a state must not be revealed or flushed."""
         self._gate = VersionGate(machine, store, self._loop, meta.apply_version, founding_version)
-        self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
+        self.versions: Versions
+        """The versions in force. The object is replaced when one of them changes."""
+        self.local_versions: LocalVersions
+        """What this node's code and stored state support. The object is replaced when that changes."""
+        self._follow_gate()
         self._timer_runner = TimerRunner(self._timers, self._loop, self._pace)
         self.next_timer_ms = self._timers.next_ms
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
@@ -198,15 +199,10 @@ class Applier:
                 raise unsupported_machine(self.local_versions, self.versions, slot)
             self.refutation = Refutation(slot, slot, b"", b"", "", is_explained=True, is_outdated=True)
 
-    @property
-    def versions(self) -> Versions:
-        """The versions in force. The object is replaced when one of them changes."""
-        return self._gate.versions
-
-    @property
-    def local_versions(self) -> LocalVersions:
-        """What this node's code and stored state support. The object is replaced when that changes."""
-        return self._gate.local
+    def _follow_gate(self) -> None:
+        """Copy the versions from the gate. They are attributes here, because every driver iteration reads them."""
+        self.versions, self.local_versions = self._gate.versions, self._gate.local
+        self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
 
     @property
     def failure(self) -> StorageError | None:
@@ -252,12 +248,13 @@ class Applier:
         """
         if self._failure is not None or self._reads.failure is not None:
             self._refuse_after_failure()
-        steps = self._current_steps
-        assert steps is not None
         self._pace.is_time_over = is_over
         try:
-            with warnings_never_raised() if is_raising_warnings() else _AS_IS:
-                is_done = fixed_stack.in_place(lambda: self._run_steps(steps))
+            if is_raising_warnings():
+                with warnings_never_raised():
+                    is_done = fixed_stack.in_place(self._run_steps)
+            else:
+                is_done = fixed_stack.in_place(self._run_steps)
         except BaseException as error:
             self._failure = error
             raise
@@ -269,12 +266,14 @@ class Applier:
         outcomes, self._outcomes = self._outcomes, []
         return outcomes
 
-    def _run_steps(self, steps: Iterator[bool]) -> bool:
+    def _run_steps(self) -> bool:
         """Apply the current slot in steps until the time slice ends. Return whether the slot is finished.
 
         Each step runs in an empty ``contextvars`` context. On the apply thread, the loop also stops after the step
         during which the waiting caller was interrupted.
         """
+        steps = self._current_steps
+        assert steps is not None, "no slot was begun"
         is_over: bool | None = False
         while is_over is False and self._failure is None:
             context = Context()
@@ -288,23 +287,27 @@ class Applier:
         """Apply a slot as a generator, a few commands per step.
 
         Yields True when the time slice has ended, and False when the next command needs a fresh interpreter context.
+        ``CommandLoop.run`` must be called from this very frame: another frame in between would change the depth at
+        which a command gets a ``RecursionError``, and so the result of a slot.
         """
         decoded = self._decode(slot, value)
         run = SlotRun(slot, self._digest)
-        is_first, ledger, recorder = not self.log_time_ms, self._ledger, None
+        is_first, ledger = not self.log_time_ms, self._ledger
         if isinstance(decoded, Batch):
             if ledger.is_checking:
-                recorder = self._loop.writer = WriteRecorder(self._store, run)
+                run.recorded_writes = {}
             if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
                 self._begin_timeline(value, max(self.log_time_ms, decoded.time_ms))
-            time_ms = self.log_time_ms = max(self.log_time_ms, decoded.time_ms)
+            if decoded.time_ms > self.log_time_ms:
+                self.log_time_ms = decoded.time_ms
+            time_ms = self.log_time_ms
             sessions, loop, session_handler, pace = self._sessions, self._loop, self._session_handler, self._pace
             sessions.expire(time_ms)
             pace.begin_slot()
             if self.next_timer_ms is not None and self.next_timer_ms <= time_ms:
                 yield from self._timer_runner.fire_due(run, time_ms)
             for data in decoded.submissions:
-                if pace.should_yield():
+                if pace.left <= 0 and pace.should_yield():
                     yield True
                 pace.left -= 1
                 try:
@@ -340,7 +343,7 @@ class Applier:
                     pace.left -= ran
                     if payloads and pace.should_yield():
                         yield True
-                    elif loop.needs_cleanup():
+                    elif loop.needs_cleanup:
                         yield False
                     if ran and payloads and not loop.has_room(session, run):
                         break  # the slot or the session has reached a limit
@@ -354,9 +357,8 @@ class Applier:
                 self.next_timer_ms = self._timers.next_ms
         elif isinstance(decoded, Membership):
             self.membership = follow(self._store, self.membership, decoded)
-        if recorder is not None:
-            self._loop.writer = self._store
-            self._history.add(run, recorder)
+        if run.recorded_writes is not None:
+            self._history.add(run, run.recorded_writes)
         digest = self._digest.close(slot)
         if self._first_release.is_active:
             yield from self._first_release.end_slot(run)
@@ -366,10 +368,12 @@ class Applier:
         if self.is_bare or (ledger.state is None and self.versions.cluster < CLUSTER_VERSION_10):
             self.verified_through = slot
         else:
-            verified = ledger.end_slot(slot, self.digest, is_effective=self._digest.was_effective, is_first=is_first)
+            verified = ledger.end_slot(
+                slot, self._digest.value, is_effective=self._digest.was_effective, is_first=is_first
+            )
             if ledger.refutation is None:
                 self.verified_through = verified
-            if ledger.state is not self.code_state and recorder is None:
+            if ledger.state is not self.code_state and run.recorded_writes is None:
                 self._history.clear()
             self.code_state, self.refutation = ledger.state, ledger.refutation
         if self._digest.retained is not None:
@@ -392,7 +396,7 @@ class Applier:
             case _ if isinstance(entry, VersionEntry):
                 members = self.membership.version if self.membership else 1
                 yield from self._gate.apply(entry, run, time_ms, membership_version=members, is_first=is_first)
-                self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
+                self._follow_gate()
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
         """Decode a slot's value. A malformed value becomes a no-op, so that it cannot crash the replicas."""
@@ -405,6 +409,7 @@ class Applier:
         if not (self.is_bare and isinstance(decoded, Batch)):
             return decoded
         self._gate.apply_as_witness(slot, decoded.submissions)
+        self._follow_gate()
         if self._has_seen_all and not self.genesis:  # an older release did not record which batches it skipped
             self._begin_timeline(value, decoded.time_ms)
         return NoOp()
@@ -605,6 +610,7 @@ class Applier:
         """Complete a flush. Call on the thread that owns the Applier."""
         self._store.end_flush()
         self._gate.on_flush_ended()
+        self._follow_gate()
         self._is_flushing = False
 
     @property

@@ -41,8 +41,18 @@ DIGEST_VERSION: Final = 1
 FOLDED_WRITES: Final = 4096
 FOLDED_BYTES: Final = 2**20
 
+_APPEND: Final = -1
+"""The offset that makes ``encode_into`` append to its buffer."""
 _encode_into = msgspec.msgpack.Encoder().encode_into
 """Used because msgspec 0.22's ``encode`` segfaults when memory runs out, while this raises ``MemoryError``."""
+
+
+def _without_error_texts(message: Replies) -> list[bytes]:
+    """Return the replies with the failed ones emptied, because error texts may differ between replicas."""
+    replies = list(message.replies)
+    for position in message.failed:
+        replies[position] = b""
+    return replies
 
 
 class RunningDigest:
@@ -64,10 +74,12 @@ class RunningDigest:
         self, key: bytes, message: Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
     ) -> None:
         """Add the outcome of a submission made under session key ``key`` to the current slot."""
+        if isinstance(message, Replies):
+            failed = message.failed
+            replies = _without_error_texts(message) if failed else message.replies
+            self._outcomes.append((0, message.session, message.first_sequence, message.first_offset, replies, failed))
+            return
         match message:
-            case Replies():
-                self.add_replies(message)
-                return
             case SessionOpened():
                 entry: tuple[Any, ...] = (1, key, message.session)
             case SessionGone():
@@ -81,15 +93,6 @@ class RunningDigest:
     def note(self, tag: int | str | None, *values: int | bytes) -> None:
         """Add the effect of a control entry to the current slot."""
         self._outcomes.append((5, tag, *values))
-
-    def add_replies(self, message: Replies) -> None:
-        """Add replies to the current slot. Error texts are left out, because they may differ between replicas."""
-        failed, replies = message.failed, message.replies
-        if failed:
-            replies = list(replies)
-            for position in failed:
-                replies[position] = b""
-        self._outcomes.append((0, message.session, message.first_sequence, message.first_offset, replies, failed))
 
     def fold(self) -> int:
         """Hash the slot's writes so far into the digest and free their memory. Return their encoded size in bytes."""
@@ -109,9 +112,9 @@ class RunningDigest:
     def close(self, slot: Slot) -> bytes:
         """Finish ``slot`` and return the digest after it."""
         self.was_effective = bool(self._outcomes or self.writes) or self._folded is not self.value
-        encoded = bytearray()
-        _encode_into((DIGEST_VERSION, slot, self.writes, self._outcomes), encoded)
-        self.value = self._folded = xxhash.xxh3_128_digest(self._folded + encoded)
+        hashed = bytearray(self._folded)
+        _encode_into((DIGEST_VERSION, slot, self.writes, self._outcomes), hashed, _APPEND)
+        self.value = self._folded = xxhash.xxh3_128_digest(hashed)
         if self.retained is not None:
             self.retained += self.writes
         self.writes.clear()

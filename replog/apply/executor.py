@@ -14,10 +14,10 @@ memory, and objects whose finalizers could still write to the state.
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextvars import Context
 from sys import getrefcount
-from typing import Final, NoReturn, Protocol
+from typing import Final, NoReturn
 
 import xxhash
 
@@ -47,14 +47,11 @@ Told = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
 _forget_frames: Final = BaseException.with_traceback
 _TIMER_OVERHEAD_BYTES: Final = 64
 _TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
+RECORDED_BYTES_MAX: Final = 16 * 2**20
+"""A slot's writes beyond this size are not recorded."""
+Writes = Mapping[bytes, bytes | None]
 Outcome = tuple[bytes, Told, int]
 """A message for a client: its session key, the message, and an upper bound on the size of the replies in it."""
-
-
-class Writer(Protocol):
-    """The part of a ``StateStore`` that commands write to."""
-
-    def write(self, changes: dict[bytes, bytes | None], /) -> None: ...
 
 
 class SlotRun:
@@ -66,6 +63,7 @@ class SlotRun:
         "is_full",
         "offset",
         "outcomes",
+        "recorded_writes",
         "replies",
         "replies_bytes",
         "slot",
@@ -90,6 +88,8 @@ class SlotRun:
         """The name of the timer that is running; empty for any other command."""
         self.is_full = False
         """Whether the slot has reached its limit on reply bytes or written bytes."""
+        self.recorded_writes: dict[int, Writes] | None = None
+        """The writes of each command, by offset, if ``recent_results`` keeps this slot."""
 
     @property
     def room(self) -> int:
@@ -97,14 +97,12 @@ class SlotRun:
         return 0 if self.is_full else SLOT_COMMANDS_MAX - self.offset
 
     def tell(self, key: bytes, message: Told, weight: int = 0) -> None:
+        """Add a client's message to the outcomes and the digest, and count ``weight`` bytes of replies."""
         self.outcomes.append((key, message, weight))
         self.digest.tell(key, message)
-        self.add(weight)
-
-    def add(self, weight: int) -> None:
-        """Count ``weight`` bytes of replies against the slot's limit."""
         self.replies_bytes += weight
-        self.is_full |= self.replies_bytes >= SLOT_REPLIES_BYTES_MAX
+        if self.replies_bytes >= SLOT_REPLIES_BYTES_MAX:
+            self.is_full = True
 
     def fold_writes(self) -> int:
         """Hash the slot's writes into the digest and count them against the slot's limit. Return the byte count."""
@@ -154,8 +152,7 @@ class CommandLoop:
         """Replaces the state machine's ``apply`` during ``run_without_session``."""
         self.machine_version = 1
         """The state machine version in force, which each command receives."""
-        self.writer: Writer = store
-        """Receives each command's writes. It is the store, or a recorder in front of it."""
+        self._store = store
         self.state = state
         """The state object passed to every command. It is replaced if a command keeps a reference to it."""
         self._is_state_leaked = False
@@ -177,13 +174,10 @@ class CommandLoop:
         a reference to it.
         """
         self._context = context
-        self._limit = 0
+        self.needs_cleanup = False
+        """Whether a command left interpreter state behind. If so, call ``enter`` before the next command."""
         if self._is_state_leaked:
             self.state, self._is_state_leaked = self.state.successor(), False
-
-    def needs_cleanup(self) -> bool:
-        """Return whether a command left interpreter state behind. If so, call ``enter`` before the next command."""
-        return bool(self._context) or get_limit() != self._limit or self._is_state_leaked
 
     def has_room(self, session: Session, run: SlotRun) -> bool:
         """Return whether another command may run: neither the slot nor the client's session has reached its limit."""
@@ -196,12 +190,12 @@ class CommandLoop:
         """
         apply, state, staged = self._function or self._machine.apply, self.state, self.state.staged
         version = self.machine_version
-        store, digest, writes = self.writer, self._digest, self._digest.writes
+        store, digest, writes = self._store, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
-        replies, weight = run.replies, run.weight
+        replies, weight, recorded = run.replies, run.weight, run.recorded_writes
         context, first_offset, held = self._context, offset, getrefcount(self.state)
-        limit = self._limit = get_limit()
-        above = limit + 1
+        limit = get_limit()
+        above, has_left_something = limit + 1, False
         failure: tuple[bytes, type[BaseException], Trace | None] | None = None
         for payload in payloads:
             try:
@@ -214,12 +208,14 @@ class CommandLoop:
                 _forget_frames(error, None)  # free the frames' memory first, or a MemoryError here could repeat forever
                 failure = error_text(error, FAILURE_BYTES_MAX), type(error), trace  # its __class__ may raise
                 break
-            has_left_something = context or get_limit() != limit or get_digits() != DIGITS
-            if has_left_something:
+            if context or get_limit() != limit or get_digits() != DIGITS:
                 set_limit(above)
+                has_left_something = True
             if staged:
                 writes += staged.items()
                 store.write(staged)
+                if recorded is not None and run.written_bytes < RECORDED_BYTES_MAX:
+                    recorded[offset] = staged.copy()
                 staged.clear()
                 if len(writes) >= FOLDED_WRITES:
                     self.unflushed_bytes += run.fold_writes()
@@ -245,7 +241,10 @@ class CommandLoop:
             if has_left_something or run.is_full:
                 break
         run.weight = weight
+        if has_left_something:
+            self.needs_cleanup = True
         if failure is not None:
+            self.needs_cleanup = True
             offset += self._fail(session, run, offset, *failure)
             self._is_state_leaked = getrefcount(self.state) != held
         return offset - first_offset
@@ -266,7 +265,7 @@ class CommandLoop:
             self._function = function
             ran = self.run(session, [payload], run, time_ms)
             self._function = None
-            if self.needs_cleanup():
+            if self.needs_cleanup:
                 yield False
         if not run.replies:  # a large reply has been finished already
             message = run.outcomes.pop()[1]
@@ -339,10 +338,7 @@ class CommandLoop:
         run.replies, run.failed, run.weight = [], [], 0
         slot, offset, first_sequence, count = run.slot, run.offset, session.last_sequence + 1, len(replies)
         session.keep(CachedReplies(first_sequence, slot, offset, replies, failed, weight))
-        message = Replies(session.number, first_sequence, slot, offset, replies, failed)
-        run.outcomes.append((session.key, message, weight))
-        self._digest.add_replies(message)
-        run.add(weight)
+        run.tell(session.key, Replies(session.number, first_sequence, slot, offset, replies, failed), weight)
         run.offset = offset + count
         self.commands_applied += count
         if failed:

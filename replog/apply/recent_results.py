@@ -14,18 +14,15 @@ import xxhash
 
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import COMMAND_HASH_BYTES, COMPARED_COMMANDS_MAX, COMPARED_WRITES_MAX, CommandResult
-from replog.storage.state.interface import StateStore
 
-from .executor import Outcome, SlotRun
+from .executor import RECORDED_BYTES_MAX, Outcome, SlotRun, Writes
 from .outcomes import Replies
 
-HISTORY_BYTES_MAX: Final = 16 * 2**20
+HISTORY_BYTES_MAX: Final = RECORDED_BYTES_MAX
 """The approximate memory limit of the history. The newest slot is kept unless it exceeds the limit alone."""
 _SLOT_BYTES: Final = 1024
 _ITEM_BYTES: Final = 256
 """The memory that a slot, and each command or write in it, need in addition to their values."""
-
-Writes = Mapping[bytes, bytes | None]
 
 
 class _SlotRecord(NamedTuple):
@@ -35,21 +32,6 @@ class _SlotRecord(NamedTuple):
     size_bytes: int
 
 
-class WriteRecorder:
-    """Stands in for the store during one slot, and remembers which command wrote what."""
-
-    def __init__(self, store: StateStore, run: SlotRun) -> None:
-        self._store, self._run = store, run
-        self.writes: dict[int, Writes] = {}
-
-    def write(self, changes: dict[bytes, bytes | None]) -> None:
-        """Pass one command's writes to the store."""
-        run = self._run
-        if run.written_bytes < HISTORY_BYTES_MAX:
-            self.writes[run.offset + len(run.replies)] = changes.copy()
-        self._store.write(changes)
-
-
 class CommandHistory:
     """The results of the commands in recent slots, oldest first."""
 
@@ -57,13 +39,13 @@ class CommandHistory:
         self._slots: dict[Slot, _SlotRecord] = {}
         self._size_bytes = 0
 
-    def add(self, run: SlotRun, recorder: WriteRecorder) -> None:
+    def add(self, run: SlotRun, writes: dict[int, Writes]) -> None:
         """Keep the results of a finished slot. Call this before the slot's digest is closed."""
-        if not (run.offset or recorder.writes):
+        if not (run.offset or writes):
             return
         values_bytes = run.replies_bytes + run.written_bytes + run.digest.large_bytes
         size_bytes = _SLOT_BYTES + _ITEM_BYTES * (run.offset + len(run.digest.writes)) + values_bytes
-        self._slots[run.slot] = _SlotRecord(recorder.writes, run.outcomes, size_bytes)
+        self._slots[run.slot] = _SlotRecord(writes, run.outcomes, size_bytes)
         self._size_bytes += size_bytes
         while self._size_bytes > HISTORY_BYTES_MAX:
             self._size_bytes -= self._slots.pop(next(iter(self._slots))).size_bytes

@@ -37,7 +37,7 @@ class SessionHandler:
         self._store = store
         self._wanted = wanted
         self._first_number = 0 if restored is None else Slot(restored.position + 1) << OFFSET_BITS
-        """The lowest session id since the last restore."""
+        """The lowest session id since the last restore. Sessions with lower ids run no new commands."""
         self.commands_repeated = 0
         self._are_settings_logged = are_settings_logged(store, self.settings)
         """Whether the settings in effect are recorded in the log or are the defaults."""
@@ -85,10 +85,6 @@ class SessionHandler:
         run.tell(key, SessionOpened(key, session.number))
         run.offset += 1
 
-    def _predates_restore(self, session: Session) -> bool:
-        """Return whether the session was opened before the last restore."""
-        return session.number < self._first_number
-
     def resolve_session(self, submission: Commands, run: SlotRun) -> Session | None:
         """Return the submission's session, or report ``SessionGone`` or ``SequenceGap`` and return None."""
         session = self._sessions.find(submission.session, submission.key)
@@ -96,7 +92,7 @@ class SessionHandler:
             run.tell(submission.key, SessionGone(submission.session))
             return None
         first, expected = submission.first_sequence, session.last_sequence + 1
-        is_ahead = first > expected and not self._predates_restore(session)
+        is_ahead = first > expected and session.number >= self._first_number
         if is_ahead or run.offset + len(submission.payloads) > SLOT_COMMANDS_MAX or run.is_full:
             run.tell(session.key, SequenceGap(session.number, min(first, expected), submission.acknowledged_below))
             return None
@@ -120,7 +116,7 @@ class SessionHandler:
         expected = session.last_sequence + 1
         repeated, acknowledged_below = expected - submission.first_sequence, submission.acknowledged_below
         payloads = submission.payloads[repeated:] if repeated > 0 else submission.payloads
-        if self._predates_restore(session):
+        if session.number < self._first_number:
             if payloads:
                 run.tell(session.key, SessionGone(session.number))
             return None

@@ -119,6 +119,10 @@ class Session:
 
     def forget_below(self, acknowledged_below: int) -> None:
         """Drop the cached replies that the client has acknowledged. Replies of one slot are dropped together."""
+        if acknowledged_below > self.last_sequence:
+            self.kept.clear()
+            self.kept_count = self.kept_bytes = 0
+            return
         gone = 0
         for oldest in self.kept:
             if oldest.first_sequence + len(oldest.replies) > acknowledged_below:
@@ -235,7 +239,8 @@ class Sessions:
         if not session.last_sequence:
             self._unused[session.number] = None
         self._changed.add(session.number)
-        self._count(session)
+        if session.kept_bytes != session.counted_bytes:
+            self._count(session)
         if self._kept_bytes > ALL_REPLIES_KEPT_BYTES_MAX:
             self._evict_largest()
 

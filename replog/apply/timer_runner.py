@@ -43,5 +43,5 @@ class TimerRunner:
             pace.left -= 1
             if pace.should_yield():
                 yield True
-            elif loop.needs_cleanup():
+            elif loop.needs_cleanup:
                 yield False

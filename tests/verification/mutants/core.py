@@ -663,7 +663,7 @@ MUTANTS = (
     Mutant(
         "replicas must agree on an error's text",
         24,
-        (Change("apply/digest.py", "        if failed:\n", "        if False:\n"),),
+        (Change("apply/digest.py", "_without_error_texts(message) if failed else ", ""),),
     ),
     Mutant(
         "a restart believes its acceptances below a received state",

@@ -169,12 +169,14 @@ class Replica:
         self._now_s = now_s
         self._time_ms = self._acceptor.time_ms = time_ms
         self._log_time.tick(now_s, time_ms)
-        self._leadership.tick(now_s, self._pending_writes.oldest_age_s(now_s))
+        writes = self._pending_writes
+        self._leadership.tick(now_s, writes.oldest_age_s(now_s) if writes.queue else 0.0)
         if self._outbox.local:
             self._handle_local()
         if not self._proposer.is_following:
             self._proposer.resend()
-            self._reads.resend(now_s)
+            if self._reads.is_waiting:
+                self._reads.resend(now_s)
 
     # --- messages ---
 
@@ -273,7 +275,8 @@ class Replica:
     def _on_accept(self, sender: NodeId, message: Accept) -> None:
         promise_before = self._acceptor.promise
         self._acceptor.on_accept(sender, message)
-        self._leadership.on_promised(promise_before, self._now_s)
+        if self._acceptor.promise is not promise_before:
+            self._leadership.on_promised(promise_before, self._now_s)
         if sender != self.node:
             self._on_leader_message(self._peers[sender], message.ballot, message.chosen_through)
 
@@ -290,13 +293,14 @@ class Replica:
         self._advance()
 
     def _on_accepted(self, sender: NodeId, message: Accepted) -> None:
-        before = self._proposer.inflight.chosen_through
-        self._proposer.on_accepted(sender, message)
-        if self._proposer.is_stopped:
+        proposer = self._proposer
+        before = proposer.inflight.chosen_through
+        proposer.on_accepted(sender, message)
+        if proposer.stop_slot and proposer.is_stopped:
             self._leadership.on_stopped()
-        if self._proposer.inflight.chosen_through > before:
-            self._learner.on_hint(self._proposer.ballot, self._proposer.inflight.chosen_through)
-            self._catch_up.on_chosen_elsewhere(self._proposer.inflight.chosen_through)
+        if (chosen_through := proposer.inflight.chosen_through) > before:
+            self._learner.on_hint(proposer.ballot, chosen_through)
+            self._catch_up.on_chosen_elsewhere(chosen_through)
             self._advance()
 
     def _on_promise(self, sender: NodeId, message: Promise) -> None:
@@ -362,14 +366,18 @@ class Replica:
             self._check_between_inputs()
         for written in self._pending_writes.settle(ticket, self._now_s):
             self._learner.on_durable(written.records)
-            for slot in self._local_state.on_stored(written.records):
-                self._catch_up.forget_lacking()
-                self._outbox.notice(NoticeKind.DAMAGE_REPAIRED, slot=slot)
-            self._outbox.sends.extend(written.held)
-            self._outbox.local.extend(written.local)
+            if self._local_state.damaged:
+                self._on_repairs_stored(written.records)
+            self._outbox.sends += written.held
+            self._outbox.local += written.local
         if self._outbox.local:
             self._handle_local()
         self._advance()
+
+    def _on_repairs_stored(self, records: Sequence[AcceptedSlot]) -> None:
+        for slot in self._local_state.on_stored(records):
+            self._catch_up.forget_lacking()
+            self._outbox.notice(NoticeKind.DAMAGE_REPAIRED, slot=slot)
 
     def on_slot_damaged(self, slot: Slot) -> None:
         """Record that the log record of ``slot`` failed its checksum, so that it is repaired from a peer (P10)."""
@@ -467,83 +475,88 @@ class Replica:
 
     def take_effects(self) -> Effects:
         """End the event-loop iteration and return the work that the driver must do. Each effect is returned once."""
-        if self._proposer.is_leading:
-            if self._waiting.queue and self._proposer.can_propose and self._waiting.is_batch_ready(self._now_s):
-                self._proposer.fill_window(self._log_time.next_stamp_ms())
-            if self._reads.is_busy and not self._proposer.has_adopted_stop:  # M13
-                self._reads.begin_round(
-                    max(self._proposer.inflight.chosen_through, self._proposer.barrier_slot),
-                    self._now_s,
-                    is_chosen=self._proposer.is_settled,
-                )
+        proposer, outbox, now_s = self._proposer, self._outbox, self._now_s
+        if proposer.is_leading:
+            if self._waiting.queue and proposer.can_propose() and self._waiting.is_batch_ready(now_s):
+                proposer.fill_window(self._log_time.next_stamp_ms())
+            if self._reads.is_busy() and not proposer.has_adopted_stop:  # M13
+                read_index = max(proposer.inflight.chosen_through, proposer.barrier_slot)
+                self._reads.begin_round(read_index, now_s, is_chosen=proposer.is_settled)
         self._settle()
         if self._follower_reads.is_busy:
-            self._follower_reads.step(self.leader, self._now_s)
-        is_behind = self._catch_up.is_behind
+            self._follower_reads.step(self.leader, now_s)
+        is_behind = self._catch_up.is_behind()
         if is_behind:
-            self._catch_up.ask(self._now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted))
+            self._catch_up.ask(now_s, holds_next=self._acceptor.holds(self._catch_up.next_wanted))
         if not self._local_state.is_voting:
             self._catch_up.listen()
         self._leadership.report_leader_change()
-        is_checked = self._is_checked and (self._has_input or not self._outbox.is_empty)  # else it waits for the next
-        ticket, write, after_write = self._pending_writes.enter(self._outbox, self._now_s)
-        effects = self._outbox.take(ticket, write, after_write, self._next_deadline_s(self._now_s, is_behind=is_behind))
+        is_checked = self._is_checked and (self._has_input or outbox.has_work())  # else it waits for the next
+        ticket, write, after_write = self._pending_writes.enter(outbox, now_s)
+        effects = outbox.take(ticket, write, after_write, self._next_deadline_s(now_s, is_behind))
         if is_checked:
             assert not self._outbox.local, self._outbox.local
             self.check_invariants()
             self._has_input = False
         return effects
 
-    @property
     def has_more_to_do(self) -> bool:
-        """Whether new work has arisen since ``take_effects``, so the driver must call it again before it sleeps."""
-        return not self._outbox.is_empty or len(self._waiting.queue) > 0
+        """Return whether work has arisen since ``take_effects``, so the driver must call it again before it sleeps."""
+        return self._outbox.has_work() or len(self._waiting.queue) > 0
 
-    def _next_deadline_s(self, now_s: float, *, is_behind: bool) -> float:
+    def _next_deadline_s(self, now_s: float, is_behind: bool) -> float:
         """Return when the next timer expires: heartbeat round, election, delayed batch or retransmission."""
         deadline_s = self._election.round_at_s
         take_over_at_s, held_until_s = self._election.take_over_at_s, self._waiting.held_until_s
         if take_over_at_s is not None and take_over_at_s < deadline_s:
             deadline_s = take_over_at_s
-        if held_until_s is not None and held_until_s < deadline_s and self._proposer.can_propose:
+        if held_until_s is not None and held_until_s < deadline_s and self._proposer.can_propose():
             deadline_s = held_until_s  # a full window is freed by an event, not by a timer
         if self._proposer.is_following and not is_behind:
             return deadline_s
         again_s = now_s + self.options.resend_interval_s
-        if again_s < deadline_s and (is_behind or self._proposer.is_waiting or self._reads.is_waiting):
+        if again_s < deadline_s and (is_behind or self._proposer.is_waiting() or self._reads.is_waiting):
             return again_s
         return deadline_s
 
     def _settle(self) -> None:
         """Deliver this node's messages to itself, except those that must wait for a log write."""
-        if self._outbox.local:
-            self._handle_local()
-        self._acceptor.send_acks()
-        while self._outbox.after_write and self._pending_writes.is_settled and (own := self._outbox.take_own()):
+        outbox = self._outbox
+        while True:
+            if outbox.local:
+                self._handle_local()
+            if self._acceptor.acks:
+                self._acceptor.send_acks()
+            if not outbox.after_write or self._pending_writes.queue or outbox.needs_write():  # P1
+                return
+            if not (own := outbox.take_own()):
+                return
             for message in own:
                 self._dispatch(self.node, message)
-            self._handle_local()
-            self._acceptor.send_acks()
 
     def _advance(self) -> None:
         """Hand the newly chosen, locally durable slots to the applier, and adopt any membership change in them."""
-        before = self._local_state.chosen_through
-        through = self._learner.advance()
+        local_state = self._local_state
+        before, through = local_state.chosen_through, self._learner.advance()
         if through == before:
             return
-        self._local_state.on_chosen(through)
-        released = self._outbox.release[-(through - before) :]
+        local_state.on_chosen(through)
+        released, membership_before = self._outbox.release[before - through :], local_state.membership
         self._responder.on_released(released)
         for record in released:
-            membership = decode_membership(record.value)
-            if membership is not None and membership.follows(self._local_state.membership):
+            if stamp_ms := stamp_of(record.value):
+                self._log_time.on_stamp(stamp_ms)
+            elif (membership := decode_membership(record.value)) and membership.follows(local_state.membership):
                 self._adopt(membership, record.slot)
-            self._log_time.on_stamp(stamp_of(record.value))
         self._acceptor.forget_chosen(before)
+        if local_state.membership is not membership_before or self._proposer.is_candidate:
+            self._resume_election()
+
+    def _resume_election(self) -> None:
+        """Take the steps of an election that were waiting for a membership change or for chosen slots."""
         self._members.go_on(self._now_s)
         self._lead_if_ready()
-        if self._outbox.local:
-            self._handle_local()
+        self._handle_local()
         self._answer_deferred_prepare()
 
     def _adopt(self, membership: Membership, slot: Slot) -> None:
@@ -703,7 +716,7 @@ class Replica:
     @property
     def leader(self) -> NodeId | None:
         """The current leader (this node while it leads), or None if no live leader is known."""
-        return self._leadership.leader
+        return self._leadership.leader()
 
     @property
     def peers_heard(self) -> frozenset[NodeId]:

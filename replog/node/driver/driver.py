@@ -336,7 +336,7 @@ class Driver:
     def _after_synchronous_write(self) -> None:
         """Send the messages that depend on a write that completed synchronously, and execute any further effects."""
         self._release_written()
-        if self.replica.has_more_to_do:
+        if self.replica.has_more_to_do():
             self._execute(self.replica.take_effects())
 
     def _execute(self, effects: Effects) -> None:

@@ -76,7 +76,6 @@ class CatchUp:
         """The catch-up target: the highest slot that this node or any peer has reported as chosen."""
         return max(self._goal, self._local_state.chosen_through)
 
-    @property
     def is_behind(self) -> bool:
         return self._goal > self._local_state.chosen_through or bool(self._local_state.damaged) or self.wants_snapshot
 

@@ -72,7 +72,7 @@ class Election:
         """The start times of the recent rounds whose replies still count."""
         self._suspicious_from = 0
         """The first round after the leader was lost. Replies to earlier rounds are ignored."""
-        self._is_round_extended = False
+        self.is_round_extended = False
         """Whether the current round has already been extended because this process was paused."""
         self._unhappy_rounds = 0
         self._is_suspicious = False
@@ -107,10 +107,10 @@ class Election:
         The extension lets queued heartbeats be read before any peer is suspected.
         """
         interval_s = self._options.heartbeat_interval_s
-        if self._is_round_extended or now_s < self.round_at_s + interval_s / 4:
-            self._is_round_extended = False
+        if self.is_round_extended or now_s < self.round_at_s + interval_s / 4:
+            self.is_round_extended = False
             return False
-        self._is_round_extended = True
+        self.is_round_extended = True
         self.round_at_s = now_s + interval_s / 16
         return True
 

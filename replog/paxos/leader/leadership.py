@@ -63,16 +63,17 @@ class Leadership:
         self.ballots_begun = 0
         self.times_leader = 0
 
-    @property
     def leader(self) -> NodeId | None:
-        """The current leader (this node while it leads), or None if no live leader is known.
+        """Return the current leader (this node while it leads), or None if no live leader is known.
 
         It is also None on a candidate, and on a leader whose ballot has ended with a membership change (M5).
         """
         proposer = self._proposer
         if proposer.is_following:
             return self._election.leader
-        return self._local_state.node if proposer.is_leading and not proposer.is_stopped else None
+        if proposer.is_candidate or (proposer.stop_slot and proposer.is_stopped):
+            return None
+        return self._local_state.node
 
     @property
     def _can_lead(self) -> bool:
@@ -86,10 +87,10 @@ class Leadership:
         If this process was paused, skip both once, so that queued heartbeats are read before any peer is suspected.
         """
         election = self._election
-        if election.extend_round_if_paused(now_s):
-            return
-        if now_s >= election.round_at_s:
-            self._end_round(now_s)
+        if now_s >= election.round_at_s or election.is_round_extended:
+            if election.extend_round_if_paused(now_s):
+                return
+            self.end_round_if_due(now_s)
         if election.take_over_at_s is not None:
             self.take_over_if_due(now_s)
         if oldest_write_age_s or self._fitness.is_disk_stalled:
@@ -113,7 +114,7 @@ class Leadership:
             elif self._election.should_raise_ballot():
                 self.step_down("a voter is stuck above its ballot")
                 self._take_over(now_s)
-            elif self._proposer.inflight.is_outrun and not self._proposer.stop_slot:
+            elif self._proposer.inflight.is_outrun() and not self._proposer.stop_slot:
                 self.step_down("others have chosen what it would propose next")
         elif self._proposer.is_candidate and self._election.should_step_down(self._options.election_rounds):
             self.step_down("phase 1 came to nothing for one election timeout")
@@ -229,7 +230,7 @@ class Leadership:
         self.times_leader += 1
         self._reads.begin_ballot(self._proposer.ballot)
         self._election.on_leading()
-        assert self.leader == self._local_state.node, self.leader
+        assert self.leader() == self._local_state.node, self.leader()
 
     # --- membership changes ---
 
@@ -263,7 +264,7 @@ class Leadership:
     def step_down(self, reason: str) -> None:
         self._reads.refuse_all()
         self._proposer.step_down(reason)
-        assert self.leader != self._local_state.node, self.leader
+        assert self.leader() != self._local_state.node, self.leader()
 
     def on_nack(self, sender: NodeId, message: Nack) -> None:
         self._election.note_ballot(message.promise)
@@ -330,7 +331,7 @@ class Leadership:
 
     def report_leader_change(self) -> None:
         """Emit a notice if the known leader has changed or was lost."""
-        leader = self.leader
+        leader = self.leader()
         if leader != self._reported_leader:
             self._reported_leader = leader
             facts = {} if leader is None else {"leader": node_name(leader)}
@@ -343,6 +344,6 @@ class Leadership:
         if not proposer.is_following:
             assert proposer.ballot == self._acceptor.promise, (proposer.ballot, self._acceptor.promise)
             assert self._local_state.is_voting, role  # P9
-        assert is_leading or not self._reads.is_busy, role
-        assert (is_leading and not proposer.is_stopped) == (self.leader == self._local_state.node), self.leader
+        assert is_leading or not self._reads.is_busy(), role
+        assert (is_leading and not proposer.is_stopped) == (self.leader() == self._local_state.node), self.leader()
         self._election.check_invariants(is_leading=is_leading)

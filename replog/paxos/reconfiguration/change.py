@@ -145,7 +145,7 @@ class MembershipChange:
         if self._ended is None:
             return
         was, self._ended = self._ended, None
-        if self._catch_up.is_behind or not self._leadership.begin_era(now_s):
+        if self._catch_up.is_behind() or not self._leadership.begin_era(now_s):
             self._leadership.drop_waiting(was, "it does not stand under the new membership")
 
     # --- members that are ahead ---

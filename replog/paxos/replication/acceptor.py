@@ -53,7 +53,8 @@ class Acceptor:
         self.damaged_received_count = 0
         self.time_ms = 0
         """This node's wall clock, which each Promise carries (P11)."""
-        self._acks: dict[tuple[NodeId, Ballot], list[Slot]] = {}
+        self.acks: dict[tuple[NodeId, Ballot], list[Slot]] = {}
+        """The slots that ``send_acks`` has yet to acknowledge, by proposer and ballot."""
         for record in recovered.accepted:
             assert record.slot > local_state.chosen_through, (record.slot, local_state.chosen_through)
             assert record.ballot <= self.promise, (record.slot, record.ballot, self.promise)  # P2
@@ -106,7 +107,7 @@ class Acceptor:
         self._raise_promise(message.ballot)
         if is_news:  # P8: never overwrite a value received by catch-up
             self._store(message)
-        self._acks.setdefault((sender, message.ballot), []).append(message.slot)
+        self.acks.setdefault((sender, message.ballot), []).append(message.slot)
 
     def on_confirm(self, sender: NodeId, message: Confirm) -> None:
         """Confirm to a ReadIndex check that no higher ballot is promised. No write is needed: it promises nothing."""
@@ -142,7 +143,9 @@ class Acceptor:
         ``before`` is the previous commit position.
         """
         chosen_through = self._local_state.chosen_through
-        if chosen_through - before <= len(self.accepted):
+        if chosen_through == before + 1:
+            self.accepted.pop(chosen_through, None)
+        elif chosen_through - before <= len(self.accepted):
             for number in range(before + 1, chosen_through + 1):
                 self.accepted.pop(Slot(number), None)
         else:
@@ -152,12 +155,10 @@ class Acceptor:
 
     def send_acks(self) -> None:
         """Queue one Accepted for each run of consecutive slots just accepted, to be sent after the fsync (P1)."""
-        if not self._acks:
-            return
-        for (sender, ballot), slots in self._acks.items():
+        for (sender, ballot), slots in self.acks.items():
             for first, last in _runs(slots):
                 self._outbox.send_after_write(sender, Accepted(ballot, first, last))
-        self._acks.clear()
+        self.acks.clear()
 
     def check_invariants(self) -> None:
         """Assert that all accepted values are above the commit position and at or below the promise."""

@@ -89,20 +89,27 @@ class Batcher:
     def next_batch(self) -> list[bytes]:
         """Remove and return the oldest submissions that fit in one batch, at least one."""
         assert self.queue, self._bytes
-        submissions: list[bytes] = []
-        size = 0
-        while self.queue and len(submissions) < self._options.batch_submissions_max:
-            if submissions and size + len(self.queue[0]) > self._options.batch_bytes_max:
-                break
-            submission = self.queue.popleft()
-            size += len(submission)
-            submissions.append(submission)
-        self._bytes -= size
+        queue, options = self.queue, self._options
+        if len(queue) <= options.batch_submissions_max and self._bytes <= options.batch_bytes_max:
+            submissions, self._bytes = list(queue), 0
+            queue.clear()
+        else:
+            submissions = self._take_full_batch()
         if self.is_urgent:
             self.is_urgent = False
         else:
             self._recent = max(len(submissions), self._recent + (len(submissions) - self._recent) / _RECENT)
         self.held_until_s = None
+        return submissions
+
+    def _take_full_batch(self) -> list[bytes]:
+        queue, options = self.queue, self._options
+        submissions = [queue.popleft()]
+        size = len(submissions[0])
+        while len(submissions) < options.batch_submissions_max and size + len(queue[0]) <= options.batch_bytes_max:
+            size += len(queue[0])
+            submissions.append(queue.popleft())
+        self._bytes -= size
         return submissions
 
     def close(self) -> int:

@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-import attrs
+import msgspec
 
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.messages import Accept
@@ -16,8 +16,7 @@ from replog.paxos.shared.outbox import Outbox, Size
 from replog.paxos.shared.peers import Peer, Peers
 
 
-@attrs.define(eq=False)
-class _Proposal:
+class _Proposal(msgspec.Struct, eq=False, gc=False):
     """A proposed value and the voters that accepted it at the current ballot."""
 
     accept: Accept
@@ -40,9 +39,9 @@ class Inflight:
     def reset(self, ballot: Ballot) -> None:
         """Drop all proposals. Later ones are made at ``ballot``."""
         self._ballot = ballot
-        self.proposals: dict[Slot, _Proposal] = {}
+        self.proposals: dict[int, _Proposal] = {}
         self.proposals_bytes = 0
-        self.undurable: set[Slot] = set()
+        self.undurable: set[int] = set()
         """Proposed slots that are not yet durable in the leader's own log."""
         self.next_slot = Slot(1)
         for peer in self._peers.values():
@@ -52,9 +51,8 @@ class Inflight:
     def values_in_flight(self) -> list[bytes]:
         return [proposal.accept.value for proposal in self.proposals.values()]
 
-    @property
     def is_outrun(self) -> bool:
-        """Whether the slot that this leader would fill next is already chosen, so that it must not propose there.
+        """Return whether the slot that this leader would fill next is already chosen, so it must not propose there.
 
         A later ballot chose that slot, or it was chosen before a quorum's disks were rolled back.
         """
@@ -105,12 +103,21 @@ class Inflight:
         for peer in self._peers.voters:
             self._send_accept(peer, accept)
 
+    def count_vote(self, sender: NodeId, first: Slot, last: Slot) -> None:
+        """Count a voter's Accepted for the slots ``first`` to ``last``. Each voter counts once per slot (P5)."""
+        if sender == self._node:
+            self.undurable.difference_update(range(first, last + 1))
+        slot = first if first > self.chosen_through else self.chosen_through + 1
+        while slot <= last and slot < self.next_slot:
+            self.proposals[slot].votes.add(sender)
+            slot += 1
+
     def advance(self, sender: NodeId) -> None:
         """Advance the commit position over the consecutive slots that now have a quorum of votes.
 
         ``sender`` cast the latest vote, and is recorded as the node that completed the quorum.
         """
-        while (proposal := self.proposals.get(Slot(self.chosen_through + 1))) is not None:
+        while (proposal := self.proposals.get(self.chosen_through + 1)) is not None:
             if not self._local_state.membership.is_quorum(proposal.votes):
                 return
             self.chosen_through = proposal.accept.slot
@@ -127,8 +134,8 @@ class Inflight:
     def send_withheld(self, peer: Peer) -> None:
         """Send a peer the proposals that flow control held back, as far as its limit now allows."""
         peer.has_withheld_accepts = False
-        for slot, proposal in self.proposals.items():
-            if slot not in peer.in_flight and peer.node not in proposal.votes:
+        for proposal in self.proposals.values():
+            if proposal.accept.slot not in peer.in_flight and peer.node not in proposal.votes:
                 self._send_accept(peer, self._with_chosen_through(proposal.accept))
                 if peer.has_withheld_accepts:
                     return
@@ -142,9 +149,9 @@ class Inflight:
         for peer in self._peers.voters:
             in_flight = peer.in_flight
             if in_flight and next(iter(in_flight.values()))[1] < peer.dropped_before:
-                peer.remove_in_flight(
-                    [slot for slot, (_, sent_in) in in_flight.items() if sent_in < peer.dropped_before]
-                )
+                for slot, (_, sent_in) in list(in_flight.items()):
+                    if sent_in < peer.dropped_before:
+                        peer.remove_in_flight(slot)
                 self.send_withheld(peer)
 
     def _with_chosen_through(self, accept: Accept) -> Accept:

@@ -36,7 +36,7 @@ class Learner:
         self._local_state = local_state
         self._checksum = checksum
         self.damaged_received_count = 0
-        self._durable: dict[Slot, AcceptedSlot] = {record.slot: record for record in recovered.accepted}
+        self._durable: dict[int, AcceptedSlot] = {record.slot: record for record in recovered.accepted}
         self._taught: dict[Slot, AcceptedSlot] = {}
         self._hint_ballot = BALLOT_ZERO
         self._hint_through = BEFORE_LOG
@@ -54,11 +54,12 @@ class Learner:
 
     def on_hint(self, ballot: Ballot, chosen_through: Slot) -> None:
         """Record that the leader at ``ballot`` reports all slots up to ``chosen_through`` as chosen (P6)."""
-        if ballot > self._hint_ballot:
+        if ballot == self._hint_ballot:
+            if chosen_through > self._hint_through:
+                self._hint_through = chosen_through
+        elif ballot > self._hint_ballot:
             self._hint_ballot = ballot
             self._hint_through = chosen_through
-        elif ballot == self._hint_ballot:
-            self._hint_through = max(self._hint_through, chosen_through)
 
     def on_durable(self, records: Sequence[AcceptedSlot]) -> None:
         """Record that ``records`` are now durable in this node's log."""
@@ -71,15 +72,16 @@ class Learner:
     def advance(self) -> Slot:
         """Hand the next chosen, locally durable slots to the applier, in order (P7). Return the new commit position."""
         start = through = self._local_state.chosen_through
-        while (record := self._durable.get(Slot(through + 1))) is not None:
+        while (record := self._durable.get(through + 1)) is not None:
             is_hinted = record.ballot == self._hint_ballot and record.slot <= self._hint_through  # P6
             if not is_hinted and self._taught.get(record.slot) is not record:  # P8
                 break
             assert record.slot == through + 1, (record.slot, through)  # P7
             through = record.slot
             self._outbox.release.append(record)
-            del self._durable[record.slot]
-            self._taught.pop(record.slot, None)
+            del self._durable[through]
+            if self._taught:
+                self._taught.pop(through, None)
         if through > start:
             self._outbox.store_chosen_through(through)
         return through

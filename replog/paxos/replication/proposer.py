@@ -100,19 +100,14 @@ class Proposer:
         self.role = role
         self.is_leading = role is Role.LEADING
         self.is_following = role is Role.FOLLOWING
-        """Cached because each turn reads it, and looking up an enum member is ten times slower."""
+        self.is_candidate = not (self.is_leading or self.is_following)
+        """These are cached because each turn reads them, and looking up an enum member is ten times slower."""
 
     # --- status ---
 
-    @property
     def is_waiting(self) -> bool:
-        """Whether a Prepare or an Accept is unanswered and may need to be resent."""
+        """Return whether a Prepare or an Accept is unanswered and may need to be resent."""
         return bool(self.inflight.proposals) if self.is_leading else self.role is Role.PREPARING
-
-    @property
-    def is_candidate(self) -> bool:
-        """Whether this node is a candidate: it has started a ballot but does not lead yet."""
-        return not (self.is_following or self.is_leading)
 
     @property
     def is_stopped(self) -> bool:
@@ -210,7 +205,7 @@ class Proposer:
     @property
     def can_change_members(self) -> bool:
         """Whether this leader may change the membership: its first entry is chosen, and no change is pending (M1)."""
-        return self.is_settled and not self.stop_slot and not self.inflight.is_outrun
+        return self.is_settled and not self.stop_slot and not self.inflight.is_outrun()
 
     def change_members(self, membership: Membership) -> None:
         """Propose a membership change as the last value of this ballot. Earlier slots may still be in flight (M1)."""
@@ -226,45 +221,38 @@ class Proposer:
         A batch waits for the leader's previous log write, so batches grow with the fsync latency. ``Batcher`` may delay
         a small batch a little longer.
         """
-        while self.can_propose:
+        while self._waiting.queue and self.can_propose():
             value = encode_value(Batch(time_ms, self._waiting.next_batch()))
             self.inflight.propose(value, self._checksum(value))
 
-    @property
     def can_propose(self) -> bool:
-        """Whether a submission is queued and the window has capacity for another batch."""
+        """Return whether this node leads and the window has capacity for another batch."""
         return (
             self.is_leading
-            and len(self._waiting.queue) > 0
             and not self.stop_slot
             and len(self.inflight.undurable) < self._options.undurable_slots_max
             and len(self.inflight.proposals) < self._options.window_slots
             and self.inflight.proposals_bytes + self._options.batch_bytes_max <= self._options.window_bytes
-            and not self.inflight.is_outrun
+            and not self.inflight.is_outrun()
         )
 
     def on_accepted(self, sender: NodeId, message: Accepted) -> None:
         """Count a phase 2b vote. Each voter counts once per slot, and only at the current ballot (P5)."""
-        membership = self._local_state.membership
-        if self.role is not Role.LEADING or message.ballot != self.ballot or not membership.is_voter(sender):
+        if not self.is_leading or message.ballot != self.ballot or sender not in self._local_state.membership.voters:
             return
-        if sender == self._node:
-            self.inflight.undurable = {
-                slot for slot in self.inflight.undurable if not message.first_slot <= slot <= message.last_slot
-            }
+        inflight, first, last = self.inflight, message.first_slot, message.last_slot
+        inflight.count_vote(sender, first, last)
         peer = self._peers.get(sender)
-        lowest = max(message.first_slot, Slot(self.inflight.chosen_through + 1))
         if peer is not None:
             peer.promised = message.ballot
-            if message.last_slot > peer.voted_through:
-                peer.voted_through = message.last_slot
-            peer.remove_in_flight([slot for slot in peer.in_flight if message.first_slot <= slot <= message.last_slot])
-        for number in range(lowest, min(message.last_slot, Slot(self.inflight.next_slot - 1)) + 1):
-            proposal = self.inflight.proposals[Slot(number)]
-            proposal.votes.add(sender)
-        if peer is not None and peer.has_withheld_accepts:
-            self.inflight.send_withheld(peer)
-        self.inflight.advance(sender)
+            if last > peer.voted_through:
+                peer.voted_through = last
+            for slot in list(peer.in_flight):
+                if first <= slot <= last:
+                    peer.remove_in_flight(slot)
+            if peer.has_withheld_accepts:
+                inflight.send_withheld(peer)
+        inflight.advance(sender)
 
     # --- retransmission ---
 

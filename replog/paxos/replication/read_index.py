@@ -37,26 +37,22 @@ class Reads:
         self._followers_waiting: dict[NodeId, int] = {}
         """The latest request number of each follower that waits for the next round."""
         self._followers_asked: dict[NodeId, int] = {}
-        self._is_asking = False
+        self.is_waiting = False
+        """Whether a confirmation round is in flight."""
         self._asked_at_s = 0.0
         self._slot = BEFORE_LOG
         self._votes: set[NodeId] = set()
 
-    @property
-    def is_waiting(self) -> bool:
-        return self._is_asking
-
-    @property
     def is_busy(self) -> bool:
-        """Whether any read is queued or waiting for its confirmation."""
-        return bool(self._is_asking or self._waiting or self._followers_waiting)
+        """Return whether any read is queued or waiting for its confirmation."""
+        return bool(self.is_waiting or self._waiting or self._followers_waiting)
 
     def sizes(self) -> list[Size]:
         return [Size("reads", len(self._waiting) + len(self._asked), self._options.reads_waiting_max)]
 
     def begin_ballot(self, ballot: Ballot) -> None:
         assert ballot > self._ballot, (ballot, self._ballot)
-        assert not self.is_busy, (self._waiting, self._asked)
+        assert not self.is_busy(), (self._waiting, self._asked)
         self._ballot = ballot
         self._round = 0
         self._slot = BEFORE_LOG  # an earlier ballot's barrier may have been above this one's
@@ -76,9 +72,9 @@ class Reads:
         ``chosen_through`` is the commit position that those reads must see. ``is_chosen`` is False if that slot is
         still being proposed.
         """
-        if self._is_asking or not (self._waiting or (is_chosen and self._followers_waiting)):
+        if self.is_waiting or not (self._waiting or (is_chosen and self._followers_waiting)):
             return
-        self._is_asking = True
+        self.is_waiting = True
         if is_chosen:
             self._followers_asked, self._followers_waiting = self._followers_waiting, {}
         self._asked, self._waiting = self._waiting, []
@@ -90,7 +86,7 @@ class Reads:
         self._ask(self._local_state.membership.voters)
 
     def on_confirmed(self, sender: NodeId, message: Confirmed) -> None:
-        if message.ballot != self._ballot or message.round != self._round or not self._is_asking:
+        if message.ballot != self._ballot or message.round != self._round or not self.is_waiting:
             return
         if self._local_state.membership.is_voter(sender):
             self._votes.add(sender)
@@ -99,11 +95,11 @@ class Reads:
                 self._outbox.reads.append(ReadReady(self._slot, tuple(self._asked)))
             for follower, request in self._followers_asked.items():
                 self._outbox.send(follower, ReadIndexReply(request, self._ballot, self._slot))
-            self._asked, self._followers_asked, self._is_asking = [], {}, False
+            self._asked, self._followers_asked, self.is_waiting = [], {}, False
 
     def resend(self, now_s: float) -> None:
         """Resend the current round's Confirm to the voters that have not replied in time."""
-        if self._is_asking and self._asked_at_s <= now_s - self._options.resend_interval_s:
+        if self.is_waiting and self._asked_at_s <= now_s - self._options.resend_interval_s:
             self._asked_at_s = now_s
             self._ask([voter for voter in self._local_state.membership.voters if voter not in self._votes])
 
@@ -113,7 +109,7 @@ class Reads:
         self._outbox.reads_refused.extend(self._waiting)
         self._asked = []
         self._waiting = []
-        self._followers_asked, self._followers_waiting, self._is_asking = {}, {}, False
+        self._followers_asked, self._followers_waiting, self.is_waiting = {}, {}, False
 
     def _ask(self, voters: Collection[NodeId]) -> None:
         for voter in voters:

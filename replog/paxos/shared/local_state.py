@@ -12,36 +12,15 @@ methods. Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, ClassVar
 
 from replog.paxos.ballot import BEFORE_LOG, ERA_ROUNDS, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.recovered_state import Recovered
 
-_set = object.__setattr__
 
-
-class Monotonic:
-    """A base class that asserts that the attributes named in ``rising`` never decrease.
-
-    It checks in ``__setattr__`` because the roles read these attributes for every message, and reading through a
-    descriptor would be a hundred times slower.
-    """
-
-    rising: ClassVar[frozenset[str]]
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        if name in self.rising:
-            before = getattr(self, name, BEFORE_LOG)
-            assert value >= before, (name, value, before)
-        _set(self, name, value)
-
-
-class LocalState(Monotonic):
+class LocalState:
     """This node's identity, membership and log positions. Every role reads it, and only ``Replica`` writes it."""
-
-    rising = frozenset({"chosen_through", "received_through", "compacted_through", "applied_through"})
 
     def __init__(self, node: NodeId, recovered: Recovered) -> None:
         self.node = node
@@ -134,14 +113,17 @@ class LocalState(Monotonic):
         self.changed_at = slot
 
     def on_chosen(self, through: Slot) -> None:
+        assert through >= self.chosen_through, (through, self.chosen_through)  # P7
         self.chosen_through = through
         if through > self.received_through:
             self.received_through = through
 
     def on_received(self, through: Slot) -> None:
+        assert through >= self.received_through, (through, self.received_through)  # P8
         self.received_through = through
 
     def on_applied(self, through: Slot) -> None:
+        assert through >= self.applied_through, (through, self.applied_through)  # P7
         self.applied_through = through
 
     def on_compacted(self, through: Slot) -> None:
@@ -171,8 +153,6 @@ class LocalState(Monotonic):
 
     def on_stored(self, records: Sequence[AcceptedSlot]) -> Sequence[Slot]:
         """Record that ``records`` are durable. Return the corrupt slots that they repaired."""
-        if not self.damaged:
-            return ()
         repaired = self.damaged.intersection(record.slot for record in records)
         self.damaged -= repaired
         return sorted(repaired)

@@ -75,10 +75,8 @@ class Outbox:
     def take_own(self) -> list[Message]:
         """Remove and return the messages that this node addressed to itself for delivery after its earlier log writes.
 
-        If this event-loop iteration adds a log write, the messages must wait for that one too, and the result is empty.
+        Call this only if no log write is pending or needed, because the messages would have to wait for it.
         """
-        if self.needs_write():
-            return []
         own = [outbound.message for outbound in self.after_write if outbound.target == self.node]
         if own:
             self.after_write = [outbound for outbound in self.after_write if outbound.target != self.node]
@@ -92,7 +90,8 @@ class Outbox:
         self.records.append(record)
 
     def store_chosen_through(self, chosen_through: Slot) -> None:
-        self.chosen_through = max(self.chosen_through or chosen_through, chosen_through)
+        if self.chosen_through is None or chosen_through > self.chosen_through:
+            self.chosen_through = chosen_through
 
     def store_membership(self, membership: Membership) -> None:
         """Add a chosen membership to the next log write, if it is newer than all that were stored before."""
@@ -122,10 +121,9 @@ class Outbox:
         self.clear()
         return effects
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether the outbox has no work for the driver. A new commit position alone does not count as work."""
-        return not (
+    def has_work(self) -> bool:
+        """Return whether the outbox has work for the driver. A new commit position alone does not count as work."""
+        return bool(
             self.sends
             or self.release
             or self.notices

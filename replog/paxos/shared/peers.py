@@ -156,10 +156,9 @@ class Peer:
         self.applied_through = reply.applied_through
         self.held_through = max(self.held_through, reply.chosen_through)
 
-    def remove_in_flight(self, slots: list[Slot]) -> None:
-        """Remove the Accepts for ``slots`` from the peer's in-flight window."""
-        for slot in slots:
-            self.in_flight_bytes -= self.in_flight.pop(slot)[0]
+    def remove_in_flight(self, slot: Slot) -> None:
+        """Remove the Accept for ``slot`` from the peer's in-flight window."""
+        self.in_flight_bytes -= self.in_flight.pop(slot)[0]
 
     def open_link(self) -> None:
         """Record that a connection to the peer has opened."""

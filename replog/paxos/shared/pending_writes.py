@@ -34,18 +34,14 @@ class PendingWrites:
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._ticket = 0
-        self._pending: deque[Written] = deque()
+        self.queue: deque[Written] = deque()
+        """Oldest first. Only this class modifies the queue."""
         self.last_took_s = 0.0
         """How long the most recently completed write took."""
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether all writes are durable."""
-        return not self._pending
-
     def oldest_age_s(self, now_s: float) -> float:
         """Return the age of the oldest pending write, or 0 if there is none."""
-        return now_s - self._pending[0].asked_at_s if self._pending else 0.0
+        return now_s - self.queue[0].asked_at_s if self.queue else 0.0
 
     def enter(self, outbox: Outbox, now_s: float) -> tuple[int, LogWrite | None, list[Outbound]]:
         """Register this event-loop iteration's log write as awaiting its fsync.
@@ -55,17 +51,22 @@ class PendingWrites:
         needs_write = outbox.needs_write()
         if not needs_write and not outbox.after_write:
             return 0, None, []
-        peers = [outbound for outbound in outbox.after_write if outbound.target != self._node]
-        local = [outbound.message for outbound in outbox.after_write if outbound.target == self._node]
+        peers: list[Outbound] = []
+        local: list[Message] = []
+        for outbound in outbox.after_write:
+            if outbound.target == self._node:
+                local.append(outbound.message)
+            else:
+                peers.append(outbound)
         if needs_write:
             write = outbox.take_write()
             self._ticket += 1
-            self._pending.append(Written(self._ticket, now_s, write.slots, local, []))
+            self.queue.append(Written(self._ticket, now_s, write.slots, local, []))
             return self._ticket, write, peers
-        if self._pending:
+        if self.queue:
             # This turn writes nothing, but these messages depend on earlier writes that are still pending (P1).
-            self._pending[-1].held.extend(peers)
-            self._pending[-1].local.extend(local)
+            self.queue[-1].held.extend(peers)
+            self.queue[-1].local.extend(local)
         else:
             assert not local, local
             outbox.sends.extend(peers)
@@ -73,17 +74,18 @@ class PendingWrites:
 
     def check_invariants(self) -> None:
         """Assert that the pending writes are ordered by ticket and time, and end with the latest ticket."""
-        if not self._pending:
+        if not self.queue:
             return
-        for older, newer in pairwise(self._pending):
+        for older, newer in pairwise(self.queue):
             assert older.ticket < newer.ticket, (older.ticket, newer.ticket)
             assert older.asked_at_s <= newer.asked_at_s, (older.asked_at_s, newer.asked_at_s)
-        assert self._pending[-1].ticket == self._ticket, (self._pending[-1].ticket, self._ticket)
+        assert self.queue[-1].ticket == self._ticket, (self.queue[-1].ticket, self._ticket)
 
     def settle(self, ticket: int, now_s: float) -> list[Written]:
         """Mark all writes up to ``ticket`` as durable, and return them in order."""
         settled: list[Written] = []
-        while self._pending and self._pending[0].ticket <= ticket:
-            settled.append(self._pending.popleft())
-            self.last_took_s = now_s - settled[-1].asked_at_s
+        while self.queue and self.queue[0].ticket <= ticket:
+            written = self.queue.popleft()
+            settled.append(written)
+            self.last_took_s = now_s - written.asked_at_s
         return settled

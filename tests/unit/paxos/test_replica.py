@@ -702,7 +702,7 @@ BROKEN: dict[str, Callable[[Replica], object]] = {
     "its window is miscounted": lambda replica: setattr(replica._proposer.inflight, "proposals_bytes", 1),
     "a gap is left in its window": lambda replica: setattr(replica._proposer.inflight, "next_slot", Slot(9)),
     "something is sent over a closed link": _sent_over_a_closed_link,
-    "a write has no ticket": lambda replica: replica._pending_writes._pending.append(Written(0, 0.0, (), [], [])),
+    "a write has no ticket": lambda replica: replica._pending_writes.queue.append(Written(0, 0.0, (), [], [])),
 }
 
 

@@ -10,6 +10,7 @@ from .planting import Change, Mutant
 
 ACCEPTOR = "paxos/replication/acceptor.py"
 PROPOSER = "paxos/replication/proposer.py"
+INFLIGHT = "paxos/replication/inflight.py"
 LEARNER = "paxos/replication/learner.py"
 ELECTION = "paxos/leader/election.py"
 HEARING = "paxos/leader/failure_detector.py"
@@ -68,10 +69,11 @@ MUTANTS = (
         3,
         (
             Change(
-                PROPOSER,
-                "            proposal.votes.add(sender)\n",
-                "            unheard = [voter for voter in membership.voters if voter not in proposal.votes]\n"
-                "            proposal.votes.add(unheard[0] if sender in proposal.votes and unheard else sender)\n",
+                INFLIGHT,
+                "            self.proposals[slot].votes.add(sender)\n",
+                "            votes = self.proposals[slot].votes\n"
+                "            unheard = [voter for voter in self._local_state.membership.voters if voter not in votes]\n"
+                "            votes.add(unheard[0] if sender in votes and unheard else sender)\n",
             ),
         ),
     ),
@@ -81,8 +83,8 @@ MUTANTS = (
         (
             Change(
                 PROPOSER,
-                "self.role is not Role.LEADING or message.ballot != self.ballot or not",
-                "self.role is not Role.LEADING or not",
+                "not self.is_leading or message.ballot != self.ballot or sender",
+                "not self.is_leading or sender",
             ),
         ),
     ),
@@ -162,11 +164,9 @@ MUTANTS = (
                 "                self.inflight.next_slot = Slot(self.inflight.next_slot + 1)\n",
             ),
             Change(
-                PROPOSER,
-                "            proposal = self.inflight.proposals[Slot(number)]\n",
-                "            if Slot(number) not in self.inflight.proposals:\n"
-                "                continue\n"
-                "            proposal = self.inflight.proposals[Slot(number)]\n",
+                INFLIGHT,
+                "            self.proposals[slot].votes.add(sender)\n",
+                "            if slot in self.proposals:\n                self.proposals[slot].votes.add(sender)\n",
             ),
         ),
     ),
@@ -198,7 +198,7 @@ MUTANTS = (
         (
             Change(
                 LEARNER,
-                "while (record := self._durable.get(Slot(through + 1))) is not None:",
+                "while (record := self._durable.get(through + 1)) is not None:",
                 "while (record := self._durable.get(min(self._durable, default=BEFORE_LOG))) is not None:",
             ),
             Change(LEARNER, "            assert record.slot == through + 1, (record.slot, through)  # P7\n", ""),
@@ -281,10 +281,8 @@ MUTANTS = (
         (
             Change(
                 LEARNER,
-                "            self._hint_through = max(self._hint_through, chosen_through)\n",
-                "            self._hint_through = max(self._hint_through, chosen_through)\n"
-                "        else:\n"
-                "            self._hint_through = max(self._hint_through, chosen_through)\n",
+                "        if ballot == self._hint_ballot:\n",
+                "        if ballot <= self._hint_ballot:\n",
             ),
         ),
         "what an older ballot's leader knew chosen is what every later ballot proposes there (P5), so a record of the "
@@ -310,8 +308,8 @@ MUTANTS = (
         (
             Change(
                 REPLICA,
-                "max(self._proposer.inflight.chosen_through, self._proposer.barrier_slot)",
-                "self._proposer.inflight.chosen_through",
+                "max(proposer.inflight.chosen_through, proposer.barrier_slot)",
+                "proposer.inflight.chosen_through",
             ),
         ),
     ),
@@ -472,7 +470,7 @@ MUTANTS = (
         (
             Change(
                 "paxos/replication/proposer.py",
-                "                peer.voted_through = message.last_slot\n",
+                "                peer.voted_through = last\n",
                 "                peer.voted_through = Slot(self.inflight.next_slot)\n",
             ),
         ),
@@ -546,7 +544,7 @@ MUTANTS = (
         "a new leader's log time begins below the log",
         0,
         (
-            Change(REPLICA, "            self._log_time.on_stamp(stamp_of(record.value))\n", ""),
+            Change(REPLICA, "self._log_time.on_stamp(stamp_ms)", "pass"),
             Change(REPLICA, "        self._log_time.on_stamp(log_time_ms)\n", ""),
         ),
     ),
@@ -677,7 +675,7 @@ MUTANTS = (
             Change(
                 ACCEPTOR, "if is_news and not is_own and message.slot <= local_state.installing_through:", "if False:"
             ),
-            Change(PROPOSER, "            and not self.inflight.is_outrun\n", ""),
+            Change(PROPOSER, "            and not self.inflight.is_outrun()\n", ""),
         ),
     ),
     Mutant(
@@ -696,7 +694,6 @@ MUTANTS = (
                 "        self.on_chosen(max(self.chosen_through, through))\n"
                 "        self.received_through = self.chosen_through\n",
             ),
-            Change(STANDING, '"chosen_through", "received_through", ', '"chosen_through", '),
         ),
     ),
     Mutant(
@@ -892,7 +889,7 @@ MUTANTS = (
                 "            return self._local_state.node\n"
                 "        if proposer.is_following:\n",
             ),
-            Change(LEADERSHIP, "        assert self.leader != self._local_state.node, self.leader\n", ""),
+            Change(LEADERSHIP, "        assert self.leader() != self._local_state.node, self.leader()\n", ""),
         ),
     ),
     Mutant(
@@ -917,8 +914,8 @@ MUTANTS = (
         (
             Change(
                 STANDING,
-                "    def on_received(self, through: Slot) -> None:\n        self.received_through = through\n",
-                "    def on_received(self, through: Slot) -> None:\n        self.on_chosen(through)\n",
+                "  # P8\n        self.received_through = through\n",
+                "  # P8\n        self.on_chosen(through)\n",
             ),
         ),
     ),
@@ -995,7 +992,9 @@ MUTANTS = (
         "slots are applied while a state is swapped in",
         0,
         (
-            Change(APPLYING, "jobs.is_installing or self.applier.applied_through", "self.applier.applied_through"),
+            Change(
+                APPLYING, "self._jobs.is_installing or self.applier.applied_through", "self.applier.applied_through"
+            ),
             Change(APPLYING, " or jobs.is_installing:", ":"),
         ),
     ),
@@ -1067,8 +1066,8 @@ MUTANTS = (
         (
             Change(
                 SERVING,
-                "                        inbox.put_back(ClientMessages(event.client, rest))\n",
-                "                        pass\n",
+                "                    inbox.put_back(ClientMessages(event.client, rest))\n",
+                "                    pass\n",
             ),
         ),
     ),
@@ -1089,10 +1088,8 @@ MUTANTS = (
         (
             Change(
                 DRIVER,
-                "            if left and clock() >= self.turn_ends_s:\n                break\n",
-                "            if left and clock() >= self.turn_ends_s:\n"
-                "                inbox.clear()\n"
-                "                break\n",
+                "            if left and self._is_over():\n                break\n",
+                "            if left and self._is_over():\n                inbox.clear()\n                break\n",
             ),
         ),
     ),
@@ -1319,7 +1316,7 @@ MUTANTS = (
         (
             Change(
                 ROLES,
-                "if held_until_s is not None and held_until_s < deadline_s and self._proposer.can_propose:",
+                "if held_until_s is not None and held_until_s < deadline_s and self._proposer.can_propose():",
                 "if False:",
             ),
         ),

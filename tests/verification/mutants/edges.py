@@ -143,7 +143,7 @@ MUTANTS = (
     ),
     _planted(TURNS, "who comes waits behind everybody", "move_to_end(tenant, last=False)", "move_to_end(tenant)"),
     _planted(TURNS, "nobody owes anything", "                queue.credit -= cost\n", ""),
-    _planted(SHARES, "one may keep all there is", "held > self._bytes_max - self.bytes", "held > self._bytes_max"),
+    _planted(SHARES, "one may keep all there is", "held > self.bytes_max - self.bytes", "held > self.bytes_max"),
     _planted(
         SHARES, "a tenant's rate is everybody's", "self._full_at_s.pop(tenant, now_s)", 'self._full_at_s.pop("", now_s)'
     ),

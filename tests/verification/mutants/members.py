@@ -78,14 +78,18 @@ MUTANTS = (
         "reads are served after the stop",
         0,
         (
-            Change(REPLICA, "        if self._proposer.is_stopped:\n            self._leadership.on_stopped()\n", ""),
+            Change(
+                REPLICA,
+                "        if proposer.stop_slot and proposer.is_stopped:\n            self._leadership.on_stopped()\n",
+                "",
+            ),
             Change(ROLES, " or self._proposer.is_stopped:  # M5", ":"),
         ),
     ),
     Mutant(
         "reads are confirmed by the old voters though a change was found",
         0,
-        (Change(REPLICA, " and not self._proposer.has_adopted_stop:  # M13", ":"),),
+        (Change(REPLICA, " and not proposer.has_adopted_stop:  # M13", ":"),),
     ),
     Mutant(
         "commands are proposed above an open change",
@@ -274,7 +278,7 @@ MUTANTS = (
         (
             Change(
                 ROLES,
-                " and held_until_s < deadline_s and self._proposer.can_propose:",
+                " and held_until_s < deadline_s and self._proposer.can_propose():",
                 " and held_until_s < deadline_s:",
             ),
         ),

@@ -55,7 +55,7 @@ MUTANTS = (
             Change(
                 LEADER,
                 "self._followers_waiting[follower] = message.request",
-                "(self._followers_asked if self._is_asking else self._followers_waiting)[follower] = message.request",
+                "(self._followers_asked if self.is_waiting else self._followers_waiting)[follower] = message.request",
             ),
         ),
         tests=ROLE_TESTS,

@@ -396,13 +396,13 @@ def test_a_state_below_the_log_is_fetched_from_a_peer() -> None:
     """The slots in between are gone here, and a peer that still has them would fill the log but not the state."""
     role = Learning(recovered(chosen_through=60, compacted_through=40, damaged_chosen=(Slot(40),)))
     role.say(N2, 60, 0)
-    assert role.catch_up.is_behind
+    assert role.catch_up.is_behind()
     assert role.ask(1.0) == [FetchSnapshot(b"", 0)]
     assert role.take_piece(N2, 0, slot=30) == []  # it would still be below the log
     role.ask(2.0)
     assert role.take_piece(N2, 0, slot=55) == [(b"i", 0)]
     role.install(55)
-    assert not role.catch_up.is_behind
+    assert not role.catch_up.is_behind()
     assert role.local_state.chosen_through == 60
 
 

@@ -95,7 +95,7 @@ def test_a_request_needs_a_round_that_began_after_it_arrived() -> None:
     assert confirm(reads, outbox, 1) == [Outbound(N2, ReadIndexReply(20, ballot(1), Slot(7)))]
     reads.begin_round(Slot(8), 0.0)
     assert confirm(reads, outbox, 2) == [Outbound(N3, ReadIndexReply(30, ballot(1), Slot(8)))]
-    assert not reads.is_busy
+    assert not reads.is_busy()
 
 
 def test_a_follower_gets_no_index_that_is_not_chosen_yet() -> None:
@@ -114,4 +114,4 @@ def test_a_deposed_leader_drops_the_requests() -> None:
     reads.begin_round(Slot(7), 0.0)
     reads.refuse_all()
     assert confirm(reads, outbox, 1) == []
-    assert not reads.is_busy
+    assert not reads.is_busy()

@@ -17,13 +17,19 @@ WRITERS = {"replica.py", "local_state.py"}
 CORE = Path(replog.paxos.__file__).parent
 
 
-@pytest.mark.parametrize("name", ["chosen_through", "compacted_through", "received_through", "applied_through"])
+@pytest.mark.parametrize("name", ["on_chosen", "on_received", "on_applied"])
 def test_no_position_is_set_back(name: str) -> None:
     """P7: a slot that is known chosen is never open again."""
     own = local_state(recovered(chosen_through=9, compacted_through=4))
     own.on_applied(Slot(9))
-    with pytest.raises(AssertionError, match=name):
-        setattr(own, name, Slot(3))
+    with pytest.raises(AssertionError):
+        getattr(own, name)(Slot(3))
+
+
+def test_the_compaction_point_ignores_an_older_report() -> None:
+    own = local_state(recovered(chosen_through=9, compacted_through=4))
+    own.on_compacted(Slot(3))
+    assert own.compacted_through == 4
 
 
 def test_what_is_chosen_is_taught() -> None:
@@ -74,7 +80,9 @@ def _writes(tree: ast.Module) -> list[str]:
 @pytest.mark.parametrize("path", sorted(CORE.rglob("*.py")), ids=lambda path: path.stem)
 def test_only_the_replica_writes_it(path: Path) -> None:
     """A role that moved a position by itself would be ahead of the others."""
-    assert bool(_writes(ast.parse(path.read_text()))) == (path.name == "replica.py")
+    writes = _writes(ast.parse(path.read_text()))
+    assert bool(writes) == (path.name == "replica.py")
+    assert [write for write in writes if write.endswith("_through")] == [], "an assignment bypasses the assertions"
 
 
 def test_a_directory_that_the_members_do_not_know_has_no_vote() -> None:

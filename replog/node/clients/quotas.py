@@ -25,7 +25,7 @@ class MemoryQuota:
     """
 
     def __init__(self, bytes_max: int, submissions_max: int) -> None:
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self.weight_min = max(1, bytes_max // submissions_max)
         """The minimum charge for a message. It keeps the number of small messages within ``submissions_max``."""
         self._bytes_of: dict[Hashable, int] = {}
@@ -46,7 +46,7 @@ class MemoryQuota:
 
     def is_over_quota(self, tenant: Hashable) -> bool:
         held = self._bytes_of.get(tenant, 0)
-        return held > 0 and held > self._bytes_max - self.bytes
+        return held > 0 and held > self.bytes_max - self.bytes
 
 
 class Rates:

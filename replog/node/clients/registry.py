@@ -36,6 +36,7 @@ SESSIONS_A_LINK_MAX = 64
 """The maximum number of sessions on one connection. A normal client has one; a proxy or an abusive client has more."""
 REPLY_FRAME_BYTES = 4 * 2**20
 """A reply frame is closed once it reaches this size."""
+_NODE_FRAME = Kind.NODE  # looking up an enum member is slow
 _MESSAGE_BYTES = 64
 """The approximate size of a message without its payload."""
 
@@ -158,10 +159,11 @@ class Clients:
         except StorageError:
             raise
         except Exception as error:
-            self._drop(link, error)
+            self.drop(link, error)
             return None
 
-    def _drop(self, link: ClientLink, error: Exception) -> None:
+    def drop(self, link: ClientLink, error: Exception) -> None:
+        """Close the connection of a client whose request or reply has raised ``error``."""
         self._log.warning("client_dropped", other=link.peer_address, reason=error_text(error).decode())
         link.close()
 
@@ -190,10 +192,10 @@ class Clients:
         for link, outbox in with_backlog.items():
             try:
                 while outbox.messages and not link.unsent_bytes and not link.is_closed:
-                    if not link.write(encode_frame(Kind.NODE, outbox.take_frame())):
+                    if not link.write(encode_frame(_NODE_FRAME, outbox.take_frame())):
                         link.close()
             except Exception as error:
-                self._drop(link, error)
+                self.drop(link, error)
             if outbox.messages and not link.is_closed:
                 self._with_backlog[link] = outbox
         if self._with_backlog:
@@ -241,6 +243,8 @@ class Clients:
     def on_outcomes(self, outcomes: Iterable[Outcome], timing: SlotTiming | None = None) -> None:
         """Send an applied slot's outcomes to the clients that are connected to this node, and skip the others."""
         routes, timed = self._routes, self.timed
+        if not routes:
+            return
         for key, message, weight_bytes in outcomes:
             link = routes.get(key)
             if link is not None:

@@ -74,7 +74,7 @@ class ApplyDelay:
             and replica.local_state.is_voting
             and replica.leader not in (None, replica.node)
         ):
-            self.through = replica.chosen_through
+            self.through = replica.local_state.chosen_through
             return True
         self._until_s = now_s + self._gather_s
         return False
@@ -111,7 +111,11 @@ class ApplyQueue:
         make_applier: Creates a new applier after a snapshot is installed.
         clients: The connected clients, which may be waiting for the state.
         watchers: The clients' watches, which may be waiting for a snapshot.
+        jobs: The state store's background jobs. Applying waits for a flush that is behind, and for an installation.
         is_founding: Returns whether the log of a new cluster has yet to set its versions.
+        read_log: Reads the chosen slots that are not buffered here.
+        on_outcomes: Receives the outcomes of each applied slot.
+        is_over: Returns whether the current driver iteration has spent its time budget.
     """
 
     def __init__(
@@ -122,8 +126,17 @@ class ApplyQueue:
         options: NodeOptions,
         clients: Clients,
         watchers: Watchers,
+        jobs: StateJobs,
+        *,
         is_founding: Callable[[], bool],
+        read_log: ReadLog,
+        on_outcomes: Callable[[list[Outcome]], None],
+        is_over: Callable[[], bool],
     ) -> None:
+        self._jobs = jobs
+        self._read_log = read_log
+        self._on_outcomes = on_outcomes
+        self._is_over = is_over
         self._is_founding = is_founding
         self._make_applier = make_applier
         self._replica = replica
@@ -206,23 +219,17 @@ class ApplyQueue:
             slot, digest = BEFORE_LOG, b""  # different code may explain a difference there
         self._replica.on_applied(applier.applied_through, slot, digest, applier.log_time_ms)
 
-    def apply(
-        self,
-        jobs: StateJobs,
-        read_log: ReadLog,
-        on_outcomes: Callable[[list[Outcome]], None],
-        is_over: Callable[[], bool],
-    ) -> bool:
+    def apply(self) -> bool:
         """Apply chosen slots, making some progress in every driver iteration. Return whether more can be applied now.
 
         Slots left over from before a restart are read from the log. A backlog left earlier in this iteration waits for
         the next one, because a reader may need the state in between.
         """
-        if self._has_begun and (self._is_late or is_over()):
+        if self._has_begun and (self._is_late or self._is_over()):
             return True
         was_late, self._has_begun, self._is_late = self._is_late, True, False
         if not self.applier.is_inside_slot and (
-            jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
+            self._jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
         ):
             return False
         if self.applier.refutation is not None:
@@ -231,7 +238,7 @@ class ApplyQueue:
         if not is_urgent and self._delay.goes_on(self._released_bytes, self._now_s):
             self.deadline_s = self._delay.deadline_s
             return False
-        is_more = self._apply(jobs, read_log, on_outcomes, is_over)
+        is_more = self._apply()
         self.tell()
         self._is_late = self._propose_settings() or is_more
         return self._is_late
@@ -252,16 +259,11 @@ class ApplyQueue:
             return bool(settings) and self._has_proposed_settings
         return False
 
-    def _apply(
-        self,
-        jobs: StateJobs,
-        read_log: ReadLog,
-        on_outcomes: Callable[[list[Outcome]], None],
-        is_over: Callable[[], bool],
-    ) -> bool:
+    def _apply(self) -> bool:
+        jobs = self._jobs
         applier, goal = self.applier, self._delay.through if self._is_stopped else self._standing.chosen_through
         if applier.is_inside_slot:
-            if not self._finish(on_outcomes, is_over):
+            if not self._finish():
                 return True
             jobs.set_aside()  # on a busy node every turn may end mid-slot, where no flush can start
             if self._are_reads_ready() or self._watchers.needs_whole_slot():
@@ -276,27 +278,28 @@ class ApplyQueue:
             return False  # wait for a repair, or for a snapshot that covers the slot
         last = min(goal, applier.applied_through + self._options.apply_slots_max)
         while applier.applied_through < last and not jobs.is_behind():
-            record = self._next(Slot(applier.applied_through + 1), read_log)
+            record = self._take(applier.applied_through + 1)
             if record is None:
                 return False
             applier.begin(record.slot, record.value)
-            if not self._finish(on_outcomes, is_over):
+            if not self._finish():
                 return True
             if applier.refutation is not None:
                 return False
-            if applier.applied_through < last and is_over():
+            if applier.applied_through < last and self._is_over():
                 break
         return applier.applied_through < goal and not jobs.is_behind()
 
-    def _finish(self, on_outcomes: Callable[[list[Outcome]], None], is_over: Callable[[], bool]) -> bool:
+    def _finish(self) -> bool:
         """Continue applying the current slot, and return whether it is complete."""
-        outcomes = self.applier.run(is_over)
+        outcomes = self.applier.run(self._is_over)
         if outcomes is None:
             return False
-        on_outcomes(outcomes)
+        self._on_outcomes(outcomes)
         return True
 
-    def _next(self, slot: Slot, read_log: ReadLog) -> AcceptedSlot | None:
+    def _take(self, slot: int) -> AcceptedSlot | None:
+        """Return the record of a chosen slot, from the buffer or else from the log; None if it is unreadable."""
         released = self._released
         while released and released[0].slot <= slot:
             record = released.popleft()
@@ -304,7 +307,7 @@ class ApplyQueue:
             if record.slot == slot:
                 return record
         last = Slot(released[0].slot - 1) if released else self._replica.chosen_through
-        found = read_log(slot, last, self._options.apply_slots_max)
+        found = self._read_log(Slot(slot), last, self._options.apply_slots_max)
         if not found:
             return None
         released.extendleft(reversed(found[1:]))

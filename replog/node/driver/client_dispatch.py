@@ -15,7 +15,7 @@ from replog.apply.metadata import Safe
 from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submissions import CloseSession, Commands, Submission
 from replog.node.clients.audit import Audit
-from replog.node.clients.inbox import ClientEvent, ClientInbox
+from replog.node.clients.inbox import ClientInbox
 from replog.node.clients.quotas import MemoryQuota, Rates
 from replog.node.clients.refusals import REASONS, lacking, refusal_of
 from replog.node.clients.registry import Clients
@@ -24,7 +24,7 @@ from replog.node.clients.watchers import Watchers
 from replog.node.event_log import EventLog
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
-from replog.node.interface.events import ChangeMembers, ClientClosed, ClientMessages, ClientOpened
+from replog.node.interface.events import ChangeMembers, ClientMessages, ClientOpened
 from replog.node.interface.label_authorization import label_refusal
 from replog.node.interface.ports import ClientPort
 from replog.node.interface.state_store_jobs import SendPiece
@@ -111,7 +111,8 @@ class ClientDispatcher:
         self._submission_queue = SubmissionQueue(replica, quota, self._submit_to_core, upgrades.is_founding)
         self.pause_submissions = self._submission_queue.pause
         self._handed_over_s = -math.inf
-        self._inbox = ClientInbox(quota)
+        self.inbox = ClientInbox(quota)
+        """The client events that ``serve`` has yet to handle. The driver appends to it."""
         self._callers: dict[int, Caller] = {}
         self.submissions = 0
         self.refusals: Counter[str] = Counter()
@@ -129,7 +130,7 @@ class ClientDispatcher:
 
         Infinity means until the driver has handled enough queued requests to free capacity.
         """
-        tenant = self._inbox.tenants.get(client, client)
+        tenant = self.inbox.tenants.get(client, client)
         if self._quota.is_over_quota(tenant):
             return math.inf
         if self._replica.submissions_waiting > self._replica.options.queue_submissions_max // 2:
@@ -140,26 +141,21 @@ class ClientDispatcher:
 
     def is_awaited(self) -> bool:
         """Return whether any queued client request can be handled now."""
-        return self._inbox.waiting.count > 0 or self._submission_queue.is_due()
-
-    def put(self, event: ClientEvent) -> None:
-        """Queue a client event, to be handled later in fair order between clients."""
-        self._inbox.put(event)
+        return self.inbox.count > 0 or self._submission_queue.is_due()
 
     def serve(self, is_over: Callable[[], bool], now_s: float) -> None:
         """Handle queued client events until ``is_over`` returns true. At least one event is handled."""
-        inbox, self._audit.now_s = self._inbox, now_s
-        while inbox.waiting.count:
-            match inbox.take():
-                case ClientMessages() as event:
-                    rest = self._on_messages(event, is_over, now_s)
-                    if rest:
-                        inbox.put_back(ClientMessages(event.client, rest))
-                case ClientOpened() as event:
-                    self._on_opened(event)
-                case ClientClosed(client):
-                    self._on_closed(client)
-            if inbox.waiting.count and is_over():
+        inbox, self._audit.now_s = self.inbox, now_s
+        while inbox.count:
+            event = inbox.take()
+            if isinstance(event, ClientMessages):
+                if rest := self._on_messages(event, is_over, now_s):
+                    inbox.put_back(ClientMessages(event.client, rest))
+            elif isinstance(event, ClientOpened):
+                self._on_opened(event)
+            else:
+                self._on_closed(event.client)
+            if inbox.count and is_over():
                 break
         self._submission_queue.go_on(now_s)
         if now_s >= self._clients.reads.overdue_at_s:
@@ -290,33 +286,38 @@ class ClientDispatcher:
     def _submit(self, caller: Caller, message: Submit, now_s: float) -> None:
         self.submissions += 1
         submission = admit(message, caller.name)
-        if isinstance(submission, SubmissionRefused):
+        if isinstance(submission, Commands):
+            count = len(submission.payloads)
+        elif isinstance(submission, SubmissionRefused):
             self.refusals[submission.code] += 1
             self._audit.on_refused(caller, "Submit", submission.reason)
             self._clients.enqueue(caller.link, submission)
             return
-        if isinstance(submission, CloseSession) and self._jobs.is_open(submission) is False:
+        elif isinstance(submission, CloseSession) and self._jobs.is_open(submission) is False:
             self._clients.on_submit(caller.link, message, submission, None)
             self._clients.on_outcomes([(submission.key, SessionGone(submission.session), 0)])
             return  # keeps clients from filling the log by closing sessions that do not exist
-        count = len(submission.payloads) if isinstance(submission, Commands) else 1
-        if not self._is_rate_limited(caller, message, count, now_s):
+        else:
+            count = 1
+        if not (self._rates.are_limited and self._is_rate_limited(caller, message, count, now_s)):
             self._submission_queue.put(caller, message, submission, count)
 
     def _submit_to_core(self, caller: Caller, message: Submit, submission: Submission) -> None:
         """Pass a submission to the Paxos core, and record where its reply goes."""
-        link = caller.link
-        if self._replica.is_leading and not self._clients.may_submit(link, submission.key):
-            is_full = self._replica.is_refusing_for_space
-            refusal: Refusal | None = Refusal.STORAGE_FULL if is_full else Refusal.OVERLOADED
-        elif self._jobs.space.is_short or self._replica.is_refusing_for_space:
-            is_exhausted = self._replica.is_out_of_space or (self._jobs.is_full and self._jobs.is_behind())
-            refusal = self._jobs.space.submit(message.submission, submission, is_exhausted=is_exhausted)
+        link, clients, replica, space = caller.link, self._clients, self._replica, self._jobs.space
+        if not clients.may_submit(link, submission.key) and replica.is_leading:
+            refusal: Refusal | None = Refusal.STORAGE_FULL if replica.is_refusing_for_space else Refusal.OVERLOADED
+        elif space.is_short or replica.is_refusing_for_space:
+            is_exhausted = replica.is_out_of_space or (self._jobs.is_full and self._jobs.is_behind())
+            refusal = space.submit(message.submission, submission, is_exhausted=is_exhausted)
         else:
-            refusal = self._replica.submit(message.submission)
+            refusal = replica.submit(message.submission)
         if refusal is not None:
             self.refusals[refusal.value] += 1
-        self._clients.attempt(link, self._clients.on_submit, link, message, submission, refusal)
+        try:
+            clients.on_submit(link, message, submission, refusal)
+        except Exception as error:
+            clients.drop(link, error)
 
     def _query(self, caller: Caller, message: Query, now_s: float) -> None:
         reads = self._clients.reads

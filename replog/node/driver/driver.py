@@ -186,15 +186,6 @@ class Driver:
             compact_log=self._compact_log,
             on_swapped=self._on_swapped,
         )
-        self.apply_queue = ApplyQueue(
-            self.applier,
-            make_applier,
-            replica,
-            options,
-            self.clients,
-            self.watchers,
-            lambda: self.upgrades.is_founding(),
-        )
         self.identity_check = IdentityCheck(
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )
@@ -213,7 +204,7 @@ class Driver:
             self.upgrades,
             self._shrink_log,
         )
-        self.times: SlotTimes = SlotTimes(replica, self.clients, self.dispatcher.is_awaited, stopwatch)
+        self.times: SlotTimes = SlotTimes(replica, self.clients, stopwatch)
         self.verifier = Verifier(
             replica,
             self.position,
@@ -223,7 +214,20 @@ class Driver:
             send=self.peer_sender.send,
             deliver=self.times.on_applied,
             pause_submissions=self.dispatcher.pause_submissions,
-            hurry=self.apply_queue.hurry,
+            hurry=lambda through: self.apply_queue.hurry(through),
+        )
+        self.apply_queue: ApplyQueue = ApplyQueue(
+            self.applier,
+            make_applier,
+            replica,
+            options,
+            self.clients,
+            self.watchers,
+            self.jobs,
+            is_founding=self.upgrades.is_founding,
+            read_log=self.read_log,
+            on_outcomes=self.verifier.on_applied,
+            is_over=self._is_over,
         )
         self._log_port = ports.log
         self._state = ports.state
@@ -252,12 +256,12 @@ class Driver:
     def put(self, event: Event) -> None:
         """Queue an event for the driver's next event-loop iteration (``turn``)."""
         self.told[type(event)] += 1
-        if type(event) is Written:
-            self._written.append(event)  # separate queue: messages that wait for this write are sent first (P1)
-        elif type(event) is ClientMessages or type(event) is ClientOpened or type(event) is ClientClosed:
+        if type(event) is ClientMessages or type(event) is ClientOpened or type(event) is ClientClosed:
             if self.times.waits_since_s is None:
                 self.times.on_arrived()
-            self.dispatcher.put(event)
+            self.dispatcher.inbox.put(event)
+        elif type(event) is Written:
+            self._written.append(event)  # separate queue: messages that wait for this write are sent first (P1)
         else:
             self._inbox.append(event)
         self.is_due = True
@@ -286,30 +290,7 @@ class Driver:
             self._step()
             if self._written:
                 self._after_synchronous_write()
-            if self.upgrades.on_turn(now_s):
-                self.is_due = True
-            if self._inbox or self._written or self.dispatcher.is_awaited():
-                self.is_due = True
-            if self.clients.subscriptions.are_any:
-                self._feed_subscribers()
-            if self.watchers.count:
-                self._serve_watchers()
-            self.dispatcher.answer_status_requests()
-            self.clients.send()
-            if (job := self.jobs.next_job(now_s)) is not None:
-                self._state.perform(job)
-            self.times.on_turn_ended()
-            self.deadline_s = min(
-                self._core_deadline_s,
-                self.jobs.deadline_s(),
-                self.peer_sender.thrifty.deadline_s,
-                self.apply_queue.deadline_s,
-                self.watchers.deadline_s,
-                self.verifier.deadline_s,
-            )
-            if (due_ms := self.applier.next_timer_ms) is not None:
-                tick_at_s = propose_tick(self.replica, due_ms, now_s)
-                self.is_due, self.deadline_s = self.is_due or tick_at_s <= now_s, min(self.deadline_s, tick_at_s)
+            self._end_turn(now_s)
         finally:
             self._is_inside = False
 
@@ -318,13 +299,13 @@ class Driver:
         if self._written:
             self._release_written()
         if self.apply_queue.is_first:
-            self.apply_queue.apply(self.jobs, self.read_log, self.verifier.on_applied, self._is_over)
-        inbox, handlers, clock, left = self._inbox, self._handlers, self._clock, len(self._inbox)
+            self.apply_queue.apply()
+        inbox, left = self._inbox, len(self._inbox)
         while left:
             left -= 1
             event = inbox.popleft()
-            handlers[type(event)](event)
-            if left and clock() >= self.turn_ends_s:
+            self._handlers[type(event)](event)
+            if left and self._is_over():
                 break
         self.dispatcher.serve(self._is_over, self.now_s)
         if self.watchers.is_retaining or self.replica.has_heard_of_watchers:
@@ -332,6 +313,35 @@ class Driver:
         if self.now_s >= self.verifier.due_s or (self.verifier.wants_batch and self.replica.submissions_waiting):
             self.verifier.step(self.now_s)
         self._execute(self.replica.take_effects())
+
+    def _end_turn(self, now_s: float) -> None:
+        """Write to the clients, start a job on the state store, and work out when the next turn is due."""
+        if self.upgrades.on_turn(now_s):
+            self.is_due = True
+        is_client_waiting = self.dispatcher.is_awaited()
+        if is_client_waiting or self._inbox or self._written:
+            self.is_due = True
+        if self.clients.subscriptions.are_any:
+            self._feed_subscribers()
+        if self.watchers.count:
+            self._serve_watchers()
+        self.dispatcher.answer_status_requests()
+        self.clients.send()
+        if (job := self.jobs.next_job(now_s)) is not None:
+            self._state.perform(job)
+        if self.times.waits_since_s is not None and not is_client_waiting:
+            self.times.on_inbox_empty()
+        self.deadline_s = min(
+            self._core_deadline_s,
+            self.jobs.deadline_s(),
+            self.peer_sender.thrifty.deadline_s,
+            self.apply_queue.deadline_s,
+            self.watchers.deadline_s,
+            self.verifier.deadline_s,
+        )
+        if (due_ms := self.applier.next_timer_ms) is not None:
+            tick_at_s = propose_tick(self.replica, due_ms, now_s)
+            self.is_due, self.deadline_s = self.is_due or tick_at_s <= now_s, min(self.deadline_s, tick_at_s)
 
     def _after_synchronous_write(self) -> None:
         """Send the messages that depend on a write that completed synchronously, and execute any further effects."""
@@ -343,12 +353,12 @@ class Driver:
         """Carry out the Paxos core's output (messages, log writes, chosen slots) in the order that ``Effects``
         requires.
         """
-        if effects.write is not None:
+        if (write := effects.write) is not None:
             is_leading = self.replica.is_leading
-            if is_leading and effects.write.slots:
-                self.times.on_proposed(effects.ticket, effects.write.slots)
-            may_wait = self.peer_sender.send_during_write(effects) or not is_leading
-            if self._log_port.write(effects.ticket, effects.write, may_wait=may_wait):
+            if is_leading and write.slots:
+                self.times.on_proposed(effects.ticket, write.slots)
+            may_wait = self.peer_sender.send_during_write(effects, is_leading=is_leading) or not is_leading
+            if self._log_port.write(effects.ticket, write, may_wait=may_wait):
                 self.peer_sender.release(effects.ticket)
                 self._written.append(Written(effects.ticket))
         elif effects.send:
@@ -356,34 +366,46 @@ class Driver:
         if effects.reads:  # must precede the STEPPED_DOWN notice, which rejects waiting reads
             self.clients.reads.on_confirmed(effects.reads, self.now_s)
             self.watchers.on_confirmed(effects.reads)
-        for notice in effects.notices:
-            self.verifier.wake()
-            if notice.kind is NoticeKind.STATE_DIVERGED and self.verifier.is_active:
-                continue  # a certificate decides which state is wrong, and whether different code explains it
-            on_notice(notice, self._log, self.clients, self._silent_links, self.peer_handler)
-            self.is_due = self.is_due or notice.kind is NoticeKind.DAMAGE_REPAIRED
+        if effects.notices:
+            self._on_notices(effects.notices)
         if effects.release:
             self.times.on_chosen(effects.release)
             self.apply_queue.keep(effects.release)
             if self.verifier.is_guarding:
                 self.verifier.on_chosen(effects.release, self.now_s)
-        self.is_due = (
-            self.apply_queue.apply(self.jobs, self.read_log, self.verifier.on_applied, self._is_over) or self.is_due
-        )
+        if self.apply_queue.apply():
+            self.is_due = True
         if self.now_s >= self.verifier.due_s and self.verifier.step(self.now_s):
             self.is_due = True
-        for read_id in effects.reads_refused:
-            self.clients.reads.refuse(read_id, Refusal.NOT_LEADER)
-            self.watchers.on_read_refused(read_id)
+        if effects.reads_refused:
+            self._refuse_reads(effects.reads_refused)
         if self.clients.reads.are_ready() and not self.applier.is_inside_slot:
             self.is_due = self.clients.reads.answer(partial(answer_query, self.applier), self._is_over) or self.is_due
+        if effects.slot_reads or effects.chunks_to_send or effects.chunks_received:
+            self._serve_catch_up(effects)
+        self._core_deadline_s = effects.deadline_s
+
+    def _on_notices(self, notices: list[Notice]) -> None:
+        self.verifier.wake()
+        for notice in notices:
+            if notice.kind is NoticeKind.STATE_DIVERGED and self.verifier.is_active:
+                continue  # a certificate decides which state is wrong, and whether different code explains it
+            on_notice(notice, self._log, self.clients, self._silent_links, self.peer_handler)
+            self.is_due = self.is_due or notice.kind is NoticeKind.DAMAGE_REPAIRED
+
+    def _refuse_reads(self, read_ids: list[int]) -> None:
+        for read_id in read_ids:
+            self.clients.reads.refuse(read_id, Refusal.NOT_LEADER)
+            self.watchers.on_read_refused(read_id)
+
+    def _serve_catch_up(self, effects: Effects) -> None:
+        """Start the log reads and the snapshot transfers that the Paxos core asks for."""
         for slot_read in effects.slot_reads:
             self._log_port.read_for_peer(slot_read)
         for state_send in effects.chunks_to_send:
             self.jobs.send(state_send)
         for chunk in effects.chunks_received:
             self.jobs.store(chunk)
-        self._core_deadline_s = effects.deadline_s
 
     def _is_over(self) -> bool:
         """Return whether the current event-loop iteration has spent its time budget."""

@@ -90,15 +90,16 @@ class Thrifty:
         """
         if not self._keep_s or len(reachable) <= needed or now_s < self._suspended_until_s:
             return ()
-        if self.kept_count >= KEPT_MESSAGES_MAX:
-            return ()
+        for kept in self._kept.values():
+            if len(kept) >= KEPT_MESSAGES_MAX:
+                return ()
         if self.due_s == math.inf:
             self._kept_until_s = now_s + KEPT_TIMES_MAX * self._keep_s
             self._preferred = [peer for peer in self._order if peer in reachable][:needed]
             self._watch(slot, now_s)
         elif now_s + self._keep_s <= self._kept_until_s and self._is_chosen(Slot(slot - 1)):
             self._watch(slot, now_s)
-        return [peer for peer in reachable if peer not in self._preferred]
+        return set(reachable).difference(self._preferred)
 
     def _watch(self, slot: Slot, now_s: float) -> None:
         self._first_slot = slot
@@ -145,7 +146,7 @@ class PeerSender:
         self.thrifty = Thrifty(
             options.thrift_s,
             peers.send,
-            lambda slot: slot <= replica.chosen_through,
+            lambda slot: slot <= replica.local_state.chosen_through,
         )
 
     @property
@@ -170,14 +171,14 @@ class PeerSender:
             Size("messages kept for a spared peer", self.thrifty.kept_count, 2 * KEPT_MESSAGES_MAX),
         ]
 
-    def send_during_write(self, effects: Effects) -> bool:
+    def send_during_write(self, effects: Effects, *, is_leading: bool) -> bool:
         """Send the messages that do not depend on the log write, and hold the others.
 
         Returns whether the write is a leader's proposal of a single small command.
         """
         write = effects.write
         assert write is not None
-        is_lone = self._replica.is_leading and _is_lone(write)
+        is_lone = is_leading and _is_lone(write)
         if effects.send:
             self.send(effects.send, self._spared(write) if is_lone else ())
         if effects.send_after_write:
@@ -209,8 +210,8 @@ class PeerSender:
 
     def _spared(self, write: LogWrite) -> Collection[NodeId]:
         """Return the voters that are not needed for this write's quorum, so that their messages can be delayed."""
-        membership = self._replica.membership
-        reachable = self.voters_connected
+        membership = self._replica.local_state.membership
+        reachable = self.connected.intersection(membership.voters)
         return self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, self._now_s)
 
 

@@ -71,20 +71,12 @@ class SlotTimes:
     """Measures the latency of the slots that this node proposes.
 
     Args:
-        has_queued_requests: Returns whether client requests are waiting to be handled.
         stopwatch: Returns seconds since an arbitrary origin.
     """
 
-    def __init__(
-        self,
-        replica: Replica,
-        clients: Clients,
-        has_queued_requests: Callable[[], bool],
-        stopwatch: Callable[[], float],
-    ) -> None:
+    def __init__(self, replica: Replica, clients: Clients, stopwatch: Callable[[], float]) -> None:
         self._replica = replica
         self._clients = clients
-        self._has_queued_requests = has_queued_requests
         self._stopwatch = stopwatch
         self._open: dict[Slot, _Slot] = {}
         self._writes: deque[tuple[int, list[_Slot]]] = deque()
@@ -122,11 +114,10 @@ class SlotTimes:
         """Start measuring queueing latency, because a client event has arrived and none was waiting."""
         self.waits_since_s = self._stopwatch()
 
-    def on_turn_ended(self) -> None:
-        """Stop measuring queueing latency if no client request is still waiting to be proposed."""
-        if self.waits_since_s is not None:
-            is_waiting = self._replica.submissions_waiting or self._has_queued_requests()
-            self.waits_since_s = self.waits_since_s if is_waiting else None
+    def on_inbox_empty(self) -> None:
+        """Stop measuring queueing latency at the end of a turn, unless a submission still waits to be proposed."""
+        if not self._replica.submissions_waiting:
+            self.waits_since_s = None
 
     def on_long_turn(self, seconds: float) -> None:
         """Count a slow driver iteration, usually caused by a slow command, as apply time for all slots in flight."""

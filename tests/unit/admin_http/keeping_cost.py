@@ -35,7 +35,7 @@ SCRAPES, SCRAPED_EACH_S = 200, 15
 WARM_UP_S, SPAN_S, SPANS = 4.0, 5.0, 5
 INTERRUPTED_S = 2e-4
 """Nothing that is done for a slot takes so long: the thread had to wait for a core, which is no work of its own."""
-EACH_SLOT = ("on_arrived", "on_proposed", "on_written", "on_chosen", "on_applied", "on_turn_ended")
+EACH_SLOT = ("on_arrived", "on_proposed", "on_written", "on_chosen", "on_applied", "on_inbox_empty")
 EACH_SPAN = ("_sample_apply_lag", "_sample_disk", "_counts", "_between")
 
 spent_s = {"slots": 0.0, "turns": 0.0, "pulse": 0.0, "events": 0.0}

@@ -260,7 +260,7 @@ def test_a_long_frame_is_not_gone_through_again_in_each_turn() -> None:
     leader = Drivers().leader()
     link = leader.meet("client/shop", Roles({Role.READ}))
     count = 4096
-    leader.driver.dispatcher.put(ClientMessages(link.number, [Ping(number) for number in range(count)]))
+    leader.driver.dispatcher.inbox.put(ClientMessages(link.number, [Ping(number) for number in range(count)]))
     while leader.driver.dispatcher.is_awaited():
         leader.driver.dispatcher.serve(lambda: True, 0.0)
     leader.turn()

@@ -52,7 +52,7 @@ def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
     now_s = 10.0
     replica: Any = SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0)
     clients: Any = SimpleNamespace(timed={}, on_outcomes=lambda *_: None)
-    times = SlotTimes(replica, clients, lambda: False, lambda: now_s)
+    times = SlotTimes(replica, clients, lambda: now_s)
     record = AcceptedSlot(Slot(7), Ballot(1, NodeId(1)), 0, b"")
     times.on_proposed(1, [record])
     now_s += 0.3

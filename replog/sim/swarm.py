@@ -12,6 +12,7 @@ from typing import NamedTuple
 import attrs
 
 from replog.apply.sessions import SessionOptions
+from replog.apply.time_slice import STEP_MAX
 from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
 from replog.client.options import ClientOptions
 from replog.node.settings import NodeOptions
@@ -197,6 +198,7 @@ def _draw_host(
         turn_delay_s=draw.choice((0.0, 0.0, 0.0005)),
         apply_s=draw.choice((0.0, 0.0, 0.001, 0.015)),
         cut_rate=draw.choice((0.0, 0.1)),
+        step_max=scheduler.stream(f"step {node}").choice((1, 1, 3, STEP_MAX)),  # 1 lets small slots be interrupted
         submit_s=draw.choice((0.0, 0.0, 0.0, 0.025)),
         hear_s=scheduler.stream(f"hearing {node}").choice((0.0, 0.0, 0.001)),
         durable_here_rate=draw.choice((0.0, 0.5)),

@@ -116,7 +116,7 @@ class WatchedApplier(Applier):
             founding_version=options.founding_version,
             code=code.fingerprint,
         )
-        self._pace.step_max = 1  # simulated slots contain few commands
+        self._pace.step_max = options.step_max
         self._unverified: deque[tuple[Slot, bytes]] = deque()
 
     def begin(self, slot: Slot, value: bytes) -> None:

@@ -62,7 +62,7 @@ from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.node.verification.verifier import Verifier, divergence_error
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
+from replog.paxos.effects import Effects, LogWrite, Notice, NoticeKind, Refusal
 from replog.paxos.membership import newest
 from replog.paxos.messages import AcceptedSlot, SnapshotChunk
 from replog.paxos.replica import Replica
@@ -238,6 +238,8 @@ class Driver:
         self._written: deque[Written] = deque()
         self._inbox: deque[Event] = deque()
         self._is_log_full = False
+        self._has_write_blocked = False
+        """Whether the last log write ran on the event loop, as the next one then probably will."""
         self._is_inside = False
         self.turn_ends_s = math.inf
         self.now_s: float = now_s
@@ -350,19 +352,36 @@ class Driver:
             self._execute(self.replica.take_effects())
 
     def _execute(self, effects: Effects) -> None:
-        """Carry out the Paxos core's output (messages, log writes, chosen slots) in the order that ``Effects``
-        requires.
+        """Carry out the Paxos core's output, in an order that ``Effects`` allows.
+
+        A log write starts first, so that the disk works while slots are applied. But if the leader's writes block the
+        event loop, nothing overlaps with them, so the leader first replies to the slots that are already chosen.
         """
-        if (write := effects.write) is not None:
-            is_leading = self.replica.is_leading
-            if is_leading and write.slots:
-                self.times.on_proposed(effects.ticket, write.slots)
-            may_wait = self.peer_sender.send_during_write(effects, is_leading=is_leading) or not is_leading
-            if self._log_port.write(effects.ticket, write, may_wait=may_wait):
-                self.peer_sender.release(effects.ticket)
-                self._written.append(Written(effects.ticket))
-        elif effects.send:
-            self.peer_sender.send(effects.send)
+        if effects.write is None:
+            if effects.send:
+                self.peer_sender.send(effects.send)
+            self._serve(effects)
+            return
+        is_leading = self.replica.is_leading
+        if is_leading and effects.write.slots:
+            self.times.on_proposed(effects.ticket, effects.write.slots)
+        may_wait = self.peer_sender.send_during_write(effects, is_leading=is_leading) or not is_leading
+        if is_leading and self._has_write_blocked and effects.release and not effects.notices:
+            self._serve(effects)
+            self.clients.send()
+            self._write(effects.ticket, effects.write, may_wait)
+        else:
+            self._write(effects.ticket, effects.write, may_wait)
+            self._serve(effects)
+
+    def _write(self, ticket: int, write: LogWrite, may_wait: bool) -> None:
+        self._has_write_blocked = self._log_port.write(ticket, write, may_wait=may_wait)
+        if self._has_write_blocked:
+            self.peer_sender.release(ticket)
+            self._written.append(Written(ticket))
+
+    def _serve(self, effects: Effects) -> None:
+        """Carry out the effects that do not depend on the log write: apply slots, answer reads and help peers."""
         if effects.reads:  # must precede the STEPPED_DOWN notice, which rejects waiting reads
             self.clients.reads.on_confirmed(effects.reads, self.now_s)
             self.watchers.on_confirmed(effects.reads)

@@ -26,7 +26,7 @@ from replog.node.interface.events import (
 )
 from replog.node.interface.state_store_jobs import BeginInstall, PrepareInstall, ReadChunk, StoreChunk
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
-from replog.paxos.effects import ReceivedChunk
+from replog.paxos.effects import LogWrite, ReceivedChunk
 from replog.paxos.messages import (
     AcceptedSlot,
     Confirm,
@@ -561,3 +561,25 @@ def test_a_received_state_that_the_log_has_overtaken_is_not_installed() -> None:
     cluster.until(lambda: len(asked(Heartbeat)) > 2)
     hear_how_it_is(N3, 0, 7)
     assert (asked(FetchSnapshot), asked(LearnRequest)) == ([N2], [N3])
+
+
+def test_a_leader_whose_writes_block_replies_before_it_writes_the_next_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The reply to a chosen slot must not wait for the fsync of a later one."""
+    cluster = Drivers(thrift_s=0.0)
+    leader = cluster.leader()
+    leader.submit(b"a")
+    leader.turn()
+    for node in cluster.nodes:
+        if node is not leader:
+            node.turn()
+    replies_at_write: list[int] = []
+    write = leader.log.write
+
+    def count_replies(writes: list[LogWrite]) -> None:
+        replies_at_write.append(len(leader.heard(Replies)))
+        write(writes)
+
+    monkeypatch.setattr(leader.log, "write", count_replies)
+    leader.submit(b"b")
+    leader.turn()
+    assert replies_at_write == [1]

@@ -575,6 +575,10 @@ class Replica:
         """Queue a client's encoded commands for the log, or return why they are refused and will not be applied."""
         return self._waiting.submit(submission, frees_room=frees_room)
 
+    def delay_next_batch(self, until_s: float) -> None:
+        """Hold the next batch until ``until_s`` or ``end_batch_delay``, because an entry for it is expected soon."""
+        self._waiting.not_before_s = until_s
+
     def end_batch_delay(self) -> None:
         """Propose the queued submissions without waiting for more to arrive."""
         self._waiting.is_urgent = bool(self._waiting.queue)

@@ -365,6 +365,8 @@ class Driver:
         is_leading = self.replica.is_leading
         if is_leading and effects.write.slots:
             self.times.on_proposed(effects.ticket, effects.write.slots)
+            if self.verifier.is_guarding:
+                self.verifier.on_proposed(effects.write.slots, self.now_s)
         may_wait = self.peer_sender.send_during_write(effects, is_leading=is_leading) or not is_leading
         if is_leading and self._has_write_blocked and effects.release and not effects.notices:
             self._serve(effects)

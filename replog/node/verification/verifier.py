@@ -36,6 +36,8 @@ from replog.paxos.replication.proposer import Role
 from .certifier import Certifier, Send
 from .divergence_recovery import Recovery
 
+CERTIFICATE_WAIT_S: Final = 0.005
+"""How long a batch of commands may wait for the certificate of the previous batch."""
 _AT_ONCE: Final = -math.inf
 
 
@@ -97,7 +99,7 @@ class Verifier:
         self._is_watching = False
         """Whether each applied slot calls for a ``step``."""
         self.is_guarding = False
-        """Whether this node leads while replies are guarded, so that the driver must call ``on_chosen``."""
+        """Whether this node leads while replies are guarded. The driver then reports proposed and chosen slots."""
         self.wants_batch = False
         """Whether an entry waits to join a batch, so that ``step`` is also due once the core has a submission."""
         self.due_s = _AT_ONCE if self.code else math.inf
@@ -133,6 +135,14 @@ class Verifier:
         if self._certifier is not None:
             self._certifier.on_peer_opened(peer, now_s)
             self.wake()
+
+    def on_proposed(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
+        """Make the next batch wait for the certificate of the slots just proposed, unless they need none.
+
+        Otherwise the certificate would miss that batch, and each reply would take three commits instead of two.
+        """
+        if not holds_only_verification(records[-1].value):
+            self._replica.delay_next_batch(now_s + CERTIFICATE_WAIT_S)
 
     def on_chosen(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
         """Ask for digests before this leader applies newly chosen slots, unless they hold only certificates."""

@@ -37,6 +37,8 @@ class Batcher:
         """The disk is nearly full: new commands are refused."""
         self.is_urgent = False
         """Whether the next batch must not be held. It then says nothing about the clients' usual batch size."""
+        self.not_before_s = 0.0
+        """Until this time, the next batch is held whatever its size, unless it is urgent or fills a slot."""
         self._recent = 0.0
         self.held_until_s: float | None = None
         """When the wait of the held batch ends, or None if no batch is held."""
@@ -74,7 +76,12 @@ class Batcher:
 
     def is_batch_ready(self, now_s: float) -> bool:
         """Return whether to propose a batch now. If not, call again after more submissions, or at ``held_until_s``."""
-        count, hold_s = len(self.queue), 0.0 if self.is_urgent else self._options.hold_s
+        if self.is_urgent:
+            return True
+        count, hold_s = len(self.queue), self._options.hold_s
+        if now_s < self.not_before_s and not self._exceeds_one_batch():
+            self.held_until_s = self.not_before_s
+            return False
         if not hold_s or count >= int(self._recent * _SMALL) or self._bytes >= _LARGE_BYTES:
             return True
         if self.held_until_s is None:
@@ -89,18 +96,20 @@ class Batcher:
     def next_batch(self) -> list[bytes]:
         """Remove and return the oldest submissions that fit in one batch, at least one."""
         assert self.queue, self._bytes
-        queue, options = self.queue, self._options
-        if len(queue) <= options.batch_submissions_max and self._bytes <= options.batch_bytes_max:
-            submissions, self._bytes = list(queue), 0
-            queue.clear()
-        else:
+        if self._exceeds_one_batch():
             submissions = self._take_full_batch()
+        else:
+            submissions, self._bytes = list(self.queue), 0
+            self.queue.clear()
         if self.is_urgent:
             self.is_urgent = False
         else:
             self._recent = max(len(submissions), self._recent + (len(submissions) - self._recent) / _RECENT)
-        self.held_until_s = None
+        self.held_until_s, self.not_before_s = None, 0.0
         return submissions
+
+    def _exceeds_one_batch(self) -> bool:
+        return len(self.queue) > self._options.batch_submissions_max or self._bytes > self._options.batch_bytes_max
 
     def _take_full_batch(self) -> list[bytes]:
         queue, options = self.queue, self._options
@@ -119,7 +128,7 @@ class Batcher:
         self._bytes = 0
         self.is_open = False
         self._recent = 0.0
-        self.held_until_s = None
+        self.held_until_s, self.not_before_s = None, 0.0
         return dropped
 
     def check_invariants(self) -> None:

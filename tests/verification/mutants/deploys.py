@@ -53,6 +53,12 @@ MUTANTS = (
         "        if True:\n",
     ),
     _mutant(
+        "V3: the next batch leaves without the certificate of the previous one",
+        VERIFIER,
+        "self._replica.delay_next_batch(now_s + CERTIFICATE_WAIT_S)",
+        "pass",
+    ),
+    _mutant(
         "V3: a read of unverified state is answered at once",
         READS,
         "        if response.applied_through <= self._position.verified_through:\n",

@@ -117,3 +117,24 @@ def test_the_core_asks_to_be_called_when_a_held_batch_has_waited_long_enough() -
     assert effects.write is not None
     assert effects.deadline_s > trio.now_s + HOLD_S
     assert replica.statistics().batches_held == 1
+
+
+def test_a_delayed_batch_waits_whatever_its_size_until_it_is_urgent_or_its_time_has_come() -> None:
+    role = waiting(1)
+    role.not_before_s = 5.005
+    add(role, 10)
+    assert not role.is_batch_ready(5.0)
+    assert role.held_until_s == 5.005
+    assert role.is_batch_ready(5.005)
+    role.is_urgent = True
+    assert role.is_batch_ready(5.0)
+    role.next_batch()
+    add(role, 10)
+    assert role.is_batch_ready(5.0)
+
+
+def test_a_batch_that_fills_a_slot_is_not_delayed() -> None:
+    role = waiting(1)
+    role.not_before_s = 5.005
+    add(role, PaxosOptions().batch_submissions_max + 1)
+    assert role.is_batch_ready(5.0)

@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
 
 import anyio
 import trio
@@ -42,7 +44,7 @@ class NodeThread:
         self.ended = anyio.Event()
         self.error: BaseException | None = None
         """The exception that ``main`` raised."""
-        LoopThread("replog replica", self._thread_main)
+        LoopThread("replog replica", partial(copy_context().run, self._thread_main))  # structlog binds variables there
 
     async def stop(self) -> None:
         """Cancel ``main``, and wait until it has ended, even if the caller is cancelled."""

@@ -13,6 +13,7 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
 
@@ -106,6 +107,7 @@ class Node:
         self.log_store = log_store
         self.state_store = state_store
         self._reactor = trio_reactor()
+        self._context = copy_context()  # for turns, so that their log events have the program's bound variables
         self._is_turn_scheduled = True  # the first turn waits for ``run``
         self._alarm = Alarm(self._on_alarm)
         self._failure: BaseException | None = None
@@ -338,11 +340,11 @@ class Node:
     def put_and_run_turn(self, event: Event) -> None:
         """Queue an event and run a driver iteration immediately."""
         self._driver_input.put(event)
-        self.guarded(self._turn)
+        self.turn()
 
     def turn(self) -> None:
         """Run one driver iteration, which processes the queued events and sends the replies."""
-        self.guarded(self._turn)
+        self._context.run(self.guarded, self._turn)
 
     def _turn(self) -> None:
         driver, now_s = self.driver, self._clock()
@@ -374,7 +376,7 @@ class Node:
     def _take_scheduled_turn(self) -> None:
         self._is_turn_scheduled = False
         if self.driver.is_due and not self._cancel_scope.cancel_called:
-            self.guarded(self._turn)
+            self.turn()
 
     def is_full(self) -> bool:
         """Return whether the state store has run out of space."""

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import structlog
 import trio
 
 import replog
@@ -66,6 +67,18 @@ async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path
             depths = [offline(b"depth")[0]]
             depths += [(await node.submit(b"depth", timeout=DEADLINE_S)).reply for node in (replica, client)]
     assert depths == [depths[0]] * 3
+
+
+async def test_a_replica_logs_with_the_programs_bound_variables(tmp_path: Path, unused_ports: list[int]) -> None:
+    """Both from a turn and from one of its tasks."""
+    config = formatted(tmp_path, 1, unused_ports[:1])
+    with (
+        structlog.contextvars.bound_contextvars(service="shop"),
+        structlog.testing.capture_logs([structlog.contextvars.merge_contextvars]) as lines,
+    ):
+        async with replog.open_replica(config, Ledger()) as replica:
+            await replica.submit(b"a", timeout=DEADLINE_S)
+    assert {"became_leader", "stopped"} <= {line["event"] for line in lines if line.get("service") == "shop"}
 
 
 async def test_results_and_errors_of_commands_return_to_the_loop() -> None:

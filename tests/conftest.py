@@ -6,7 +6,7 @@ import hypothesis
 import pytest
 
 from tests import isolation, loop_clock
-from tests.system.faults.families import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
+from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
 

@@ -68,7 +68,7 @@ def file_name(block: Block) -> str:
     """Return the file name in the block's first line. Raise ``ValueError`` if there is none."""
     found = re.match(r"# ([\w./-]+)$", block.text, re.MULTILINE)
     if found is None:
-        raise ValueError(f"line {block.line}: a {block.kind} block begins with `# NAME`")
+        raise ValueError(f"line {block.line}: a {block.kind} block must begin with `# NAME`")
     return found[1]
 
 
@@ -136,7 +136,7 @@ class Lesson:
                 for line in block.text.splitlines():
                     assert line.partition("#")[0].strip() in ("pip install .", *(f"make {x}" for x in targets)), line
             case _:
-                raise AssertionError(f"line {block.line}: what is a block of kind {block.kind!r}?")
+                raise AssertionError(f"line {block.line}: unknown kind of block {block.kind!r}")
 
     def _write(self, block: Block) -> None:
         name = file_name(block)

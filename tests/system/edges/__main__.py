@@ -18,9 +18,9 @@ from replog.cli_kit import print_line
 from replog.cli_kit.console import shown
 from replog.local_cluster import local_cluster
 
+from .fork_server import WarmStart
 from .rows import Row, every_row
 from .stage import TIMEOUT_S, Ended, run_row, template
-from .warm import WarmStart
 
 
 def main() -> int:

@@ -18,8 +18,8 @@ import attrs
 from replog.cli_kit import ExitCode
 from replog.storage.datadir.create import format_directory
 
+from .fork_server import WarmStart
 from .rows import Row
-from .warm import WarmStart
 
 MODULES = {"replog": "replog", "shop": "shop_sm", "bench": "bench"}
 TIMEOUT_S = 300

@@ -250,12 +250,12 @@ async def sessions(folder: Path, count: int = SESSIONS) -> tuple[int, bool]:
 
 
 MEASUREMENTS: dict[str, Callable[[Path], Any]] = {
-    f"idle: clients let in at each node, of {IDLE:,}, soft limit {FILES:,}": lambda folder: idle(folder, hard=None),
-    f"hard: clients let in at each node, of {IDLE:,}, hard limit {FILES:,}": lambda folder: idle(folder, hard=FILES),
+    f"idle: clients accepted by each node, of {IDLE:,}, soft limit {FILES:,}": lambda folder: idle(folder, hard=None),
+    f"hard: clients accepted by each node, of {IDLE:,}, hard limit {FILES:,}": lambda folder: idle(folder, hard=FILES),
     f"probes: lines logged by each node of {PROBES:,} connections": probes,
-    f"unread: most memory of a node, {UNREAD} clients that do not read {ANSWER_BYTES:,} bytes each": unread,
-    f"begun: most memory of a node, {BEGUN} links inside a frame of {FRAME_BYTES:,} bytes": begun,
-    f"sessions open after one client opened {SESSIONS:,}, and whether another's goes on": sessions,
+    f"unread: peak memory of a node, {UNREAD} clients that do not read {ANSWER_BYTES:,} bytes each": unread,
+    f"begun: peak memory of a node, {BEGUN} connections inside a frame of {FRAME_BYTES:,} bytes": begun,
+    f"sessions open after one client opened {SESSIONS:,}, and whether another survives": sessions,
 }
 
 

@@ -84,8 +84,8 @@ async def measure(network: Network, folder: Path, links: int, cuts: int, seconds
         await trio.sleep(APART_S)
         found = [await lose(cluster, network, *pair) for pair in islice(cycle(combinations(network.numbers, 2)), links)]
         if found:
-            told("a dead link is noticed", [noticed_s for noticed_s, _ in found])
-            told("a dead link is made anew", [connected_s for _, connected_s in found])
+            told("dead connection detected", [noticed_s for noticed_s, _ in found])
+            told("dead connection replaced", [connected_s for _, connected_s in found])
         for what, begin in (("nodes", network.isolate), ("nodes and client", network.cut_off)):
             waits_s = []
             for number in range(1, cuts + 1):

@@ -31,7 +31,7 @@ def cost_ms(look: Callable[[], object]) -> float:
 
 
 def show(node: Node, what: str) -> None:
-    """One line of the table."""
+    """Print one line of the table."""
     parts = (lambda: metrics(node), lambda: told(node, ""), lambda: told(node, "history"))
     print(f"| {what} | {' | '.join(f'{cost_ms(part):.2f} ms' for part in parts)} |", flush=True)
 

@@ -36,14 +36,14 @@ DEADLINE_S = 120.0
 
 @attrs.frozen
 class Counted:
-    """The shop at one slot, and all its money."""
+    """The shop's totals at one slot."""
 
     slot: int
     totals: Totals
 
 
 async def replog(*words: object) -> dict[str, Any]:
-    """What a command prints for programs."""
+    """Run a command, and return its JSON output."""
     command = [sys.executable, "-m", "replog", *map(str, words), "--json"]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
@@ -53,7 +53,7 @@ async def replog(*words: object) -> dict[str, Any]:
 
 @asynccontextmanager
 async def archived(cluster: LocalCluster, folder: Path) -> AsyncIterator[None]:
-    """The log is written down while the block lasts, to its end."""
+    """Archive the log during the block, up to its last slot."""
     words = ["archive", folder, "--endpoints", ",".join(cluster.endpoints), "--every", "1"]
     process = await trio.lowlevel.open_process(
         [sys.executable, "-m", "replog", *map(str, words)], stdout=subprocess.DEVNULL
@@ -70,7 +70,7 @@ async def archived(cluster: LocalCluster, folder: Path) -> AsyncIterator[None]:
 
 
 async def count(cluster: LocalCluster) -> Counted:
-    """At whatever slot the answer was given."""
+    """Read the shop's totals, with the slot at which they were read."""
     async with connect(cluster.endpoints) as client:
         answer = await client.read(encode_query(TotalsQuery()))
         totals = decode_answer(answer.reply)
@@ -79,7 +79,7 @@ async def count(cluster: LocalCluster) -> Counted:
 
 
 class Customers:
-    """They place the orders of the sample, and then the same again, until the block ends."""
+    """Places the sample's orders repeatedly until the block ends."""
 
     def __init__(self, cluster: LocalCluster, orders: int | None) -> None:
         self._cluster = cluster
@@ -90,7 +90,7 @@ class Customers:
 
     @property
     def placed(self) -> int:
-        """Orders so far."""
+        """The number of orders placed so far."""
         return self._before + self._progress.done
 
     def _watch(self, now: Progress) -> None:
@@ -104,7 +104,7 @@ class Customers:
                 self._before, self._progress = self.placed, Progress(0)
 
     async def go_on(self) -> None:
-        """Until a third of the sample more is placed."""
+        """Wait until another third of the sample is placed."""
         goal = self.placed + len(self._purchases) // 3
         with trio.fail_after(DEADLINE_S):
             while self.placed < goal:  # noqa: ASYNC110 - told by a callback a thousand times a second
@@ -112,30 +112,29 @@ class Customers:
 
 
 async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str], None] = lambda _text: None) -> Counted:
-    """Returns what was counted; raises ``AssertionError`` if the restored shop differs by a cent.
+    """Run the drill and return the totals. Raise ``AssertionError`` if the restored shop differs.
 
-    Parameters
-    ----------
-    folder: where all of it happens.
-    orders: how many of the sample are placed; None: all.
-    say: told each step.
+    Args:
+        folder: The working directory.
+        orders: How many orders of the sample to place, or None for all.
+        say: Called with a description of each step.
     """
     async with local_cluster(state_machine=MACHINE, data_dir=folder / "shop") as cluster:
         customers = Customers(cluster, orders)
         async with archived(cluster, folder / "archive"), trio.open_nursery() as nursery:
             nursery.start_soon(customers.buy)
             await customers.go_on()
-            say(f"{customers.placed:,} orders are placed, and more come: taking a backup")
+            say(f"{customers.placed:,} orders placed so far; taking a backup")
             backup = await replog("backup", "create", folder, "--endpoints", ",".join(cluster.endpoints))
             await customers.go_on()
             expected = await count(cluster)
-            say(f"counted the money at slot {expected.slot:,}; the backup stands at {backup['slot']:,}")
+            say(f"counted the money at slot {expected.slot:,}; the backup is at slot {backup['slot']:,}")
             await customers.go_on()
             nursery.cancel_scope.cancel()
         later = await count(cluster)
     shutil.rmtree(folder / "shop")
     say(f"{customers.placed:,} orders are placed, and every data directory is destroyed")
-    assert later.totals != expected.totals, "nothing happened behind the moment that is restored"
+    assert later.totals != expected.totals, "no order was placed after the restored time"
 
     words = ["--member", "n1=127.0.0.1:7101", "--archive", folder / "archive", "--state-machine", MACHINE]
     new = folder / "new"
@@ -156,7 +155,7 @@ async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str],
 
 
 def main() -> None:
-    """The whole sample."""
+    """Run the drill with the whole sample."""
     with tempfile.TemporaryDirectory(prefix="replog-drill-", dir="/var/tmp") as folder:
         counted = trio.run(lambda: drill(Path(folder), say=print))
     for row in counted.totals.currencies:

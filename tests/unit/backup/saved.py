@@ -27,7 +27,7 @@ KEY = session_key(b"s" * 16)
 
 
 class Life:
-    """One replica's log and state; a slot a call, a second of log time each."""
+    """One replica's log and state. Each call applies one slot and advances log time by a second."""
 
     def __init__(self, folder: Path, began_later_ms: int = 0) -> None:
         self._began_ms = MADE_AT_MS + began_later_ms
@@ -37,7 +37,7 @@ class Life:
         self.session = 0
 
     def slot(self, *submissions: Commands | OpenSession, time_ms: int | None = None) -> list[object]:
-        """What was told."""
+        """Apply one slot, and return its replies."""
         slot = Slot(self.applier.applied_through + 1)
         now_ms = self._began_ms + len(self.log) * SECOND_MS if time_ms is None else time_ms
         self.log[slot] = encode_value(Batch(now_ms, [msgspec.msgpack.encode(one) for one in submissions]))
@@ -50,7 +50,7 @@ class Life:
         return self.session
 
     def commands(self, first: int, *payloads: bytes) -> Commands:
-        """Nothing is ever acknowledged, so every reply is kept."""
+        """Build a submission that acknowledges no reply, so that every reply stays cached."""
         return Commands(self.session, first, 1, list(payloads), KEY)
 
     def flush(self) -> None:
@@ -59,12 +59,12 @@ class Life:
         self.applier.end_flush()
 
     def restart(self) -> None:
-        """As a new process does, from what is durable."""
+        """Restart from the durable state, as a new process would."""
         self.applier = Applier(Ledger(), self.store)
 
 
 def lived(folder: Path, commands: int = 3, began_later_ms: int = 0) -> Life:
-    """A session with some commands, a slot each."""
+    """Open a session and apply some commands, one per slot."""
     life = Life(folder, began_later_ms)
     life.open()
     for number in range(1, commands + 1):
@@ -75,7 +75,7 @@ def lived(folder: Path, commands: int = 3, began_later_ms: int = 0) -> Life:
 def save(
     life: Life, path: Path, *, made_at_ms: int = MADE_AT_MS, change: Callable[[bytes], bytes] = bytes
 ) -> BackupFacts:
-    """A backup of what a life has come to."""
+    """Write a backup of the replica's state."""
     life.flush()
     snapshot = life.store.open_snapshot()
     writer = BackupWriter(path.with_name(path.name + ".partial"))

@@ -15,7 +15,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.storage.datadir.layout import open_directory
 from replog.storage.state.backup_file import BackupFile
 
-from .killing import killed_at_each_step
+from .interruption import killed_at_each_step
 from .saved import lived, save
 
 

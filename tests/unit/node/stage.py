@@ -1,7 +1,7 @@
-"""Nodes of one cluster in one trio program: real loopback sockets, disks that are memory.
+"""The nodes of one cluster in one trio program, with real loopback sockets and in-memory disks.
 
-A member outlives its node: ``crash`` ends the node as a failure would and takes the disks back to what was durable,
-``start`` makes a new node on them.
+A member outlives its node. ``crash`` stops the node and discards its unsynced writes, and ``start`` creates a new node
+on the same disks.
 """
 
 from __future__ import annotations
@@ -227,10 +227,10 @@ async def stage(
     tls: Path | None = None,
     tls_mode: str = "required",
 ) -> AsyncIterator[Stage]:
-    """A cluster that lives as long as the block; its nodes end with it, and whatever a node raised is checked.
+    """Run a cluster during the block. Afterwards stop its nodes, and check the exceptions that they raised.
 
-    ``newcomers``: so many more nodes, which know where the founders are and nobody knows of; they are not started.
-    ``tls``: an authority's folder, with certificates of all of them and of the client ``ops``.
+    ``newcomers`` adds that many non-members, which know the founders' addresses and are not started. ``tls`` is a CA
+    directory with certificates for all nodes and for the client ``ops``.
     """
     numbers = [NodeId(number) for number in range(1, count + newcomers + 1)]
     ports = dict(zip(numbers, free_ports(len(numbers)), strict=True))

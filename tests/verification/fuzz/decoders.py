@@ -164,7 +164,7 @@ def feed(decoder: Decoder, inputs: int, seed: int) -> int:
         except errors:
             pass
         except Exception as error:
-            raise AssertionError(f"{decoder.name}: {type(error).__name__} comes of {bytes(data).hex()}") from error
+            raise AssertionError(f"{decoder.name}: {type(error).__name__} on the input {bytes(data).hex()}") from error
     return sound
 
 
@@ -185,7 +185,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.verification.fuzz.decoders", description=__doc__)
     parser.add_argument("--inputs", type=int, default=INPUTS, help="for each decoder")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
-    parser.add_argument("--only", default="", help="decoders whose name holds this")
+    parser.add_argument("--only", default="", help="only decoders whose name contains this")
     words = parser.parse_args()
     faulthandler.enable()
     print(f"{words.inputs:,} inputs each, --seed {words.seed}")

@@ -16,7 +16,7 @@ from .planting import ROOT, UNCHECKED, Change, Mutant
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name.replace(" ", "-"))
 def test_every_change_fits_exactly_once_and_still_parses(mutant: Mutant) -> None:
-    """A bug that no longer applies would be caught by nobody and count as caught; whoever is to notice is there."""
+    """A mutant whose text no longer matches would test nothing. The tests that it names must exist."""
     texts: dict[str, str] = {}
     for change in mutant.changes:
         text = texts.setdefault(change.path, (ROOT / "replog" / change.path).read_text())
@@ -28,12 +28,12 @@ def test_every_change_fits_exactly_once_and_still_parses(mutant: Mutant) -> None
 
 
 def test_there_are_enough_and_all_have_their_own_name() -> None:
-    """At least 24 bugs, each told apart by its name."""
+    """There are at least 24 mutants, and their names are unique."""
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS) >= 24
 
 
 def test_a_run_that_was_stopped_by_a_full_disk_goes_on(tmp_path: Path) -> None:
-    """Of its verdicts those count that are whole."""
+    """Complete verdicts are reused, and truncated ones are skipped."""
     kept = Kept("program", Verdict("bug", "core", 0, "", None, "", "", 7, True, "", 1.0))
     line = msgspec.json.encode(kept) + b"\n"
     path = tmp_path / "kept"
@@ -42,7 +42,7 @@ def test_a_run_that_was_stopped_by_a_full_disk_goes_on(tmp_path: Path) -> None:
 
 
 def test_the_cores_own_checks_can_be_switched_off() -> None:
-    """Else it is the core that notices its bugs, and nobody outside."""
+    """Otherwise the core's assertions would catch the mutants, instead of an outside check."""
     assert (ROOT / "replog" / UNCHECKED.path).read_text().count(UNCHECKED.old) == 1
 
 
@@ -56,7 +56,7 @@ def test_the_cores_own_checks_can_be_switched_off() -> None:
     ],
 )
 def test_a_witness_fails_with_the_bug_and_only_with_it(tmp_path: Path, holds: str, first: str, is_caught: bool) -> None:
-    """Whoever is said to have caught it before: none is who always fails, never does, or only misses a name."""
+    """A test is no witness if it always fails, never fails, or fails only on a missing name."""
     (tmp_path / "replog").mkdir()
     (tmp_path / "replog/__init__.py").write_text("QUORUM = 2\n")
     (tmp_path / "test_quorum.py").write_text(f"from replog import QUORUM\ndef test_it(): assert {holds}\n")

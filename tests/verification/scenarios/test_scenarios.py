@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from .story import tell
+from .scenario_file import tell
 
 STORIES = sorted(Path(__file__).parent.glob("*.txt"))
 PITFALLS = range(1, 24)
@@ -15,7 +15,7 @@ PITFALLS = range(1, 24)
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_the_story_ends_as_it_is_written(path: Path, request: pytest.FixtureRequest) -> None:
-    """What the real core says and does is what the file tells, line by line."""
+    """The real core produces the file's recorded output, line by line."""
     text = path.read_text()
     told = tell(text)
     if request.config.getoption("--rewrite"):
@@ -25,7 +25,7 @@ def test_the_story_ends_as_it_is_written(path: Path, request: pytest.FixtureRequ
 
 
 def test_there_are_thirty_and_every_pitfall_has_one() -> None:
-    """The numbered mistakes others made are told one by one."""
+    """Each numbered pitfall has a scenario."""
     told = {
         int(number)
         for path in STORIES

@@ -1,4 +1,4 @@
-"""Measure repeated failovers: ``python -m tests.system.processes.kills_in_a_row [KILLS]``.
+"""Measure repeated failovers: ``python -m tests.system.processes.repeated_failover [KILLS]``.
 
 64 callers share one client. Each leader is killed with SIGKILL under load and restarted, and the next is killed shortly
 afterwards. The output is the longest gap between replies, for each kill and overall.

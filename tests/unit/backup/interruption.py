@@ -9,13 +9,14 @@ from itertools import count
 from pathlib import Path
 
 STEPS = frozenset({"open", "os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.truncate"})
-"""What Python tells an audit hook before it asks the system for it."""
+"""The audit events that Python raises before a file system call."""
 _KILLED = 77
 
 
 def killed_at_each_step(work: Callable[[], object], folder: Path) -> Iterator[int]:
-    """Run ``work`` in a child that is gone just before its first step in ``folder``, then before its second; the last
-    child comes to the end, and is not given."""
+    """Run ``work`` in a child that exits before its first step in ``folder``, then before its second, and so on. The
+    last child completes, and is not yielded.
+    """
     for step in count(1):
         child = os.fork()
         if not child:

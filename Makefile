@@ -13,7 +13,7 @@ help:  ## list the targets
 env: $(STAMP)  ## create .venv, with every package pinned by version and hash
 
 $(STAMP): constraints.txt pyproject.toml
-	$(PYTHON) -m venv .venv
+	test -x $(BIN)/pip || $(PYTHON) -m venv .venv
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints.txt
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	touch $(STAMP)

@@ -189,7 +189,7 @@ def value_of(field: str, cell: str, reader: Reader) -> object:
 def read_lines(row: Row, currency: str, reader: Reader) -> list[ImportedLine]:
     """Read a row as one line, or as two that are a cent apart if its total does not divide by its quantity."""
     name = reader.name(row.get("product_name", ""))
-    sku = read_id("sku", row.get("sku", "")) or (name and derived_id(name))
+    sku = reader.sku(row.get("sku", "")) or (name and derived_id(name))
     if not sku:
         raise ValueError("sku is empty")
     quantity = reader.notation.count("quantity", row["quantity"])

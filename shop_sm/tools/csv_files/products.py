@@ -22,7 +22,7 @@ from shop_sm.model.validation import check_imported_product
 from .notation import DAY_MS
 from .reader import Options, Reader
 from .table import Format, Row, open_table
-from .text_cells import derived_id, escaped, read_choice, read_id, read_text, with_digest
+from .text_cells import derived_id, escaped, read_choice, read_text, with_digest
 
 Rows = list[tuple[int, Row]]
 
@@ -127,7 +127,7 @@ def read_products(path: Path, options: Options) -> ProductFile:
 
 
 def read_product(row: Row, reader: Reader) -> FileProduct:
-    sku, name, currency = read_id("sku", row["sku"]), reader.name(row["name"]), reader.currency(row)
+    sku, name, currency = reader.sku(row["sku"]), reader.name(row["name"]), reader.currency(row)
     if not (sku and name):
         raise ValueError(f"{'name' if sku else 'sku'} is empty; if this is a row of totals or units, delete it")
     price_minor = reader.money(row, "price", currency)

@@ -8,13 +8,13 @@ from decimal import Decimal
 
 import attrs
 
-from shop_sm.limits import NAME_BYTES_MAX
+from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
 from shop_sm.model.currencies import DECIMALS
 
 from .findings import FileError, Findings
 from .notation import Notation
 from .table import Row, Table
-from .text_cells import read_text, shortened
+from .text_cells import read_id, read_text, shortened, with_digest
 
 DEFAULT_CURRENCY = "USD"
 
@@ -87,6 +87,13 @@ class Reader:
         if whole != minor:
             self.note("an amount has more decimals than its currency, and is rounded")
         return whole
+
+    def sku(self, cell: str) -> str:
+        sku = read_id("sku", cell)
+        if len(sku) > IDENTIFIER_CHARS_MAX:
+            self.note(f"the SKU is shortened to {IDENTIFIER_CHARS_MAX} characters, the last of which are a digest")
+            return with_digest(sku, sku)
+        return sku
 
     def name(self, cell: str) -> str:
         name = read_text(cell)

@@ -183,6 +183,13 @@ def test_shopify_products(run_import: Import, shop: Shop) -> None:
     ]
 
 
+def test_long_skus_stay_distinct_and_match_between_products_and_orders(run_import: Import, shop: Shop) -> None:
+    long = "Frame " * 11
+    assert "shortened" in run_import("product", f"sku,name,price\n{long}S,Frame,1\n{long}L,Frame,1\n").err
+    run_import("order", f"order,date,sku,qty,price\n1,2026-01-01,{long}S,1,1\n")
+    assert set(exported(shop, "order", "sku")) < set(exported(shop, "product", "sku"))
+
+
 def test_woocommerce_products(run_import: Import, shop: Shop) -> None:
     done = run_import("product", WOOCOMMERCE)
     assert "line 3: no stock figure" in done.err

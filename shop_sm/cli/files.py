@@ -6,7 +6,7 @@ import csv
 import io
 import sys
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
@@ -177,11 +177,10 @@ async def writing(sender: Sender) -> AsyncIterator[None]:
     """Check that the shop accepts imports, and tell the user how to go on if the block is interrupted."""
     if not await sender.retried(sender.shop.has_version_2):
         raise Refused(f"nothing was imported: {NeedsUpgrade(2)}.")
-    try:
+    with ExitStack() as on_error:
+        on_error.callback(note, "part of the file may have been imported; run the command again to import the rest")
         yield
-    except BaseException:
-        note("part of the file may have been imported; run the same command again to import the rest")
-        raise
+        on_error.pop_all()
 
 
 def export_product(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0) -> int:

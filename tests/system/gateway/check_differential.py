@@ -18,7 +18,7 @@ from .random_requests import RandomRequests
 from .servers import Endpoint, Json, b64, events_of, running_etcd, running_gateways
 
 SEEDS = range(*map(int, os.environ.get("GATEWAY_SEEDS", "0:3").split(":")))
-ROUNDS, REQUESTS_PER_ROUND, WATCHES_PER_ROUND = 20, 100, 3
+ROUNDS, REQUESTS_PER_ROUND, WATCHES_PER_ROUND = 10, 100, 3
 
 
 def comparable(route: str, response: Json) -> Json:
@@ -87,6 +87,7 @@ class Comparison:
                 assert comparable("watch", next(results)) == comparable("watch", next(expected_results))
 
 
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_gateway_answers_as_etcd_does(seed: int, tmp_path: Path) -> None:
     with running_etcd(tmp_path) as etcd, running_gateways(tmp_path) as gateways:

@@ -62,7 +62,7 @@ class Installation:
         subprocess.run([python, "-m", "venv", "--without-pip", folder / "venv"], check=True, umask=0o022)
         pins = ROOT / "constraints-patroni.txt"
         pip = [sys.executable, "-m", "pip", "--python", self.python, "install", "--quiet", "--no-compile"]
-        pip += ["--disable-pip-version-check", "--require-hashes"]
+        pip += ["--disable-pip-version-check", "--require-hashes", "--use-pep517"]
         build_pins = folder / "build.txt"  # python-etcd has no wheel, and pip would build it with any setuptools
         build_pins.write_text(re.findall(r"^setuptools==.*\n(?: +--hash.*\n)+", pins.read_text(), re.MULTILINE)[0])
         for requirements in (build_pins, pins):

@@ -49,7 +49,7 @@ SEEN_TERMS = ("seen_tax_ppm", "seen_shipping_minor", "seen_free_from_minor")
 async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
     """Render the merchant's dashboard, with one page of each list. The query string holds each list's cursor.
 
-    Sales, tax and shipping are shown for the requested currency, or else for the currency with the most orders.
+    Sales, tax and shipping are shown for the requested currency, or else for the main one.
     """
     to_ship = await view.ask(queries.StatusOrdersQuery(Status.PAID, view.cursor("to_ship"), SHOWN), answers.OrdersPage)
     low, more_low = await collect(partial(low_stock, view), view.query("low"), SHOWN)
@@ -77,10 +77,10 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
 
 
 def main_currency(totals: answers.Totals) -> str:
-    """Return the currency with the most orders or, in a new shop, one that has tax and shipping settings."""
-    if totals.currencies:
-        return max(totals.currencies, key=lambda one: one.orders).currency
-    return totals.terms[0].currency if totals.terms else "EUR"
+    """Return the currency with the most orders. One with settings comes first: others may be only imported history."""
+    orders = {one.currency: one.orders for one in totals.currencies}
+    candidates = [one.currency for one in totals.terms] or orders
+    return max(candidates, key=lambda currency: orders.get(currency, 0), default="EUR")
 
 
 def currency_in(form: dict[str, str]) -> str:

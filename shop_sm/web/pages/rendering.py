@@ -200,7 +200,9 @@ class View:
             return EMPTY_CART
         return await self.ask(queries.CartQuery("", lines), answers.CartAnswer, consistency="stale")
 
-    async def products(self, skus: set[str]) -> dict[str, answers.ProductAnswer]:
+    async def products(
+        self, skus: set[str], consistency: Consistency = "linearizable"
+    ) -> dict[str, answers.ProductAnswer]:
         """Fetch many products by SKU with few reads, since a page can show 50 orders of 100 lines each.
 
         The cart pricing query serves as the bulk lookup, because it returns the product of every line passed to it.
@@ -208,7 +210,8 @@ class View:
         found: dict[str, answers.ProductAnswer] = {}
         wanted = [Wanted(sku, 1) for sku in sorted(skus)]
         for start in range(0, len(wanted), LINES_MAX):
-            cart = await self.ask(queries.CartQuery("", wanted[start : start + LINES_MAX]), answers.CartAnswer)
+            query = queries.CartQuery("", wanted[start : start + LINES_MAX])
+            cart = await self.ask(query, answers.CartAnswer, consistency=consistency)
             found.update((line.product.sku, line.product) for line in cart.lines)
         return found
 
@@ -219,7 +222,7 @@ class View:
         if "cart" not in context:
             context["cart"] = await self.cart()
         notice = unquote(self.request.cookies.get(NOTICE, ""))
-        if notice and "x-requested-with" not in self.request.headers:  # the script loads a redirect's target twice
+        if notice and "x-requested-with" not in self.request.headers:  # the script's requests are not displayed
             self.cookies[NOTICE] = ""
         text = ENVIRONMENT.get_template(template).render(
             visitor=self.visitor,

@@ -182,7 +182,7 @@ async def change_cart(view: View) -> Response:
             raise problem_for(result)
     else:
         added = {sku for sku, quantity in wanted.items() if quantity}
-        if unknown := added - (await view.products(added)).keys():
+        if unknown := added - (await view.products(added, "stale")).keys():
             raise problem_for(UnknownSku(short(min(unknown))))
         lines = {line.sku: line.quantity for line in view.guest_cart()} | wanted
         view.keep_guest_cart([Wanted(sku, quantity) for sku, quantity in lines.items() if quantity])

@@ -4,6 +4,8 @@
 const PATIENCE_MS = 30000;
 const PAUSE_MS = 400;
 const REFRESH_MS = 2000;
+// The server keeps a success message until a request without this header has shown it.
+const HEADERS = { "X-Requested-With": "fetch" };
 
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 
@@ -25,7 +27,7 @@ async function send(form, button) {
   const until = Date.now() + PATIENCE_MS;
   for (;;) {
     try {
-      const answer = await fetch(form.action, { method: "POST", body: fields, headers: { "X-Requested-With": "fetch" } });
+      const answer = await fetch(form.action, { method: "POST", body: fields, headers: HEADERS });
       if (answer.status !== 503 && answer.status !== 504) return answer;
       if (Date.now() > until) return answer;
     } catch (error) {
@@ -80,7 +82,7 @@ async function refreshOrder() {
     const live = document.querySelector("[data-live]");
     if (!live || document.hidden) continue;
     try {
-      const answer = await fetch(location.href);
+      const answer = await fetch(location.href, { headers: HEADERS });
       if (!answer.ok) throw new Error(answer.status);
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       const fresh = page.querySelector("[data-live]") || page.querySelector("[data-was-live]");

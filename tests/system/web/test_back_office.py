@@ -134,6 +134,9 @@ async def test_imported_history_is_listed_but_not_packed_or_sold(town: Town) -> 
     shop.do(ImportOrder("#2001", "m-1", [apron, apron], "EUR", MARCH_MS, 600, Status.SHIPPED, discount_minor=200))
     shop.do(ImportOrder("2023/7?", "", [apron], "EUR", MARCH_MS, status=Status.PAID))
     shop.do(ImportOrder("C-3", "", [ImportedLine("A100", -1, 425)], "EUR", MARCH_MS))
+    for number in range(4):
+        shop.do(ImportOrder(f"usd-{number}", "", [apron], "USD", MARCH_MS))
+    assert (await merchant.get("/desk/products")).fields("/desk/products")["currency"] == "EUR"
     desk = await merchant.get("/desk")
     assert ("1 order to pack" in desk.words, "SKU APRON/S" in desk.words, "#2001" in desk.words) == (True, True, False)
     assert "apron" not in (await town.visit().get("/")).words
@@ -145,7 +148,7 @@ async def test_imported_history_is_listed_but_not_packed_or_sold(town: Town) -> 
     where = "/desk/orders/2023%2F7%3F"
     assert (await merchant.post(where, ship="yes", **desk.fields(where))).status == 303
     assert (await merchant.get("/api/orders/2023%2F7%3F")).json["status"] == "shipped"
-    assert sorted(await listed(merchant)) == ["#2001", "2023/7?", "C-3"]
+    assert sorted(await listed(merchant))[:3] == ["#2001", "2023/7?", "C-3"]
 
 
 @pytest.mark.parametrize("sku", ["JUG 01/W", "CRÈME-1", "50%25=a;b", "#1?/stock"])

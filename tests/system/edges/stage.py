@@ -46,7 +46,7 @@ def template(folder: Path) -> Path:
     (folder / "good.toml").write_text(f'data_dir = "{folder}/good"\n{settings}')
     (folder / "beside.toml").write_text(f'data_dir = "d"\n{settings}')
     (folder / "file").write_text("x\n")
-    (folder / "bom").write_bytes(b"\xef\xbb\xbfdata_dir = 'd'\n00001 1 19970101 1 11.77\n")
+    (folder / "bom").write_bytes(b"\xef\xbb\xbfdata_dir = 'd'\n00001 1 19970101 1 11.77\n00002 2 19970101 x\n")
     (folder / "utf16").write_bytes("data_dir = 'd'\n".encode("utf-16"))
     (folder / "zeros").write_bytes(bytes(100_000))
     (folder / "lines").write_bytes(b"\r\n" * 10_000)

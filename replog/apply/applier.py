@@ -292,18 +292,10 @@ class Applier:
         """
         decoded = self._decode(slot, value)
         run = SlotRun(slot, self._digest)
-        is_first, ledger = not self.log_time_ms, self._ledger
+        is_first = not self.log_time_ms
         if isinstance(decoded, Batch):
-            if ledger.is_checking:
-                run.recorded_writes = {}
-            if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
-                self._begin_timeline(value, max(self.log_time_ms, decoded.time_ms))
-            if decoded.time_ms > self.log_time_ms:
-                self.log_time_ms = decoded.time_ms
-            time_ms = self.log_time_ms
+            time_ms = self._begin_batch(decoded, value, run)
             sessions, loop, session_handler, pace = self._sessions, self._loop, self._session_handler, self._pace
-            sessions.expire(time_ms)
-            pace.begin_slot()
             if self.next_timer_ms is not None and self.next_timer_ms <= time_ms:
                 yield from self._timer_runner.fire_due(run, time_ms)
             for data in decoded.submissions:
@@ -365,18 +357,33 @@ class Applier:
             self._checkpoint = (slot if self.digest and not self.is_bare else BEFORE_LOG, self.digest)
         elif slot % self._sessions.options.digest_interval_slots == 0 and not self.is_bare:
             self._checkpoint = (slot, digest)
+        self._end_slot(run, is_first)
+
+    def _begin_batch(self, batch: Batch, encoded: bytes, run: SlotRun) -> int:
+        """Advance log time to a batch's timestamp, expire idle sessions, and return the log time."""
+        time_ms = batch.time_ms if batch.time_ms > self.log_time_ms else self.log_time_ms
+        if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
+            self._begin_timeline(encoded, time_ms)
+        if self._ledger.is_checking:
+            run.recorded_writes = {}
+        self.log_time_ms = time_ms
+        self._sessions.expire(time_ms)
+        self._pace.begin_slot()
+        return time_ms
+
+    def _end_slot(self, run: SlotRun, is_first: bool) -> None:
+        """Advance the applied and the verified position over a slot whose digest is closed."""
+        slot, ledger, digest = run.slot, self._ledger, self._digest
         if self.is_bare or (ledger.state is None and self.versions.cluster < CLUSTER_VERSION_10):
             self.verified_through = slot
         else:
-            verified = ledger.end_slot(
-                slot, self._digest.value, is_effective=self._digest.was_effective, is_first=is_first
-            )
+            verified = ledger.end_slot(slot, digest.value, is_effective=digest.was_effective, is_first=is_first)
             if ledger.refutation is None:
                 self.verified_through = verified
             if ledger.state is not self.code_state and run.recorded_writes is None:
                 self._history.clear()
             self.code_state, self.refutation = ledger.state, ledger.refutation
-        if self._digest.retained is not None:
+        if digest.retained is not None:
             self.feed.end_slot(slot, run.written_bytes)
         self.applied_through = slot
         self._outcomes = run.outcomes

@@ -527,7 +527,7 @@ class Replica:
                 self._handle_local()
             if self._acceptor.acks:
                 self._acceptor.send_acks()
-            if not outbox.after_write or self._pending_writes.queue or outbox.needs_write():  # P1
+            if not outbox.after_write or self._pending_writes.queue or outbox.needs_write:  # P1
                 return
             if not (own := outbox.take_own()):
                 return

@@ -56,7 +56,8 @@ class SubmissionQueue:
         self._replica = replica
         self._quota = quota
         self._submit = submit
-        self._queue: FairQueue[tuple[Caller, Submit, Submission, int]] = FairQueue()
+        self.queue: FairQueue[tuple[Caller, Submit, Submission, int]] = FairQueue()
+        """The submissions that are held back; read-only for callers."""
         self._round_cost = _ROUND_COST_FIRST
         self._left = 0 if is_founding() else self._round_cost
         """The cost that the current round may still spend."""
@@ -75,16 +76,16 @@ class SubmissionQueue:
         The core is given a limited amount of work at a time, called a round.
         """
         cost = len(message.submission) + _COMMAND_COST * count
-        if self._left > 0 and not self._queue.count:
+        if self._left > 0 and not self.queue.count:
             self._left -= cost
             self._submit(caller, message, submission)
         else:
-            self._queue.put(caller.tenant, (caller, message, submission, cost), cost)
+            self.queue.put(caller.tenant, (caller, message, submission, cost), cost)
             self._quota.add(caller.tenant, self._quota.weight(len(message.submission)))
 
     def is_due(self) -> bool:
-        """Return whether a queued submission can be passed to the core now."""
-        return self._queue.count > 0 and (self._left > 0 or self._is_core_free())
+        """Return whether a queued submission could be passed to the core now."""
+        return self._left > 0 or self._is_core_free()
 
     def _is_core_free(self) -> bool:
         replica = self._replica
@@ -102,16 +103,14 @@ class SubmissionQueue:
     def go_on(self, now_s: float) -> None:
         """Pass queued submissions to the Paxos core, up to the amount of work that it may get at a time (a round).
 
-        The allowance is renewed once the core has worked off the previous round.
+        The allowance is renewed once the core has worked off the previous round. The queue must not be empty.
         """
-        if not self._queue.count:
-            return
         if self._left <= 0:
             if not self._is_core_free():
                 self._held_since_s = now_s if self._held_since_s is None else self._held_since_s
                 return
             self._begin_round(now_s)
-        queue = self._queue
+        queue = self.queue
         while queue.count and self._left > 0:
             caller, message, submission, cost = queue.take()
             self._quota.add(caller.tenant, -self._quota.weight(len(message.submission)))
@@ -123,7 +122,7 @@ class SubmissionQueue:
 
     def _begin_round(self, now_s: float) -> None:
         if self._held_since_s is not None:
-            is_long = now_s > self._held_since_s + (FLOODED_ROUND_S if self._queue.is_flooded else ROUND_S)
+            is_long = now_s > self._held_since_s + (FLOODED_ROUND_S if self.queue.is_flooded else ROUND_S)
             cost = self._round_cost // 2 if is_long else self._round_cost + self._round_cost // 4
             self._round_cost = min(max(cost, _ROUND_COST_MIN), _ROUND_COST_MAX)
             self._held_since_s = None

@@ -141,7 +141,7 @@ class ClientDispatcher:
 
     def is_awaited(self) -> bool:
         """Return whether any queued client request can be handled now."""
-        return self.inbox.count > 0 or self._submission_queue.is_due()
+        return self.inbox.count > 0 or (self._submission_queue.queue.count > 0 and self._submission_queue.is_due())
 
     def serve(self, is_over: Callable[[], bool], now_s: float) -> None:
         """Handle queued client events until ``is_over`` returns true. At least one event is handled."""
@@ -157,7 +157,8 @@ class ClientDispatcher:
                 self._on_closed(event.client)
             if inbox.count and is_over():
                 break
-        self._submission_queue.go_on(now_s)
+        if self._submission_queue.queue.count:
+            self._submission_queue.go_on(now_s)
         if now_s >= self._clients.reads.overdue_at_s:
             self._clients.reads.refuse_overdue(now_s, is_leading=self._replica.is_leading)
         if self._clients.subscriptions.are_any:

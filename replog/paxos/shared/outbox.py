@@ -53,6 +53,8 @@ class Outbox:
         self.promise: Ballot | None = None
         self.membership: Membership | None = None
         self.records: list[AcceptedSlot] = []
+        self.needs_write = False
+        """Whether a promise, a membership or a record was stored. A new commit position alone can wait."""
         self.release: list[AcceptedSlot] = []
         self.reads: list[ReadReady] = []
         self.reads_refused: list[int] = []
@@ -84,10 +86,11 @@ class Outbox:
 
     def store_promise(self, promise: Ballot) -> None:
         assert self.promise is None or promise > self.promise, (promise, self.promise)
-        self.promise = promise
+        self.promise, self.needs_write = promise, True
 
     def store(self, record: AcceptedSlot) -> None:
         self.records.append(record)
+        self.needs_write = True
 
     def store_chosen_through(self, chosen_through: Slot) -> None:
         if self.chosen_through is None or chosen_through > self.chosen_through:
@@ -97,7 +100,7 @@ class Outbox:
         """Add a chosen membership to the next log write, if it is newer than all that were stored before."""
         if membership.version > self._membership_version:
             self._membership_version = membership.version
-            self.membership = membership
+            self.membership, self.needs_write = membership, True
 
     def notice(self, kind: NoticeKind, **facts: Any) -> None:
         self.notices.append(Notice(kind, facts))
@@ -128,17 +131,13 @@ class Outbox:
             or self.release
             or self.notices
             or self.after_write
-            or self.needs_write()
+            or self.needs_write
             or self.reads
             or self.reads_refused
             or self.slot_reads
             or self.chunks_to_send
             or self.chunks_received
         )
-
-    def needs_write(self) -> bool:
-        """Return whether this event-loop iteration needs a log write. A new commit position alone can wait."""
-        return bool(self.records) or self.promise is not None or self.membership is not None
 
     def take_write(self) -> LogWrite:
         write = LogWrite(self.promise, tuple(self.records), self.chosen_through, self.membership)

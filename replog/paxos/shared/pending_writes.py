@@ -48,8 +48,7 @@ class PendingWrites:
 
         Return its ticket (a serial number, or 0), the write, and the messages that may be sent only once it is durable.
         """
-        needs_write = outbox.needs_write()
-        if not needs_write and not outbox.after_write:
+        if not outbox.needs_write and not outbox.after_write:
             return 0, None, []
         peers: list[Outbound] = []
         local: list[Message] = []
@@ -58,7 +57,7 @@ class PendingWrites:
                 local.append(outbound.message)
             else:
                 peers.append(outbound)
-        if needs_write:
+        if outbox.needs_write:
             write = outbox.take_write()
             self._ticket += 1
             self.queue.append(Written(self._ticket, now_s, write.slots, local, []))

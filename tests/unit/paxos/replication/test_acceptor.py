@@ -44,7 +44,7 @@ def test_a_lower_ballot_is_refused_with_the_promise(turn: Outbox) -> None:
     role.on_confirm(N2, Confirm(ballot(4, 2), 1))
     role.send_acks()
     assert sent(turn) == [Nack(ballot(4, 2), ballot(5))] * 3
-    assert not turn.needs_write()
+    assert not turn.needs_write
     assert role.accepted == {}
 
 
@@ -97,7 +97,7 @@ def test_a_slot_known_chosen_is_answered_without_a_write(turn: Outbox) -> None:
     role = acceptor(turn, recovered(promise=ballot(1, 2), chosen_through=5))
     role.on_accept(N2, accept(4, ballot(1, 2)))
     role.send_acks()
-    assert not turn.needs_write()
+    assert not turn.needs_write
     assert sent_after_write(turn) == [Accepted(ballot(1, 2), Slot(4), Slot(4))]
 
 
@@ -149,7 +149,7 @@ def test_an_abstaining_acceptor_is_silent(turn: Outbox, reason: str) -> None:
     role.on_accept(N2, accept(1, ballot(1, 2)))
     role.on_confirm(N2, Confirm(ballot(1, 2), 1))
     role.send_acks()
-    assert (sent(turn), sent_after_write(turn), turn.needs_write()) == ([], [], False)
+    assert (sent(turn), sent_after_write(turn), turn.needs_write) == ([], [], False)
     assert local_state(start).abstain_reason == reason
 
 
@@ -158,7 +158,7 @@ def test_confirmed_means_nothing_higher_was_promised(turn: Outbox) -> None:
     role = acceptor(turn, recovered(promise=ballot(3, 2)))
     role.on_confirm(N2, Confirm(ballot(3, 2), 9))
     assert sent(turn) == [Confirmed(ballot(3, 2), 9)]
-    assert not turn.needs_write()
+    assert not turn.needs_write
 
 
 def test_two_values_at_one_slot_and_ballot_are_our_own_mistake(turn: Outbox) -> None:

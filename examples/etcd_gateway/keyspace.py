@@ -61,10 +61,15 @@ class Keyspace(replog.Part):
     def read(self, keys: KeyRange, revision: int = 0) -> Iterator[KeyValue]:
         """Iterate over a range in key order, as it was at a readable revision."""
         if revision <= 0:
-            return (kv for _, kv in self.current.scan(start=keys.key, stop=keys.stop))
-        history = self.versions.scan(start=(keys.key,), stop=None if keys.stop is None else (keys.stop,))
-        newest = {kv.key: kv for _, kv in history if kv.mod_revision <= revision}
+            return self.rows(keys, revision)
+        newest = {kv.key: kv for kv in self.rows(keys, revision) if kv.mod_revision <= revision}
         return (kv for kv in newest.values() if kv.version)
+
+    def rows(self, keys: KeyRange, revision: int) -> Iterator[KeyValue]:
+        """Iterate over the rows that ``read`` visits. For a past revision, those are all versions of the keys."""
+        if revision <= 0:
+            return (kv for _, kv in self.current.scan(start=keys.key, stop=keys.stop))
+        return (kv for _, kv in self.versions.scan(start=(keys.key,), stop=(keys.stop,) if keys.stop else None))
 
     def write(self, kv: KeyValue) -> None:
         """Store a new version or a deletion. Its ``mod_revision`` is the newest revision, or starts the next one."""

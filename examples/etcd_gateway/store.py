@@ -9,6 +9,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -20,7 +21,7 @@ from . import errors
 from . import messages as m
 from .errors import EtcdError
 from .keyspace import CHANGES_MAX, Keyspace
-from .validation import Operation, operation_of, validate
+from .validation import Operation, flattened, operation_of, validate
 
 if TYPE_CHECKING:
     from replog.sim import ServiceWorkload
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 TTL_MIN_S, TTL_MAX_S = 2, 9_000_000_000
 OUTAGE = timedelta(seconds=1)
 """A timer that fires later than this has waited for a leader."""
+READS_MAX = 5_000
+"""The rows that a transaction may read. Every replica runs it, so a long one would stall the whole cluster."""
 
 _FIELDS = {"CREATE": "create_revision", "MOD": "mod_revision"}
 """The field of a ``KeyValue`` that a sort or compare target names, if it is not the target's name in lower case."""
@@ -86,6 +89,7 @@ class Store(replog.Service):
     def txn(self, request: m.TxnRequest) -> m.TxnResponse:
         """Run a transaction. All comparisons and checks see the state before it, also those of nested transactions."""
         validate(request)
+        self._check_read_size(request)
         branch = self._choose(request)
         for put in (one for one in branch.requests() if isinstance(one, m.PutRequest)):
             self._check_key_exists(put)
@@ -132,6 +136,13 @@ class Store(replog.Service):
     def _check_key_exists(self, request: m.PutRequest) -> None:
         if (request.ignore_value or request.ignore_lease) and request.key not in self.keys.current:
             raise EtcdError(*errors.KEY_NOT_FOUND)
+
+    def _check_read_size(self, request: m.TxnRequest) -> None:
+        operations = list(flattened(request))
+        reads = [self.keys.rows(one, one.revision) for one in operations if isinstance(one, m.RangeRequest)]
+        reads += [self.keys.rows(one, 0) for txn in operations if isinstance(txn, m.TxnRequest) for one in txn.compare]
+        if any(islice(chain(*reads), READS_MAX, None)):
+            raise errors.unsupported(f"reading more than {READS_MAX} keys or versions in one transaction")
 
     def _choose(self, request: m.TxnRequest) -> Branch:
         succeeded = all(map(self._holds, request.compare))

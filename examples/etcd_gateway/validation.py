@@ -26,7 +26,7 @@ def validate(request: Operation) -> None:
     """Raise ``EtcdError`` if the request is invalid."""
     _check_fields(request, OPERATIONS_MAX)
     if isinstance(request, TxnRequest):
-        if sum(1 for _ in _flattened(RequestOp(request_txn=request))) > NESTED_OPERATIONS_MAX:
+        if sum(1 for _ in flattened(request)) > NESTED_OPERATIONS_MAX:
             raise errors.unsupported(f"more than {NESTED_OPERATIONS_MAX} operations in nested transactions")
         _check_overlaps(request.success)
         _check_overlaps(request.failure)
@@ -57,7 +57,7 @@ def _check_overlaps(branch: Sequence[RequestOp]) -> None:
         if op.request_txn:
             _check_overlaps(op.request_txn.success)
             _check_overlaps(op.request_txn.failure)
-        operations = list(_flattened(op))
+        operations = list(flattened(operation_of(op)))
         new_puts = {one.key for one in operations if isinstance(one, PutRequest)}
         new_deletes = [one for one in operations if isinstance(one, DeleteRequest)]
         if puts & new_puts or _deletes_any(deletes, new_puts) or _deletes_any(new_deletes, puts):
@@ -70,9 +70,9 @@ def _deletes_any(deletes: list[DeleteRequest], keys: set[bytes]) -> bool:
     return any(delete.includes(key) for delete in deletes for key in keys)
 
 
-def _flattened(op: RequestOp) -> Iterator[Operation]:
+def flattened(request: Operation) -> Iterator[Operation]:
     """Yield an operation and all that are nested in it, in either branch."""
-    yield operation_of(op)
-    if op.request_txn:
-        for inner in op.request_txn.success + op.request_txn.failure:
-            yield from _flattened(inner)
+    yield request
+    if isinstance(request, TxnRequest):
+        for op in request.success + request.failure:
+            yield from flattened(operation_of(op))

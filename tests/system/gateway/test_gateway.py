@@ -7,12 +7,17 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import aclosing
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
+
+import replog
+from examples.etcd_gateway import watch
+from examples.etcd_gateway.messages import WatchCreateRequest
 
 from .servers import (
     DEADLINE_S,
@@ -171,6 +176,21 @@ def test_a_watch_resumes_from_a_revision_on_another_gateway(gateways: Gateways, 
     with gateways.endpoints["n2"].watch(**keys, start_revision=seen + 1) as results:
         live = gateway.put("resume/b", "4")
         assert revisions(results, 3) == [*missed, live]
+
+
+async def test_a_silent_watch_reports_its_progress_if_asked(
+    gateways: Gateways, gateway: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch, "PROGRESS_INTERVAL_S", 0.2)
+    async with (
+        replog.connect(list(gateways.addresses.values()), options=replog.ClientOptions(timeout_s=DEADLINE_S)) as client,
+        aclosing(watch.watch(client, WatchCreateRequest(b"silent", progress_notify=True))) as responses,
+    ):
+        assert (await anext(responses)).created
+        revision = gateway.put("unwatched", "")
+        while (progress := await anext(responses)).header.revision < revision:
+            assert not progress.events
+        assert not progress.events
 
 
 def test_a_watch_from_a_compacted_revision_is_canceled(gateway: Endpoint) -> None:

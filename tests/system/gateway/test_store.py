@@ -101,6 +101,7 @@ def test_a_page_of_events_never_splits_a_revision(monkeypatch: pytest.MonkeyPatc
 def test_a_request_beyond_a_limit_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (keyspace, store):
         monkeypatch.setattr(module, "CHANGES_MAX", 2)
+    monkeypatch.setattr(store, "READS_MAX", 3)
     sandbox = Sandbox(Store())
     sandbox.call(Store.grant, m.LeaseRequest(id=1, ttl=10))
     for key, lease in ((b"a", 1), (b"b", 1), (b"b", 1), (b"c", 0)):
@@ -108,7 +109,10 @@ def test_a_request_beyond_a_limit_changes_nothing(monkeypatch: pytest.MonkeyPatc
     before = sandbox.call(Store.range, EVERYTHING)
     assert refusal(sandbox, Store.put, m.PutRequest(b"c", lease=1))[0] == Code.UNIMPLEMENTED
     assert refusal(sandbox, Store.delete, m.DeleteRequest(b"\0", b"\0"))[0] == Code.UNIMPLEMENTED
+    reading = (put_op(b"d"), m.RequestOp(request_range=EVERYTHING))
+    assert refusal(sandbox, Store.txn, m.TxnRequest((m.Compare(b"a"),), failure=reading))[0] == Code.UNIMPLEMENTED
     assert sandbox.call(Store.range, EVERYTHING) == before
+    assert sandbox.call(Store.txn, m.TxnRequest(success=reading)).succeeded
 
 
 @pytest.mark.parametrize("longest", [b"k" * 400, b"\0" * 200])

@@ -337,7 +337,7 @@ class Applier:
                         yield True
                     elif loop.needs_cleanup:
                         yield False
-                    if ran and payloads and not loop.has_room(session, run):
+                    if ran and payloads and not loop.has_capacity(session, run):
                         break  # the slot or the session has reached a limit
                 loop.finish(session, run)
                 if session.last_sequence + 1 < submission.first_sequence + len(submission.payloads):

@@ -92,7 +92,7 @@ class SlotRun:
         """The writes of each command, by offset, if ``recent_results`` keeps this slot."""
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """How many more commands this slot may run. Opening a session counts as one."""
         return 0 if self.is_full else SLOT_COMMANDS_MAX - self.offset
 
@@ -179,9 +179,9 @@ class CommandLoop:
         if self._is_state_leaked:
             self.state, self._is_state_leaked = self.state.successor(), False
 
-    def has_room(self, session: Session, run: SlotRun) -> bool:
+    def has_capacity(self, session: Session, run: SlotRun) -> bool:
         """Return whether another command may run: neither the slot nor the client's session has reached its limit."""
-        return run.room > 0 and session.room(self._sessions.options.replies_kept_max) > 0
+        return run.capacity > 0 and session.capacity(self._sessions.options.replies_kept_max) > 0
 
     def run(self, session: Session, payloads: list[bytes], run: SlotRun, time_ms: int) -> int:
         """Run commands of one submission, in order. Call ``finish`` after the submission's last command.
@@ -236,7 +236,7 @@ class CommandLoop:
                 run.weight = weight
                 self.finish(session, run)
                 replies, weight = run.replies, 0
-                if not self.has_room(session, run):
+                if not self.has_capacity(session, run):
                     break
             if has_left_something or run.is_full:
                 break

@@ -56,11 +56,11 @@ class CommandHistory:
     def hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
         """Return the concatenated hashes of the commands of each recorded slot in a range, up to a message's limit."""
         found: dict[Slot, bytes] = {}
-        room = COMPARED_COMMANDS_MAX
+        capacity = COMPARED_COMMANDS_MAX
         for slot in self._slots:
-            if first <= slot <= last and room > 0:
-                found[slot] = b"".join(map(_hash_of, self._results(slot)[:room]))
-                room -= max(1, len(found[slot]) // COMMAND_HASH_BYTES)
+            if first <= slot <= last and capacity > 0:
+                found[slot] = b"".join(map(_hash_of, self._results(slot)[:capacity]))
+                capacity -= max(1, len(found[slot]) // COMMAND_HASH_BYTES)
         return found
 
     def first_difference(self, theirs: Mapping[Slot, bytes], through: Slot) -> CommandResult | None:

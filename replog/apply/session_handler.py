@@ -78,8 +78,10 @@ class SessionHandler:
 
         A session's id is its slot and its position in that slot, so opening one uses up a position.
         """
-        if not run.room:
-            run.tell(key, SubmissionRefused(0, 0, "overloaded", "the slot has no room for another session; ask again"))
+        if not run.capacity:
+            run.tell(
+                key, SubmissionRefused(0, 0, "overloaded", "the slot is full and cannot open another session; retry")
+            )
             return
         session = self._sessions.open(key, run.slot, run.offset, time_ms)
         run.tell(key, SessionOpened(key, session.number))
@@ -123,7 +125,7 @@ class SessionHandler:
         session.forget_below(acknowledged_below if acknowledged_below < expected else expected)
         kept_max = self._sessions.options.replies_kept_max
         if session.kept_count + len(payloads) > kept_max or session.kept_bytes >= REPLIES_KEPT_BYTES_MAX:
-            payloads = payloads[: max(0, session.room(kept_max))]
+            payloads = payloads[: max(0, session.capacity(kept_max))]
         return payloads
 
     def report_gap(self, submission: Commands, session: Session, run: SlotRun) -> None:

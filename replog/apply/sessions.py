@@ -105,7 +105,7 @@ class Session:
         self.counted_bytes = 0
         """The value of ``kept_bytes`` that the table's total currently includes."""
 
-    def room(self, replies_kept_max: int) -> int:
+    def capacity(self, replies_kept_max: int) -> int:
         """Return how many more commands may run before the client must acknowledge replies."""
         return replies_kept_max - self.kept_count if self.kept_bytes < REPLIES_KEPT_BYTES_MAX else 0
 

@@ -287,7 +287,7 @@ class StagedState(Reader):
         """Handle the slow path of ``put``: invalid arguments, a large value, very many writes, or an open scan."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             self._refuse_key("put", key)
-        self._check_room(key)
+        self._check_write_limit(key)
         if type(value) is not bytes or len(value) > SMALL_VALUE_BYTES:
             self._take_large(value)
         self._write(key, value)
@@ -299,7 +299,7 @@ class StagedState(Reader):
         if len(self.staged) < self._usual_writes:
             self.staged[key] = None
         else:
-            self._check_room(key)
+            self._check_write_limit(key)
             self._write(key, None)
 
     def _write(self, key: bytes, value: bytes | None) -> None:
@@ -396,7 +396,7 @@ class StagedState(Reader):
         self.needs_cleanup = True
         self.large_bytes += len(value)
 
-    def _check_room(self, key: bytes) -> None:
+    def _check_write_limit(self, key: bytes) -> None:
         if len(self.staged) >= WRITES_MAX and key not in self.staged:
             self._refuse(ValueError(f"one command writes at most {WRITES_MAX:,} keys"))
 

@@ -27,7 +27,7 @@ class TimerRunner:
         """
         loop, pace = self._loop, self._pace
         for _ in range(TIMERS_PER_SLOT_MAX):
-            timer = self._timers.take_due(time_ms) if run.room else None
+            timer = self._timers.take_due(time_ms) if run.capacity else None
             if timer is None:
                 return
             run.digest.note(FIRED_TAG, timer.name, timer.at_ms)

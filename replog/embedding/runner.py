@@ -249,7 +249,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         try:
             yield node
         except SetBack as error:
-            log_store.abstain(f"its disk was set back: {error.lack}")
+            log_store.abstain(f"its disk was rolled back: {error.lack}")
             raise
         finally:
             if node.is_forked_off:

@@ -571,9 +571,9 @@ class Replica:
 
     # --- client and operator requests ---
 
-    def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
+    def submit(self, submission: bytes, *, frees_space: bool = False) -> Refusal | None:
         """Queue a client's encoded commands for the log, or return why they are refused and will not be applied."""
-        return self._waiting.submit(submission, frees_room=frees_room)
+        return self._waiting.submit(submission, frees_space=frees_space)
 
     def delay_next_batch(self, until_s: float) -> None:
         """Hold the next batch until ``until_s`` or ``end_batch_delay``, because an entry for it is expected soon."""

@@ -96,10 +96,10 @@ class IdentityCheck:
             return
         # A forged refusal must not interrupt a node that serves data.
         blocks_vote = event.is_about_incarnation and self._started_empty and not self._genesis()
-        has_room = len(self.inquiries.keys() - self._address_book.routes.keys()) < GUESTS_MAX
+        has_capacity = len(self.inquiries.keys() - self._address_book.routes.keys()) < GUESTS_MAX
         if route := self._address_book.routes.get(event.peer):
             self.inquiries[event.peer] = Inquiry(route.addresses, now_s, blocks_vote)
-        elif event.address and self._started_empty and self._address_book.version == 1 and has_room:
+        elif event.address and self._started_empty and self._address_book.version == 1 and has_capacity:
             # A reformatted founder does not know the members that joined later.
             self.inquiries[event.peer] = Inquiry((event.address,), now_s, blocks_vote, is_address_known=False)
         self._update_vote()

@@ -281,7 +281,7 @@ class Upgrades:
         """Propose ``entry``, unless it was proposed a moment ago. Return whether it was proposed."""
         if not self._is_current() or (entry == self._proposed and now_s < self._repeat_at_s):
             return False
-        if self._replica.submit(msgspec.msgpack.encode(entry), frees_room=not isinstance(entry, MigrateStep)):
+        if self._replica.submit(msgspec.msgpack.encode(entry), frees_space=not isinstance(entry, MigrateStep)):
             return False
         self._proposed, self._repeat_at_s = entry, now_s + REPEAT_S
         return True

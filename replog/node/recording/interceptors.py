@@ -150,7 +150,7 @@ class _Log:
         self.tape.call(f"shrinks the log through {through}", None, lambda: self.inner.shrink(through))
 
     def is_short(self) -> bool:
-        return self.tape.call("asks whether the log is short of room", bool, lambda: self.inner.is_short())
+        return self.tape.call("asks whether the log is low on space", bool, lambda: self.inner.is_short())
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
         line = f"installs the floor {through} with membership {membership.version}"
@@ -262,13 +262,13 @@ class _Store:
         self._inner = inner
         self._durable = WatchedValue("the stored state is durable through")
         self._installed = WatchedValue("the stored state was received at")
-        self._room = WatchedValue("the room for the state")
+        self._available = WatchedValue("the space available to the state")
         self._reserve = WatchedValue("the reserve of the state")
         self._bloated = WatchedValue("a reader has bloated the state")
 
     @property
-    def room_bytes(self) -> int:
-        return self._tape.seen(self._room, lambda: self._inner.room_bytes)
+    def available_bytes(self) -> int:
+        return self._tape.seen(self._available, lambda: self._inner.available_bytes)
 
     @property
     def reserve_bytes(self) -> int:

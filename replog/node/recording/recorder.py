@@ -264,7 +264,7 @@ class _Files:
     def __init__(self, path: Path, bytes_max: int) -> None:
         self._path = path
         self._bytes_max = bytes_max
-        self._room_bytes = 0
+        self._available_bytes = 0
         self._is_whole = True
         self._descriptor = -1
         self._head = b""
@@ -283,12 +283,12 @@ class _Files:
         if self._descriptor < 0:
             return
         try:
-            if len(frame) > self._room_bytes:
+            if len(frame) > self._available_bytes:
                 if not self._is_whole:
                     _move(self._named(NEWEST), self._named(OLDER))
                 self._is_whole = False
                 self._open(NEWEST, self._bytes_max // 4)
-            if len(frame) <= self._room_bytes:
+            if len(frame) <= self._available_bytes:
                 self._append(frame)
         except OSError as error:
             self.close()
@@ -302,16 +302,16 @@ class _Files:
     def _named(self, suffix: str) -> Path:
         return self._path.with_name(self._path.name + suffix)
 
-    def _open(self, suffix: str, room_bytes: int) -> None:
+    def _open(self, suffix: str, available_bytes: int) -> None:
         self.close()
         self._descriptor = create_private_file(self._named(suffix))
-        self._room_bytes = room_bytes - len(MAGIC)
+        self._available_bytes = available_bytes - len(MAGIC)
         self._head = MAGIC
 
     def _append(self, frame: bytes) -> None:
         """Append a frame. A short write raises ``OSError`` too, because later frames would be unreadable."""
         data, self._head = self._head + frame, b""
-        self._room_bytes -= len(frame)
+        self._available_bytes -= len(frame)
         if os.write(self._descriptor, data) < len(data):
             raise OSError(errno.ENOSPC, "no space left on device")
 

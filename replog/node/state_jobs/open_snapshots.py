@@ -128,7 +128,7 @@ class OpenSnapshots:
             if now_s > entry.read_at_s + self._idle_max_s:
                 self._close(entry)
 
-    def make_room(self, now_s: float) -> None:
+    def make_space(self, now_s: float) -> None:
         """Close the open snapshots after a state flush ran out of space, so that LMDB can reuse pages and grow its map.
 
         If a flush also failed while no snapshot was open, the snapshots are not the cause. Peers may then keep

@@ -376,7 +376,7 @@ class StateJobs:
         self.is_full, self.is_address_space_full = True, is_address_space
         if isinstance(job, Flush):
             self._is_flush_refused = True
-            self._snapshots.make_room(now_s)
+            self._snapshots.make_space(now_s)
             self._flush_at_s = now_s + self._options.flush_interval_s
             return
         self._chunk_at_s = now_s + self._options.storage_check_interval_s

@@ -44,7 +44,7 @@ class SpaceGuard:
         self._replica = replica
         self._position = position
         self._interval_s = interval_s
-        self._room_bytes, self._reserve_bytes = UNLIMITED_BYTES, 0
+        self._available_bytes, self._reserve_bytes = UNLIMITED_BYTES, 0
         self._admitted: deque[tuple[int, int]] = deque()
         """The slot and the estimated writes of each admitted submission that is not flushed yet."""
         self._admitted_bytes = 0
@@ -59,14 +59,14 @@ class SpaceGuard:
 
     def measure(self, now_s: float) -> None:
         """Read the available space from the store, and forget the admitted writes that it includes."""
-        room_bytes, reserve_bytes = self._room_bytes, self._reserve_bytes = (
-            self._store.room_bytes,
+        available_bytes, reserve_bytes = self._available_bytes, self._reserve_bytes = (
+            self._store.available_bytes,
             self._store.reserve_bytes,
         )
         self.due_s = now_s + self._interval_s
-        self.flush_keys_max = max(_FLUSH_KEYS_MIN, room_bytes // _FLUSH_BYTES_PER_KEY)
-        self.is_low = room_bytes < (reserve_bytes * 5 // 4 if self.is_low else reserve_bytes)
-        self.is_short = room_bytes < reserve_bytes + SHORT_BYTES
+        self.flush_keys_max = max(_FLUSH_KEYS_MIN, available_bytes // _FLUSH_BYTES_PER_KEY)
+        self.is_low = available_bytes < (reserve_bytes * 5 // 4 if self.is_low else reserve_bytes)
+        self.is_short = available_bytes < reserve_bytes + SHORT_BYTES
         admitted, replica = self._admitted, self._replica
         if admitted:
             durable_through = self._position.applier.durable_through
@@ -77,17 +77,17 @@ class SpaceGuard:
         """Pass a client's submission to the Paxos core if its writes fit, or return why it is refused."""
         replica = self._replica
         if isinstance(submission, CloseSession):
-            return replica.submit(encoded, frees_room=True)
+            return replica.submit(encoded, frees_space=True)
         if is_exhausted or not replica.is_leading:
             return replica.submit(encoded)
         if not isinstance(submission, Commands):
-            return replica.submit(encoded, frees_room=True)  # a client needs a session before it can delete
+            return replica.submit(encoded, frees_space=True)  # a client needs a session before it can delete
         written_bytes, growth_bytes = self._position.applier.estimate_space(submission)
         is_shrinking = growth_bytes < 0
         margin_bytes = min(self._reserve_bytes // 8, _LAST_MARGIN_BYTES) if is_shrinking else self._reserve_bytes // 2
-        if written_bytes > max(0, self._room_bytes - self._admitted_bytes - margin_bytes):
+        if written_bytes > max(0, self._available_bytes - self._admitted_bytes - margin_bytes):
             return Refusal.STORAGE_FULL
-        refusal = replica.submit(encoded, frees_room=is_shrinking)
+        refusal = replica.submit(encoded, frees_space=is_shrinking)
         if refusal is None and written_bytes:
             self._admitted.append((replica.accepted_through + 1, written_bytes))
             self._admitted_bytes += written_bytes

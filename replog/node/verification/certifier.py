@@ -155,7 +155,7 @@ class Certifier:
     def guard_own_batches(self, state: CodeState) -> None:
         """Queue a guard entry ahead of all commands, if this candidate's code is not in force."""
         if not state.is_guarded and (state.in_force != self._code or self._options.verify_always):
-            self._replica.submit(msgspec.msgpack.encode(Guard()), frees_room=True)
+            self._replica.submit(msgspec.msgpack.encode(Guard()), frees_space=True)
 
     def step(self, applier: Applier, state: CodeState, now_s: float) -> None:
         """Ask for digests if that is due, and propose what the reports allow."""
@@ -331,7 +331,7 @@ class Certifier:
         if not (self._unsent and (is_due or replica.submissions_waiting)):
             return True
         while self._unsent:
-            if replica.submit(msgspec.msgpack.encode(self._unsent[0]), frees_room=True) is not None:
+            if replica.submit(msgspec.msgpack.encode(self._unsent[0]), frees_space=True) is not None:
                 self._send_at_s = now_s + RIDE_WAIT_S
                 self._repeat_at_s = now_s + REPEAT_S
                 return False

@@ -176,7 +176,7 @@ class CatchUp:
             return
         if self.wants_snapshot and now_s >= self._snapshot_at_s and self._ask_snapshot(now_s):
             return
-        if not self._has_room or self._goal <= self._local_state.received_through:
+        if not self._has_capacity or self._goal <= self._local_state.received_through:
             return
         is_expected = holds_next or (self._is_awaited() and not self._local_state.is_voting)
         if not is_expected or now_s >= self._wanted_since_s + self._options.resend_interval_s:
@@ -188,7 +188,7 @@ class CatchUp:
         The request has no timeout: if the reply is lost, the next heartbeat reveals the gap.
         """
         wanted = self.next_wanted
-        if self._is_awaited() or self._goal >= wanted or self._transfer is not None or not self._has_room:
+        if self._is_awaited() or self._goal >= wanted or self._transfer is not None or not self._has_capacity:
             return
         heard = [peer for peer in self._peers.voters if peer.reply is not None]
         followers = [peer for peer in heard if peer.reply is not None and not peer.reply.is_leading]
@@ -206,7 +206,7 @@ class CatchUp:
         self._request = None
 
     @property
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         """Whether catch-up may request more slots. To bound memory, it pauses while too many await their fsync."""
         return self._local_state.received_through - self._local_state.chosen_through < self._options.piece_slots_max
 

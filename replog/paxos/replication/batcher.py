@@ -53,17 +53,17 @@ class Batcher:
             Size("queued bytes", self._bytes, self._options.queue_bytes_max),
         ]
 
-    def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
+    def submit(self, submission: bytes, *, frees_space: bool = False) -> Refusal | None:
         """Queue a submission, or return why it is refused. A refused submission is definitely not applied.
 
-        ``frees_room`` marks a small submission that frees disk space, which is accepted even if the disk is nearly
+        ``frees_space`` marks a small submission that frees disk space, which is accepted even if the disk is nearly
         full.
         """
         if not self.is_open:
             return Refusal.NOT_LEADER
         if len(submission) > self._options.batch_bytes_max:
             return Refusal.TOO_LARGE
-        if self.is_full and not frees_room:
+        if self.is_full and not frees_space:
             return Refusal.STORAGE_FULL
         if (
             len(self.queue) >= self._options.queue_submissions_max

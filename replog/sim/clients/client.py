@@ -178,8 +178,8 @@ class Client:
 
     def _ask_commands(self) -> None:
         random, parameters = self._random, self._parameters
-        room = parameters.outstanding_max - sum(caller.commands for caller in self._calls)
-        count = min(room, random.randint(1, parameters.burst_max))
+        capacity = parameters.outstanding_max - sum(caller.commands for caller in self._calls)
+        count = min(capacity, random.randint(1, parameters.burst_max))
         if count <= 0:
             return
         payloads = []

@@ -60,7 +60,7 @@ class DiskFaults:
             "cut_jobs": self._cut_jobs,
         }
         """The faults that block clients while they last. Fewer simulations enable these."""
-        self.space: dict[str, Callable[[], bool]] = {"little_room": self._little_room, "compaction": self._compaction}
+        self.space: dict[str, Callable[[], bool]] = {"little_room": self._little_space, "compaction": self._compaction}
         """The events of disk space's life cycle."""
 
     def _inject_temporarily(self, host: Host, faults: DiskFaultParameters) -> bool:
@@ -83,7 +83,7 @@ class DiskFaults:
 
     def _full_disk(self) -> bool:
         """Make one node's log disk nearly full or completely full."""
-        faults = DiskFaultParameters(is_full=True, has_no_room=self._space_random.random() < 0.5)
+        faults = DiskFaultParameters(is_full=True, has_no_space=self._space_random.random() < 0.5)
         return self._inject_temporarily(self._targets.some_host(), faults)
 
     def _full_everywhere(self) -> bool:
@@ -100,12 +100,12 @@ class DiskFaults:
     def _full_state(self) -> bool:
         return self._inject_temporarily(self._targets.some_host(), DiskFaultParameters(is_state_full=True))
 
-    def _little_room(self) -> bool:
+    def _little_space(self) -> bool:
         """Leave one state, or all of them, so little space that the leader examines or refuses commands."""
-        room_bytes = self._space_random.choice((STATE_RESERVE_BYTES // 2, STATE_RESERVE_BYTES + 64, 2**20))
+        available_bytes = self._space_random.choice((STATE_RESERVE_BYTES // 2, STATE_RESERVE_BYTES + 64, 2**20))
         is_everywhere = self._space_random.random() < 0.3
         for host in self._hosts.values() if is_everywhere else [self._targets.some_host()]:
-            self._inject_temporarily(host, DiskFaultParameters(state_room_bytes=room_bytes))
+            self._inject_temporarily(host, DiskFaultParameters(state_available_bytes=available_bytes))
         return True
 
     def _compaction(self) -> bool:

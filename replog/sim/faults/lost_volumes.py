@@ -63,7 +63,7 @@ class VolumeFaults:
             host.crash("its original volume was found")
             self._targets.scheduler.trace_line(f"-- {node_name(host.node)} gets its original volume back")
             host.disk, host.store = disk, store
-            disk.log.slots_free = 0 if host.faults.has_no_room else math.inf
+            disk.log.slots_free = 0 if host.faults.has_no_space else math.inf
         for host, _, _ in self.detached:
             self._targets.restart(host)
         self.detached.clear()

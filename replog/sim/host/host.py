@@ -107,9 +107,9 @@ class Recovery:
         if isinstance(error, SetBack):
             if not disk.is_set_back:
                 raise error
-            host.log.abstain(f"its disk was set back: {error.lack}")
+            host.log.abstain(f"its disk was rolled back: {error.lack}")
             disk.follow_log()
-            return "its disk was set back"
+            return "its disk was rolled back"
         disk.replace()
         host.count["write_failed"] += 1
         return f"its disk failed: {type(error).__name__}"
@@ -211,12 +211,12 @@ class Host:
     @faults.setter
     def faults(self, faults: DiskFaultParameters) -> None:
         before, self._faults = self._faults, faults
-        if faults.has_no_room != before.has_no_room:
-            self.disk.log.slots_free = 0 if faults.has_no_room else math.inf
-        self.store.room_bytes, self.store.reserve_bytes = faults.state_room_bytes, STATE_RESERVE_BYTES
+        if faults.has_no_space != before.has_no_space:
+            self.disk.log.slots_free = 0 if faults.has_no_space else math.inf
+        self.store.available_bytes, self.store.reserve_bytes = faults.state_available_bytes, STATE_RESERVE_BYTES
         self.store.is_bloated_by_reader = faults.has_long_reader
-        if self.is_up and (faults.is_full, faults.has_no_room) != (before.is_full, before.has_no_room):
-            self.put(LogFull(faults.is_full, faults.is_full and faults.has_no_room))
+        if self.is_up and (faults.is_full, faults.has_no_space) != (before.is_full, before.has_no_space):
+            self.put(LogFull(faults.is_full, faults.is_full and faults.has_no_space))
 
     @property
     def is_foreign(self) -> bool:
@@ -286,7 +286,7 @@ class Host:
             self._on_unsupported(error)
             return
         if self._faults.is_full:
-            self._entry_points.put(LogFull(True, self._faults.has_no_room))
+            self._entry_points.put(LogFull(True, self._faults.has_no_space))
         self.peer_links.connect_all()
         self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
         self.wake()

@@ -62,8 +62,8 @@ class WatchedReplica(Replica):
         self._host = host
         self._read_indexes = ReadIndexChecker(node_name(self.node))
 
-    def submit(self, submission: bytes, *, frees_room: bool = False) -> Refusal | None:
-        refusal = super().submit(submission, frees_room=frees_room)
+    def submit(self, submission: bytes, *, frees_space: bool = False) -> Refusal | None:
+        refusal = super().submit(submission, frees_space=frees_space)
         self._host.spent_s += self._host.options.submit_s
         if refusal is None:
             self._host.checker.taken[submission] += 1

@@ -35,11 +35,11 @@ class DiskFaultParameters:
     """The probability that any other write in flight during a crash is torn: only some sectors or steps persist."""
     is_full: bool = False
     """The log's disk is nearly full, so the node refuses new commands and transfers leadership."""
-    has_no_room: bool = False
+    has_no_space: bool = False
     """The log's disk is completely full. Only promises fit, and slots for which compaction has freed space."""
     is_state_full: bool = False
     """The state store's disk is full and rejects all writes."""
-    state_room_bytes: int = UNLIMITED_BYTES
+    state_available_bytes: int = UNLIMITED_BYTES
     """The available space that the state store reports. Below ``STATE_RESERVE_BYTES``, the node counts as full."""
     has_long_reader: bool = False
     """Another process's reader bloats the state file, so the node compacts it."""

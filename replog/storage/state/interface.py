@@ -225,7 +225,7 @@ class StateStore(Protocol):
         """The size of the pages in use after the last flush. Only for monitoring."""
 
     @property
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """How much more the state can store, in its file and on its disk. Unflushed changes are not deducted."""
 
     @property

@@ -280,7 +280,7 @@ class LmdbStateStore:
         given_up, self._compaction_error = self._compaction_error, None
         if given_up is not None:
             raise given_up
-        row_bytes = 0 if self._compaction is not None else self._make_room_for_copy()
+        row_bytes = 0 if self._compaction is not None else self._make_space_for_copy()
         if self._repacking is not None:
             return CompactionProgress(row_bytes)
         try:
@@ -302,7 +302,7 @@ class LmdbStateStore:
             raise self._fail(error) from error
         return CompactionProgress(compaction.copied_bytes, is_done=True)
 
-    def _make_room_for_copy(self) -> int:
+    def _make_space_for_copy(self) -> int:
         """Do one step of freeing pages before a compaction. Return the size of the rows that it has seen."""
         environment = self._environment
         try:
@@ -476,10 +476,10 @@ class LmdbStateStore:
         return self._environment.space.spare_bytes
 
     @property
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """How much more the state can store, in its file and on its disk."""
         try:
-            return self._environment.space.room_bytes()
+            return self._environment.space.available_bytes()
         except OSError:  # the next write reports a failed disk or a missing file
             return UNLIMITED_BYTES
 

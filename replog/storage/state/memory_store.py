@@ -111,7 +111,7 @@ class MemoryStateStore:
         self.installed_through = BEFORE_LOG
         self._receiving = b""
         self._received = bytearray()
-        self.room_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
+        self.available_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
         """A simulation sets these to imitate a small disk and a stalled reader."""
         self.long_reader, self.live_bytes = None, 0
         self._restore()
@@ -281,7 +281,7 @@ class MemoryStateStore:
         self.installed_through = applied_through
         self._receiving = b""
         self._received = bytearray()
-        self.room_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
+        self.available_bytes, self.reserve_bytes, self.is_bloated_by_reader = UNLIMITED_BYTES, 0, False
         """A simulation sets these to imitate a small disk and a stalled reader."""
         self.long_reader, self.live_bytes = None, 0
         self._restore()

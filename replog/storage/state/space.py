@@ -92,7 +92,7 @@ class StateSpace:
         """Return the free space on the file's disk."""
         return free_disk_bytes(self._descriptor)
 
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """Return how much more the state can store, in its file and on its disk. Safe to call from any thread."""
         disk_bytes = free_disk_bytes(self._data_path)
         return disk_bytes + (usable_bytes(self.spare_bytes, disk_bytes) if self._is_copy_on_write else self.spare_bytes)
@@ -257,7 +257,7 @@ class StateSpace:
         return missing_bytes <= spared_bytes and (self._extend(max(step, missing_bytes)) or self._extend(missing_bytes))
 
     def _extend(self, count: int) -> bool:
-        """Preallocate ``count`` bytes. They count as spare first, so ``room_bytes`` never drops meanwhile."""
+        """Preallocate ``count`` bytes. They count as spare first, so ``available_bytes`` never drops meanwhile."""
         spare_bytes = self.spare_bytes
         self.spare_bytes += 0 if self._is_copy_on_write else count
         if not allocate_blocks(self._descriptor, self._file_bytes, count, is_written=False):

@@ -107,7 +107,7 @@ ROOM_BYTES = 16 * 2**20
 """With less than this a disk is full."""
 
 
-def has_room(samples: Samples) -> bool:
+def has_space(samples: Samples) -> bool:
     return samples.get("replog_storage_full{}") == "0" and float(samples["replog_disk_free_bytes{}"]) > ROOM_BYTES
 
 
@@ -119,7 +119,7 @@ def is_well(nodes: Sequence[Samples]) -> bool:
     """All are up and have room, one of them leads all, and nobody waits for anything."""
     leaders = [samples.get("replog_is_leader{}") for samples in nodes]
     return sorted(map(str, leaders)) == ["0", "0", "1"] and all(
-        has_room(samples)
+        has_space(samples)
         and samples["replog_has_quorum{}"] == "1"
         and samples["replog_apply_behind_seconds{}"] == "0.0"
         for samples in nodes

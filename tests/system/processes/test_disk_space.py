@@ -33,7 +33,7 @@ def size_of(path: Path) -> int:
     return sum(file.stat().st_size for file in path.rglob("*") if file.is_file())
 
 
-async def submit_when_there_is_room(client: replog.Client, payload: bytes) -> None:
+async def submit_when_there_is_space(client: replog.Client, payload: bytes) -> None:
     with trio.fail_after(TIMEOUT_S):
         while True:
             try:
@@ -67,7 +67,7 @@ async def test_a_state_that_filled_its_volume_is_deleted_and_compacted(
             live = stored * 2 // 9
             for key in range(live, stored):
                 await client.submit(b"del k%d" % key, timeout=TIMEOUT_S)
-            await submit_when_there_is_room(client, b"put new 1000")
+            await submit_when_there_is_space(client, b"put new 1000")
             (result,) = await compact(cluster)
             assert result["state_bytes"] < 1.2 * live * MB < result["state_bytes_before"]
             assert await client.query(b"k0", timeout=TIMEOUT_S) == b"%d" % MB

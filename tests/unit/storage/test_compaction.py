@@ -47,7 +47,7 @@ def compact(store: LmdbStateStore) -> None:
 def fill_volume(store: LmdbStateStore, value_bytes: int) -> list[bytes]:
     """Store rows until the room is below the reserve, and return their keys."""
     keys: list[bytes] = []
-    while store.room_bytes >= store.reserve_bytes:
+    while store.available_bytes >= store.reserve_bytes:
         batch = [b"%08d" % number for number in range(len(keys), len(keys) + MIB // 2 // value_bytes)]
         commit(store, dict.fromkeys(batch, b"v" * value_bytes))
         keys += batch
@@ -92,7 +92,7 @@ def test_a_full_volume_is_emptied_and_compacted(value_bytes: int, quick_path: Pa
         doomed = [key for number, key in enumerate(keys) if number % 9 >= 2]
         for first in range(0, len(doomed), 1024):
             commit(store, dict.fromkeys(doomed[first : first + 1024]))
-        assert store.room_bytes > 1.25 * store.reserve_bytes
+        assert store.available_bytes > 1.25 * store.reserve_bytes
         commit(store, {b"new": bytes(2000)})
         compact(store)
         rows = list(store.scan(b"", None))

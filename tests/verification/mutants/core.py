@@ -832,8 +832,8 @@ MUTANTS = (
         (
             Change(
                 "paxos/replication/batcher.py",
-                "        if self.is_full and not frees_room:\n            return Refusal.STORAGE_FULL\n",
-                "        if self.is_full and not frees_room:\n"
+                "        if self.is_full and not frees_space:\n            return Refusal.STORAGE_FULL\n",
+                "        if self.is_full and not frees_space:\n"
                 "            self.queue.append(submission)\n"
                 "            self._bytes += len(submission)\n"
                 "            return Refusal.STORAGE_FULL\n",

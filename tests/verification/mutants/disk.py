@@ -90,10 +90,10 @@ MUTANTS = (
             ),
             Change(
                 JOURNALED,
-                "        return self._has_room(records)\n\n    def _has_room",
-                "        if not self._has_room(records):\n"
+                "        return self._has_space(records)\n\n    def _has_space",
+                "        if not self._has_space(records):\n"
                 '            raise StorageFull("no room")\n'
-                "        return True\n\n    def _has_room",
+                "        return True\n\n    def _has_space",
             ),
         ),
     ),

@@ -246,7 +246,7 @@ MUTANTS = (
     Mutant(
         "who has no vote listens without end while its disk is slow",
         0,
-        (Change("paxos/catch_up/requester.py", " or not self._has_room:", ":"),),
+        (Change("paxos/catch_up/requester.py", " or not self._has_capacity:", ":"),),
     ),
     Mutant(
         "who was cut off refuses all that came since",

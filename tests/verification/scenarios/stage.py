@@ -356,7 +356,7 @@ class Stage:
 
     def do_fill(self, words: list[str]) -> None:
         """``fill n1``: leave no space for accepted values on n1's log disk, until ``calm``."""
-        self._host(words[0]).faults = DiskFaultParameters(write_s=WRITE_S, is_full=True, has_no_room=True)
+        self._host(words[0]).faults = DiskFaultParameters(write_s=WRITE_S, is_full=True, has_no_space=True)
 
     def do_kill(self, words: list[str]) -> None:
         """``kill n3 after StoreChunk``, ``kill n3 before any``: crash n3 at its next job of that or any type."""

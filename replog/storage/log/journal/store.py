@@ -189,12 +189,12 @@ class JournaledLogStore:
         records = [record for write in writes for record in write.slots]
         if journal.pending_bytes >= journal.pending_bytes_max:
             self.checkpoint()
-        if self._has_room(records):
+        if self._has_space(records):
             return True
         self.checkpoint()
-        return self._has_room(records)
+        return self._has_space(records)
 
-    def _has_room(self, records: list[AcceptedSlot]) -> bool:
+    def _has_space(self, records: list[AcceptedSlot]) -> bool:
         append_above = max(self.log.position.last_slot, self._overlay.last_slot)
         return self.log.reserve(records, append_above=append_above)
 
@@ -329,7 +329,7 @@ class JournaledLogStore:
 
     def finish(self) -> None:
         """Checkpoint and mark the journal as closed, so that the next start does not need the journal file."""
-        if self._journal is not None and (self._overlay.writes or self._has_room([])):
+        if self._journal is not None and (self._overlay.writes or self._has_space([])):
             self._checkpoint(is_open=False)
             self._journal.close()
             self._journal = None

@@ -180,17 +180,17 @@ def test_a_voter_that_is_left_behind_is_none_to_count_on() -> None:
 
 def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
     """To rejoin takes a quorum without it."""
-    silent = up(3, is_voting=False, problem="its disk was set back")
+    silent = up(3, is_voting=False, problem="its disk was rolled back")
     assert "`replog rejoin`" in judged(up(1), up(2), silent).next_steps[-1]
     assert "bring back the others first" in judged(up(1), down(2), silent).next_steps[-1]
     second = up(2, is_voting=False, problem="its journal is damaged")
     for first in (up(1), down(1)):
         step = judged(first, second, silent).next_steps[-1]
         assert step.endswith("; too few voters with intact disks are left: see `replog recover survey`.")
-    alone = up(1, is_voting=False, problem="its disk was set back")
+    alone = up(1, is_voting=False, problem="its disk was rolled back")
     assert (
         judged(alone, voters=1).next_steps[-1]
-        == "n1 has stopped voting: its disk was set back; see `replog recover survey`."
+        == "n1 has stopped voting: its disk was rolled back; see `replog recover survey`."
     )
 
 

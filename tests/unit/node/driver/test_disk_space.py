@@ -29,8 +29,8 @@ def outcome(cluster: Drivers, leader: DrivenNode, *payloads: bytes) -> str:
     return next((refusal.code for refusal in leader.heard(SubmissionRefused)), "applied")
 
 
-def leave_room(cluster: Drivers, node: DrivenNode, room_bytes: int) -> None:
-    node.store.room_bytes, node.store.reserve_bytes = room_bytes, RESERVE_BYTES
+def leave_space(cluster: Drivers, node: DrivenNode, available_bytes: int) -> None:
+    node.store.available_bytes, node.store.reserve_bytes = available_bytes, RESERVE_BYTES
     until_s = cluster.clock.now_s + 0.2
     cluster.until(lambda: cluster.clock.now_s > until_s)
 
@@ -41,7 +41,7 @@ def test_a_full_leader_accepts_only_what_shrinks_the_state(full: str) -> None:
     if full == "log":
         leader.driver.put(LogFull(True))
     else:
-        leave_room(cluster, leader, RESERVE_BYTES - 1)
+        leave_space(cluster, leader, RESERVE_BYTES - 1)
     for refused in ([b"put c 1"], [b"del c"], [b"del a", b"put c 2000"], [b"del a", b"del a", b"put c 1500"], [b"?"]):
         assert outcome(cluster, leader, *refused) == "storage_full"
     assert (leader.store.get(b"a"), leader.store.get(b"c")) == (b"v" * 1000, None)  # a trial leaves no trace
@@ -51,20 +51,20 @@ def test_a_full_leader_accepts_only_what_shrinks_the_state(full: str) -> None:
 
 def test_writes_resume_only_with_a_margin() -> None:
     cluster, leader = started()
-    for room_bytes, expected in ((9_999, "storage_full"), (12_000, "storage_full"), (12_500, "applied")):
-        leave_room(cluster, leader, room_bytes)
+    for available_bytes, expected in ((9_999, "storage_full"), (12_000, "storage_full"), (12_500, "applied")):
+        leave_space(cluster, leader, available_bytes)
         assert outcome(cluster, leader, b"put c 1") == expected
 
 
 def test_small_commands_cannot_write_more_than_the_room() -> None:
     cluster, leader = started()
-    leave_room(cluster, leader, 100_000)
+    leave_space(cluster, leader, 100_000)
     leader.held = []
     assert [outcome(cluster, leader, b"put k%d 40000" % key) for key in range(3)] == [*["applied"] * 2, "storage_full"]
     held, leader.held = leader.held, None
     for job in held:
         leader.perform(job)
-    leave_room(cluster, leader, 100_000)
+    leave_space(cluster, leader, 100_000)
     assert outcome(cluster, leader, b"put k 40000") == "applied"
 
 
@@ -80,7 +80,7 @@ def test_a_quorum_without_space_is_reported_as_full() -> None:
     cluster, leader = started(3)
     first, second = (node for node in cluster.nodes if node is not leader)
     first.driver.put(LogFull(True, is_exhausted=True))
-    leave_room(cluster, first, 2**40)
+    leave_space(cluster, first, 2**40)
     assert outcome(cluster, leader, b"put c 1") == "applied"
     second.driver.put(LogFull(True, is_exhausted=True))
     cluster.until(lambda: leader.driver.replica.is_out_of_space)
@@ -98,7 +98,7 @@ def test_a_deletion_is_merged_into_a_flush_that_did_not_fit() -> None:
     assert outcome(cluster, leader, b"put big 50000") == "applied"
     cluster.until(lambda: leader.driver.jobs.is_full)
     assert outcome(cluster, leader, b"del big") == "applied"
-    leave_room(cluster, leader, 2**40)
+    leave_space(cluster, leader, 2**40)
     flushes, leader.is_state_full = leader.driver.jobs.flushes, False
     cluster.until(lambda: leader.driver.jobs.flushes > flushes)
     leader.store.crash()

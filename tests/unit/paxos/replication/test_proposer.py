@@ -259,7 +259,7 @@ def test_refusals_name_their_reason() -> None:
     role._waiting.is_full = True
     assert role._waiting.submit(b"x") is Refusal.STORAGE_FULL
     role._waiting.next_batch()
-    assert role._waiting.submit(b"x", frees_room=True) is None
+    assert role._waiting.submit(b"x", frees_space=True) is None
 
 
 def test_a_slow_peer_has_bounded_bytes_under_way() -> None:

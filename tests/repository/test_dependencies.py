@@ -23,7 +23,7 @@ ALL_GROUPS = [requirement for group in GROUPS.values() for requirement in group]
         ("replog", CORE + EXTRAS["otel"] + EXTRAS["pytest"] + EXTRAS["tls"]),
         ("shop_sm", CORE + EXTRAS["web"]),
         ("examples", CORE + EXTRAS["web"] + [text for text in GROUPS["dev"] if text.startswith("fastapi")]),
-        ("bench", CORE + GROUPS["bench"]),
+        ("bench", CORE + GROUPS["bench"] + GROUPS["peers"]),
         ("tests", CORE + ALL_EXTRAS + ALL_GROUPS),
     ],
 )

@@ -344,7 +344,7 @@ class Node:
 
     def turn(self) -> None:
         """Run one driver iteration, which processes the queued events and sends the replies."""
-        self._context.run(self.guarded, self._turn)
+        self.guarded(self._context.run, self._turn)
 
     def _turn(self) -> None:
         driver, now_s = self.driver, self._clock()

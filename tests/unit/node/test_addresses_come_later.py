@@ -1,4 +1,4 @@
-"""A cluster of the release before, whose log says nobody's address, is upgraded by the first change of its members."""
+"""The first membership change adds addresses to a log that an older release wrote without them."""
 
 from __future__ import annotations
 

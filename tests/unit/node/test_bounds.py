@@ -1,4 +1,4 @@
-"""What one client can ask of a node has bounds: sessions, hand-overs, answers, frames that nobody hears the end of."""
+"""The limits on one client's sessions, leadership transfers, replies and unfinished frames."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A replica inside a program: real directories, real disks; and the client from programs of every kind."""
+"""Embedded replicas on real data directories, and clients in each kind of program."""
 
 from __future__ import annotations
 

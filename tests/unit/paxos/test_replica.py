@@ -1,4 +1,4 @@
-"""The whole core through its one door: several replicas, instant links, disks that finish when told."""
+"""The whole core through its public interface, with several replicas, instant messages and scripted writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Known mistakes of a client, each to be caught by the client's tests without sockets."""
+"""Mutants of the client, which its tests without sockets must catch."""
 
 from __future__ import annotations
 

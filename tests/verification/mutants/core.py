@@ -1,7 +1,7 @@
-"""Known bugs of the core, the driver and what drives it, judged by the stories, the roles' tests and the simulator.
+"""Mutants of the core, the driver and its host, for the scenarios, the roles' tests and the simulator.
 
-Where the core asserts against the very mistake, the assertion is taken out as well: the question is whether somebody
-*outside* notices.
+If the core asserts against the same mistake, the mutant removes that assertion too, because an outside check must catch
+it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Known mistakes at the edges, each to be caught by the tests of its place.
+"""Mutants outside the core, each with the tests that must catch it.
 
-They are about links and who hears whom, names, places and memory, the log's sink, the doors, and what is printed.
+They concern connections, DNS, connection and memory limits, the log sink, input validation and output.
 """
 
 from __future__ import annotations

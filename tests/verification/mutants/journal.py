@@ -1,6 +1,6 @@
-"""Known mistakes of a log's journal, each to be caught by the tests of storage.
+"""Mutants of the journal, which the storage tests must catch.
 
-Most are seen by the files alone; what leaves out a sync is seen by a power cut and by nothing else.
+Most show in the files. Only a power cut reveals an omitted fsync.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Known bugs of a change of members, judged by stories, the roles' tests and simulated lives whose members change."""
+"""Mutants of membership changes, for the scenarios, the roles' tests and simulations with changing members."""
 
 from __future__ import annotations
 

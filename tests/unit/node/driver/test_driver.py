@@ -1,4 +1,4 @@
-"""What a driver does with the events that come from a client's reads, a node's stop, and a state that came too late."""
+"""How the driver handles reads, shutdown, and a snapshot that arrives too late."""
 
 from __future__ import annotations
 

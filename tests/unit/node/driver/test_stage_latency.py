@@ -1,4 +1,4 @@
-"""Where the time of a command went is measured without a gap, told to who asks, and kept for the slowest."""
+"""The latency breakdown has no gaps, reaches clients that request it, and is kept for the slowest commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How what is missing is asked for, of whom, and what is done when nobody has it."""
+"""Requesting missing slots: which peer is asked, and what happens if no peer has them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Submissions that wait: when a batch of them is worth a slot, and when it waits a moment for more."""
+"""When the batcher proposes the waiting submissions, and when it waits for more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node knows of itself: only the replica writes it, and what it says only rises."""
+"""A node's local Paxos state: only the replica writes it, and its values never decrease."""
 
 from __future__ import annotations
 

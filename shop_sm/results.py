@@ -67,7 +67,7 @@ class RefundOwed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
     reference: str
 
     def __str__(self) -> str:
-        return f"order {self.order} was closed when payment {self.reference} came; it is recorded, and a refund is due"
+        return f"payment {self.reference} arrived after order {self.order} closed; it is recorded, and a refund is due"
 
 
 class CartChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
@@ -236,14 +236,14 @@ class CustomerDiffers(Refusal, frozen=True, tag=31):
     name: str
 
     def __str__(self) -> str:
-        return f"customer {self.customer} is registered already, as {self.name}; a new one needs a new id"
+        return f"customer {self.customer} is already registered as {self.name}; a new one needs a new id"
 
 
 class OrderDiffers(Refusal, frozen=True, tag=32):
     order: str
 
     def __str__(self) -> str:
-        return f"order {self.order} was placed before with other content; a new order needs a new id"
+        return f"order {self.order} already exists with different content; a new order needs a new id"
 
 
 class AdjustmentDiffers(Refusal, frozen=True, tag=33):
@@ -253,7 +253,7 @@ class AdjustmentDiffers(Refusal, frozen=True, tag=33):
 
     def __str__(self) -> str:
         return (
-            f"adjustment {self.reference} of {self.sku} was booked before, as {self.delta:+}; "
+            f"adjustment {self.reference} of {self.sku} is already recorded as {self.delta:+}; "
             "a new one needs a new reference"
         )
 
@@ -265,7 +265,7 @@ class WrongAmount(Refusal, frozen=True, tag=34):
 
     def __str__(self) -> str:
         return (
-            f"order {self.order} costs {self.expected_minor} minor units of {self.currency}, no more and no less; "
+            f"order {self.order} costs exactly {self.expected_minor} minor units of {self.currency}; "
             "this payment is not recorded"
         )
 
@@ -277,7 +277,7 @@ class AlreadyPaid(Refusal, frozen=True, tag=35):
     reference: str
 
     def __str__(self) -> str:
-        return f"order {self.order} was paid already, by {self.reference}; this payment is not recorded, so refund it"
+        return f"order {self.order} was already paid by {self.reference}; this payment is not recorded, so refund it"
 
 
 class PaymentUsed(Refusal, frozen=True, tag=37):
@@ -317,7 +317,7 @@ class PriceChanged(Refusal, frozen=True, tag=38):
     currency: str
 
     def __str__(self) -> str:
-        return f"the order costs {self.total_minor} minor units of {self.currency} by now; nothing was ordered"
+        return f"the order now costs {self.total_minor} minor units of {self.currency}; nothing was ordered"
 
 
 class CancellationDiffers(Refusal, frozen=True, tag=39):
@@ -356,7 +356,7 @@ class ProductChanged(Refusal, frozen=True, tag=42):
         if not self.revision:
             return f"there is no product {self.sku} any more; nothing was changed"
         return (
-            f"product {self.sku} is at revision {self.revision}, which you have not seen; nothing was changed. "
+            f"product {self.sku} has changed and is at revision {self.revision}; nothing was changed. "
             "Reload the product, or use a different SKU for a new one"
         )
 
@@ -368,7 +368,7 @@ class CartDiffers(Refusal, frozen=True, tag=43):
     revision: int
 
     def __str__(self) -> str:
-        return f"the cart of {self.customer} has changed since you looked, or was ordered; look at it again"
+        return f"the cart of {self.customer} has changed or was ordered; reload it"
 
 
 class UnitsDiffer(Refusal, frozen=True, tag=44):
@@ -383,7 +383,7 @@ class UnitsDiffer(Refusal, frozen=True, tag=44):
 
     def __str__(self) -> str:
         return (
-            f"order {self.order} has {self.expected} pieces, not {self.units}. Nothing was recorded: count again, and "
+            f"order {self.order} has {self.expected} units, not {self.units}. Nothing was recorded: count again, and "
             "check whether part of it was cancelled or returned"
         )
 
@@ -394,7 +394,9 @@ class TermsDiffer(Refusal, frozen=True, tag=45):
     currency: str
 
     def __str__(self) -> str:
-        return f"tax and shipping for {self.currency} are not as you saw them; nothing was changed, so reload them"
+        return (
+            f"tax and shipping for {self.currency} were changed by another request; nothing was saved, so reload them"
+        )
 
 
 SingleResult = (

@@ -59,7 +59,8 @@ def read_choice(field: str, cell: str, choices: Mapping[str, Choice]) -> Choice:
     try:
         return choices[re.sub("(?<=[a-z])[ _-]", " ", read_id(field, cell).casefold())]
     except KeyError:
-        raise ValueError(f"{field} {cell[:40]!r} is not one of {', '.join(filter(None, choices))}") from None
+        advice = "; --column status= ignores the column" if field == "status" else ""
+        raise ValueError(f"{field} {cell[:40]!r} is not one of {', '.join(filter(None, choices))}{advice}") from None
 
 
 def shortened(text: str, bytes_max: int) -> str:

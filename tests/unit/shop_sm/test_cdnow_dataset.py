@@ -1,4 +1,4 @@
-"""CDNOW's orders become commands of the shop without losing one, or a cent."""
+"""CDNOW files are parsed, and converted to commands that keep their exact totals."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_equal_lines_are_different_orders() -> None:
 
 @given(units=st.integers(1, 10_000), cents=st.integers(0, 10**9))
 def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int) -> None:
-    """Pieces and money of the lines are the order's own, whatever they are."""
+    """The lines add up to the order's units and amount."""
     parts = cdnow_dataset.split_price(cdnow_dataset.Purchase(line=1, customer="1", day=1, units=units, cents=cents))
     assert sum(quantity for _, quantity in parts) == units
     assert sum(price * quantity for price, quantity in parts) == cents
@@ -128,7 +128,7 @@ def test_columns_under_unknown_names_are_not_read_by_position(tmp_path: Path) ->
 
 @pytest.mark.parametrize("text", ["", "customer_id date number_of_cds dollar_value\n"])
 def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: str) -> None:
-    """Whoever wrote it may have been interrupted."""
+    """The export that wrote the file may have been interrupted."""
     path = tmp_path / "orders.txt"
     path.write_text(text)
     with pytest.raises(cdnow_dataset.FileError, match="no order"):

@@ -210,7 +210,7 @@ def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
     shop("order", "cancel", "o-1")
     paid = shop("order", "pay", "o-1", "--reference", "p-1")
     assert (paid.code, paid.out) == (ExitCode.REFUSED, "")
-    assert "was closed when payment p-1 came; it is recorded, and a refund is due" in paid.err
+    assert "closed; it is recorded, and a refund is due" in paid.err
     assert "too late p-1" in shop("order", "show", "o-1").out
     assert "5.00 USD" in shop("totals").out
     shop("order", "place", "o-2", "--customer", "c-1", "tea-250=2")
@@ -271,7 +271,7 @@ def test_a_number_of_pieces_that_is_wrong_is_counted_again(shop: Shop) -> None:
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
-    assert "has 3 pieces, not 2. Nothing was recorded: count again" in shop("order", "ship", "o-1", "--units", "2").err
+    assert "has 3 units, not 2. Nothing was recorded: count again" in shop("order", "ship", "o-1", "--units", "2").err
     for words in (("place", "o-2", "--customer", "c-1"), ("return", "o-1", "--reference", "parcel")):
         done = shop("order", *words)
         assert (done.code, "write each as sku=quantity" in done.err) == (ExitCode.USAGE, True)

@@ -1,4 +1,4 @@
-"""A load is exactly once: under failures, interrupted anywhere, and run again."""
+"""A load records each order exactly once, despite failures, interruptions, repeats and edits."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def test_a_finished_load_run_again_sends_nothing() -> None:
 
 
 async def test_a_file_that_has_grown_brings_its_new_orders() -> None:
-    """Every month its last lines are new: they are placed, by customers and of goods that the shop has not had."""
+    """Lines added at the end are loaded, with their new customers and products."""
     log = MemoryLog()
     for count in (40, 100, 101, 160, 160):
         imported = first_orders(count)
@@ -87,7 +87,7 @@ async def test_a_file_that_has_grown_brings_its_new_orders() -> None:
 
 
 async def test_what_is_refused_is_counted_by_orders_and_told_in_words() -> None:
-    """Another customer has a name that the file's first one should have: her orders are missing, and nobody else's."""
+    """The first customer's name is taken, so only that customer's orders are refused."""
     imported, log = first_orders(20), MemoryLog()
     first = imported.purchases[0].customer
     log.shop.do(RegisterCustomer("somebody", f"CDNOW customer {first}"))

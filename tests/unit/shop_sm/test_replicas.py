@@ -25,7 +25,7 @@ WRITTEN = Path(__file__).with_name("commands.txt")
 
 
 class OlderShop(Shop):
-    """Of the release before replicas were asked."""
+    """A shop that predates ``CommandsQuery``."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
         if isinstance(decode_query(request), CommandsQuery):
@@ -49,7 +49,7 @@ def test_the_commands_of_version_1_never_change() -> None:
 async def test_nothing_is_sent_while_a_replica_is_older(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whoever sends a few commands is refused, whoever serves waits and then begins; who is down holds nobody up."""
+    """A short-lived client is refused and a server waits. A replica that is down blocks neither."""
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     async with (
         stage(tmp_path, machine=lambda number: OlderShop() if number > 1 else Shop()) as cluster,
@@ -79,7 +79,7 @@ async def test_nothing_is_sent_while_a_replica_is_older(
 async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It may be an older one that goes on a second later; one that hangs for long is as good as down."""
+    """It may be an older replica that resumes. One that keeps hanging counts as down."""
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     monkeypatch.setattr(replicas, "ANSWERED_WITHIN_S", DEADLINE_S)
     monkeypatch.setattr(replicas, "HANGING_POLLS_MAX", 2)

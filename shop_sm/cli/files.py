@@ -30,7 +30,7 @@ from .connection import with_shop
 from .import_report import ProgressBar, Report, order_sums, product_sums, reading
 from .load import DateOrder, DecimalMark, read_import
 
-File = Annotated[Path, Parameter(help="A CSV file, or - for standard input.")]
+File = Annotated[Path, Parameter(allow_leading_hyphen=True, help="A CSV file, or - for standard input.")]
 Currency = Annotated[
     str, Parameter(show_default=False, help="The currency of a file that names none. Defaults to USD.")
 ]

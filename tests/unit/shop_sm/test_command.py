@@ -422,7 +422,7 @@ def test_money_that_nobody_sent_is_not_recorded_as_sent(shop: Shop, log: MemoryL
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     log.shop.do(CancelLines("o-1", "fewer", [Wanted("tea-250", 1)]))
-    assert "costs 500 minor units of USD" in shop("order", "pay", "o-1", "--amount", "7.50").err
+    assert "costs exactly 500 minor units of USD" in shop("order", "pay", "o-1", "--amount", "7.50").err
     assert shop("order", "pay", "o-1", "--amount", "5.00").code == 0
     assert shop("order", "ship", "o-1").code == 0
     for parcel in ("parcel-1", "parcel-2"):

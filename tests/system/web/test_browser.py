@@ -263,6 +263,7 @@ async def test_one_order_and_one_payment_every_time() -> None:
         assert outcome.exit_code == 0, [violation for one in outcome.audits for violation in one.violations]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("screen", SCREENS)
 async def test_every_page_fits_the_screen(screen: str) -> None:
     async with local_cluster(replicas=1, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:

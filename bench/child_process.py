@@ -1,8 +1,9 @@
-"""Start child processes that cannot outlive the benchmark, and read their CPU time."""
+"""Start child processes that cannot outlive the benchmark, and read their CPU time and memory use."""
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import subprocess
 import sys
@@ -47,6 +48,8 @@ class Child:
                 stdout=subprocess.PIPE if has_pipes else log,
                 stderr=log,
                 env={**os.environ, **(environment or {})},
+                # Linux may share the CPU by session (autogroup), and each replica of ``local_cluster`` has its own.
+                start_new_session=True,
             )
         self._name = Path(command[0]).name
         self._unread = bytearray()
@@ -153,6 +156,15 @@ def precise_cpu_s(pid: int) -> float:
         return time.clock_gettime(~pid << 3 | 2)  # The id that clock_getcpuclockid(3) returns on Linux.
     except OSError:
         return 0.0
+
+
+def memory_mib(pid: int) -> tuple[float, float]:
+    """Return a process's resident memory in MiB, with and without mapped files. Both are NaN if it no longer exists."""
+    try:
+        memory = psutil.Process(pid).memory_info()
+    except psutil.NoSuchProcess:
+        return math.nan, math.nan
+    return memory.rss / 2**20, (memory.rss - memory.shared) / 2**20
 
 
 def python_command(module: str, *words: str) -> list[str]:

@@ -40,6 +40,7 @@ COMMANDS = (
     (_MICRO, "codec", "codec:codec", "Time the encoding, decoding and applying of commands."),
     (_REPORT, "compare", "compare_systems:compare", "Compare replog with etcd, ZooKeeper and other systems."),
     (_REPORT, "against", "compare_versions:against", "Compare this version with another checkout of replog."),
+    (_REPORT, "hosting", "hosting:hosting", "Compare replog serve with embedded replicas and other Pythons."),
     (_REPORT, "plot", "plot:plot", "Draw charts from the newest result files."),
     (_REPORT, "all", "run_all:everything", "Run the standard benchmarks, then draw the charts."),
 )  # fmt: skip

@@ -137,6 +137,11 @@ def total_cpu(slices: Sequence[Measurement]) -> float:
     return server_cpu(slices) + client_cpu(slices)
 
 
+def server_memory(slices: Sequence[Measurement]) -> float:
+    """Return the mean resident memory of all servers in MiB, without mapped files."""
+    return statistics.fmean(each.server_memory_mib for each in slices)
+
+
 def _per_operation(seconds: float, slices: Sequence[Measurement]) -> float:
     operations = sum(each.operations for each in slices)
     return seconds / operations if operations else math.nan

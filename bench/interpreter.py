@@ -25,7 +25,7 @@ OPTION = "--python"
 _ROOT = Path(__file__).parent.parent
 _CHOSEN = "BENCH_PYTHON"
 """Environment variable set when re-executing for ``--python``, so that the new process does not re-execute again."""
-_NEEDED = ("replog.client", "replog.config", "lmdb", "trio", "psutil", "hdrh.histogram")
+_NEEDED = ("replog.client", "replog.config", "replog.embedding", "lmdb", "trio", "psutil", "hdrh.histogram")
 _HAS_ALL = "all there"
 _PACKAGED = ("debian", "ubuntu")
 
@@ -100,11 +100,28 @@ def reexec_with_chosen_python(words: Sequence[str]) -> None:
     word = chosen(words)
     if not word or os.environ.get(_CHOSEN) == word:
         return
-    path = shutil.which(word)
-    if path is None:
-        raise BenchError(f"{word} is not an executable. Give a Python interpreter, such as {OPTION} /usr/bin/python3.")
+    path = _executable(word)
     environment = {**os.environ, _CHOSEN: word, "PYTHONPATH": os.pathsep.join(_paths_for(path))}
     os.execve(path, [path, "-m", "bench", *words], environment)
+
+
+def command_for(word: str) -> tuple[str, list[str]]:
+    """Return another interpreter's version, and the command that runs it with this checkout on its import path.
+
+    Raises:
+        BenchError: The interpreter does not exist or cannot import the required packages.
+    """
+    path = _executable(word)
+    paths = _paths_for(path)
+    version = _run_python(path, [], "import platform; print(platform.python_version())").stdout.strip()
+    return version, ["env", f"PYTHONPATH={os.pathsep.join(paths)}", path]
+
+
+def _executable(word: str) -> str:
+    path = shutil.which(word)
+    if path is None:
+        raise BenchError(f"{word} is not an executable. Give a Python interpreter, such as /usr/bin/python3.")
+    return path
 
 
 def chosen(words: Sequence[str]) -> str:

@@ -20,6 +20,7 @@ from .load.burst_runner import GeneratorCommand, open_slice_runner
 from .load.generator_events import During
 from .load.measurement import Measurement
 from .load.plan import LoadPlan
+from .load.workloads import state_machine_for
 from .replog_system import Replog, generator_args
 from .report.machine import git_commit
 from .systems import Cluster, Host, System
@@ -38,7 +39,8 @@ class Checkout(System):
     durability = Replog.durability
     asked = Replog.asked
 
-    def __init__(self, name: str, root: Path) -> None:
+    def __init__(self, name: str, root: Path, state_machine: str = state_machine_for("put")) -> None:
+        self._state_machine = state_machine.replace("bench.load.", f"{_PACKAGE}.")
         self.name = name
         self.root = root.resolve()
         if not (self.root / "replog" / "__init__.py").is_file():
@@ -55,7 +57,7 @@ class Checkout(System):
         shutil.copytree(Path(__file__).parent / "load", folder / _PACKAGE, ignore=shutil.ignore_patterns("__pycache__"))
         # PYTHONSAFEPATH keeps the working directory, which may hold another replog, off the import path.
         environment = {"PYTHONPATH": f"{self.root}:{folder}", "PYTHONSAFEPATH": "1"}
-        command = python_command(f"{_PACKAGE}.cluster_host", str(folder / "data"), str(len(hosts)))
+        command = python_command(f"{_PACKAGE}.cluster_host", str(folder / "data"), str(len(hosts)), self._state_machine)
         with started(command, log_path=folder / "host.log", has_pipes=True, environment=environment) as child:
             description = json.loads(await child.read_line(_START_S_MAX))
             if Path(description["replog"]).parent != self.root:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
@@ -17,12 +16,12 @@ from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
 from .load.measurement import Measurement
-from .load.plan import LoadPlan
+from .load.plan import WORKS, LoadPlan
 from .report.machine import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
 
 NO_TLS = replog.TlsOptions()
-_START_S_MAX = 20.0
+_START_S_MAX = 60.0
 _CLUSTER_ID = "be" * 16
 
 
@@ -115,6 +114,7 @@ class Replog(System):
     """
 
     name = "replog"
+    works = WORKS
     _is_secured = False
     durability = "fsync on a quorum before the answer"
     asked = "the leader, found automatically"
@@ -124,6 +124,7 @@ class Replog(System):
     ) -> None:
         self._state_machine = state_machine
         self._settings = settings or {}
+        self._serve: Sequence[str] = python_command("replog", "serve", "--config")
 
     def missing(self) -> str | None:
         return None
@@ -151,7 +152,7 @@ class Replog(System):
 
     @asynccontextmanager
     async def _running_on(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
-        """Start one replica on each host with ``replog init`` and ``replog serve``, as an operator would."""
+        """Start one replica on each host from a configuration file, as an operator would."""
         ports = free_ports(len(hosts))
         endpoints = {
             f"n{number}": f"{host.address}:{port}"
@@ -160,9 +161,9 @@ class Replog(System):
         with ExitStack() as stack:
             children = {}
             for host, name in zip(hosts, endpoints, strict=True):
-                self._format(folder / name, name, endpoints)
+                replog.format_directory(folder / name, node=name, members=endpoints, cluster=_CLUSTER_ID)
                 config = self._write_config(folder, name, endpoints)
-                command = [*host.enter, *python_command("replog", "serve", "--config", str(config))]
+                command = [*host.enter, *self._serve, str(config)]
                 children[name] = stack.enter_context(started(command, log_path=folder / f"{name}.log"))
             cluster = ReplogCluster(
                 endpoints,
@@ -170,15 +171,13 @@ class Replog(System):
                 folder,
                 self.name,
             )
-            await cluster.leader()
+            try:
+                await cluster.leader()
+            except ChildFailed:
+                for child in children.values():
+                    child.check_running()  # A replica's own error says more than the missing leader.
+                raise
             yield cluster
-
-    def _format(self, directory: Path, name: str, endpoints: Mapping[str, str]) -> None:
-        members = [word for each, address in endpoints.items() for word in ("--member", f"{each}={address}")]
-        words = ["init", str(directory), "--node", name, "--cluster", _CLUSTER_ID, *members]
-        done = subprocess.run(python_command("replog", *words), capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise ChildFailed(f"replog init ended with exit code {done.returncode}: {done.stderr.strip()}")
 
     def _write_config(self, folder: Path, name: str, endpoints: Mapping[str, str]) -> Path:
         path = folder / f"{name}.toml"

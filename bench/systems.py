@@ -86,6 +86,8 @@ class System(abc.ABC):
     """A description of what is on disk when the system acknowledges a write, in the benchmarked configuration."""
     asked: str
     """A description of which servers the clients connect to. Going through a follower costs an extra network hop."""
+    works: Sequence[str] = ("put",)
+    """The values of ``LoadPlan.work`` that the system's load generator supports."""
     needs_fresh_cluster: bool = False
     """Whether the system slows down as it accumulates data, so that each measurement needs a new cluster."""
     is_jit_compiled: bool = False

@@ -1,4 +1,4 @@
-"""``bench compare``: run the same put workload on replog and on comparable systems."""
+"""``bench compare``: run the same puts and reads on replog and on comparable systems."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ import trio
 from bench import confidence_intervals
 from bench.cluster_pool import Setup
 from bench.confidence_intervals import estimate_ratio, paired
+from bench.errors import BenchError
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
 from bench.interpreter import this_build
 from bench.load.measurement import Series
 from bench.load.plan import LoadPlan
-from bench.load_runner import described
 from bench.partial_results import INTERRUPTED, exit_code
 from bench.peers.catalogue import ALL_PEERS, select_systems
+from bench.peers.generators import PUTS_AND_READS
 from bench.peers.pysyncobj import PySyncObj
 from bench.progress import progress
 from bench.replog_system import OURS, Replog
@@ -49,6 +50,7 @@ COMPARE_OPTIONS = RunOptions(rounds=24, seconds=0.4, warmup=0.5)
 def compare(
     *,
     peers: Names = ALL_PEERS,
+    works: Names = ("put",),
     clients: Numbers = (1, 16, 64, 256, 1024),
     connections: Numbers = (1, 16),
     value_bytes: ValueBytes = 175,
@@ -57,7 +59,7 @@ def compare(
     instances: Count = 6,
     options: RunOptions = COMPARE_OPTIONS,
 ) -> int:
-    """Compare put throughput, latency and failover time of replog and other systems.
+    """Compare throughput, latency and failover time of replog and other systems.
 
     All clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each ratio has a
     confidence interval.
@@ -67,33 +69,41 @@ def compare(
     client connected to all servers. PySyncObj writes nothing to disk and is called inside the leader's process.
 
     nats-always is NATS configured to fsync before it replies, which is not its default. replog-direct is replog with
-    [log] journal = false. replog-tls is replog over TLS.
+    [log] journal = false. replog-tls is replog over TLS. etcd-python is etcd35 with the Python client aetcd.
+
+    Reads are measured on replog, etcd and NATS. NATS has no linearizable read, so its row is a read on the stream's
+    leader, without a quorum check. Its stale read is a direct get.
 
     Example: `python -m bench compare --peers etcd --clients 1,64`
 
     Args:
-        peers: Systems to compare with: replog-direct, replog-tls, etcd, etcd35, zookeeper, nats-always, nats,
-            rabbitmq, pysyncobj. bench/peers/install.sh installs them; any that is absent is reported as missing.
-        clients: Numbers of concurrent callers, each with one put in flight.
+        peers: Systems to compare with: replog-direct, replog-tls, etcd, etcd35, etcd-python, zookeeper,
+            nats-always, nats, rabbitmq, pysyncobj. bench/peers/install.sh installs them; any that is absent is reported
+            as missing.
+        works: The operations: put, and the reads linearizable and stale.
+        clients: Numbers of concurrent callers, each with one operation in flight.
         connections: Numbers of replog client connections that the callers share; other systems use 16.
         value_bytes: Size of each value in bytes.
         replicas: Number of servers in each cluster.
         kills: Number of times each system's leader is killed to measure failover time; 0 skips this.
         instances: Number of times all clusters are recreated. The rounds are divided among the instances.
     """
+    if unknown := [work for work in works if work not in PUTS_AND_READS]:
+        raise BenchError(f"{', '.join(unknown)}: no such operation; choose from {', '.join(PUTS_AND_READS)}.")
     selected = select_systems(peers)
     for name, reason in selected.missing.items():
         note(f"missing: {name}: {reason}")
     base = LoadPlan(value_bytes=value_bytes, seconds=options.seconds, warmup_s=options.warmup)
-    cells = [cell for system in selected.present for cell in _cells(system, base, clients, connections, replicas)]
-    groups = [[cell for cell in cells if cell.plan.outstanding == count] for count in clients]
+    plans = [attrs.evolve(base, work=work, outstanding=count) for work in works for count in clients]
+    setups = [Setup(system, replicas) for system in selected.present]
+    groups = [[cell for setup in setups for cell in _cells(setup, plan, connections)] for plan in plans]
     with options.data_folder() as folder:
         outcome = trio.run(
             lambda: measure_interleaved("compare", groups, options=options, instances=instances, folder=folder)
         )
         systems = {
-            name: about | {"background_cores": outcome.background_cores.get(name)}
-            for name, about in described(cells).items()
+            system.name: system.about() | {"background_cores": outcome.background_cores.get(system.name)}
+            for system in selected.present
         }
         rest = 0 if INTERRUPTED in outcome.failures else kills
         strikes, failures = trio.run(_kill_leaders, selected.present, base, folder, rest)
@@ -124,13 +134,11 @@ def compare(
     return exit_code(failures)
 
 
-def _cells(
-    system: System, base: LoadPlan, clients: Sequence[int], connections: Sequence[int], replicas: int
-) -> Iterator[Cell]:
-    setup = Setup(system, replicas)
-    for outstanding in clients:
-        for count in _connections(system, outstanding, connections):
-            yield Cell(setup=setup, plan=attrs.evolve(base, outstanding=outstanding, connections=count))
+def _cells(setup: Setup, plan: LoadPlan, connections: Sequence[int]) -> Iterator[Cell]:
+    if plan.work in setup.system.works:
+        for count in _connections(setup.system, plan.outstanding, connections):
+            label = "" if plan.work == "put" else f"{plan.work} reads, {plan.outstanding} clients"
+            yield Cell(setup=setup, plan=attrs.evolve(plan, connections=count), label=label)
 
 
 def _connections(system: System, outstanding: int, connections: Sequence[int]) -> list[int]:
@@ -158,6 +166,7 @@ def _print_lines(
     for each in outcome.series:
         gap = gaps.get(each.system)
         more = {
+            "work": each.plan.work,
             "failover_gap_ms": gap and gap.ms,
             "failover_gap_is_over": gap and gap.is_over,
             **systems[each.system],
@@ -200,10 +209,11 @@ def _show(
     print_background(outcome.background_cores)
     if rows := [_ratio_row(ours, theirs) for ours, theirs in _comparisons(outcome.series)]:
         print()
-        print_ratios("replog divided by its peers", ("CLIENTS", "OURS", "AGAINST"), rows)
+        print_ratios("replog divided by its peers", ("LOAD", "CLIENTS", "OURS", "AGAINST"), rows)
 
 
 _COLUMNS = [
+    ("LOAD", lambda each: each.plan.work),
     ("CLIENTS", lambda each: number(each.plan.outstanding)),
     ("SYSTEM", lambda each: each.system),
     ("CONNECTIONS", lambda each: _where(each)),
@@ -214,8 +224,8 @@ def _where(series: Series) -> str:
     return "in process" if series.system == PySyncObj.name else str(series.plan.connections)
 
 
-def _order(series: Series) -> int:
-    return series.plan.outstanding
+def _order(series: Series) -> tuple[int, int]:
+    return PUTS_AND_READS.index(series.plan.work), series.plan.outstanding
 
 
 def _print_systems(systems: Sequence[System], gaps: dict[str, _Gap], missing: dict[str, str]) -> None:
@@ -251,7 +261,7 @@ def _ratio_fields(ours: Series, theirs: Series) -> dict[str, Any]:
 
 
 def _stored_ratios(ours: Series, theirs: Series) -> dict[str, Any]:
-    names = {"clients": theirs.plan.outstanding, "ours": ours.system, "system": theirs.system}
+    names = {"work": theirs.plan.work, "clients": theirs.plan.outstanding, "ours": ours.system, "system": theirs.system}
     return names | _ratio_fields(ours, theirs)
 
 
@@ -265,8 +275,8 @@ def _comparisons(all_series: Sequence[Series]) -> list[tuple[Series, Series]]:
 
 
 def _is_pair(ours: Series, theirs: Series) -> bool:
-    """Return whether two rows are comparable: same concurrency and, for two replog variants, same connection count."""
-    if ours.system not in OURS or ours.plan.outstanding != theirs.plan.outstanding or ours.system == theirs.system:
+    """Return whether two rows are comparable: same load and, for two replog variants, same connection count."""
+    if ours.system not in OURS or _order(ours) != _order(theirs) or ours.system == theirs.system:
         return False
     return theirs.system not in OURS or ours.plan.connections == theirs.plan.connections
 
@@ -274,6 +284,7 @@ def _is_pair(ours: Series, theirs: Series) -> bool:
 def _ratio_row(ours: Series, theirs: Series) -> RatioRow:
     connections = ours.plan.connections
     names = [
+        theirs.plan.work,
         number(theirs.plan.outstanding),
         f"{ours.system}, {connections} {'connection' if connections == 1 else 'connections'}",
         theirs.system,

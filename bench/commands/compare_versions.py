@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import statistics
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,30 +15,37 @@ import replog
 from bench import confidence_intervals
 from bench.cluster_pool import Setup
 from bench.confidence_intervals import Pair, estimate_ratio, paired
+from bench.errors import BenchError
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
 from bench.load.plan import LoadPlan
+from bench.load.workloads import state_machine_for
 from bench.load_runner import described
 from bench.other_version import Checkout
 from bench.partial_results import exit_code
 from bench.report.ratios import print_background, print_ratios
 from bench.report.result_file import result_file
-from bench.report.tables import print_facts, print_series
+from bench.report.tables import Column, number, print_facts, print_series
 from bench.rounds import Cell
-from bench.run_options import Count, RunOptions, with_own_defaults
+from bench.run_options import Count, Names, RunOptions, with_own_defaults
 from bench.systems import System
 
 _THIS, _OTHER = "this", "other"
 _LOADS = {
-    "one caller": LoadPlan(outstanding=1, connections=1),
-    "256 callers, 16 connections": LoadPlan(outstanding=256, connections=16),
-    "submit_many of 256": LoadPlan(outstanding=4, connections=1, work="submit_many", batch=256),
+    "1": ("one caller", LoadPlan(outstanding=1, connections=1)),
+    "64/16": ("64 callers, 16 connections", LoadPlan(outstanding=64, connections=16)),
+    "256/16": ("256 callers, 16 connections", LoadPlan(outstanding=256, connections=16)),
+    "256/1": ("256 callers, 1 connection", LoadPlan(outstanding=256, connections=1)),
+    "orders": ("shop orders, 256 callers, 1 connection", LoadPlan(outstanding=256, connections=1, work="order")),
+    "many": ("submit_many of 256", LoadPlan(outstanding=4, connections=1, work="submit_many", batch=256)),
 }
+"""The label and the plan of each workload, by its name in ``--loads``."""
 _METRICS = (
     ("rate_ratio", "throughput", confidence_intervals.throughput),
     ("p50_ratio", "p50 latency", confidence_intervals.p50_latency),
     ("p99_ratio", "p99 latency", confidence_intervals.p99_latency),
     ("server_cpu_ratio", "server CPU/op", confidence_intervals.server_cpu),
     ("client_cpu_ratio", "client CPU/op", confidence_intervals.client_cpu),
+    ("server_memory_ratio", "server memory", confidence_intervals.server_memory),
 )
 """The JSON key, the name in the table and the metric."""
 
@@ -46,6 +54,7 @@ _METRICS = (
 def against(
     checkout: Path,
     *,
+    loads: Names = tuple(_LOADS),
     instances: Count = 10,
     options: RunOptions = RunOptions(rounds=60, seconds=0.4, warmup=0.5),  # noqa: B008 - frozen
 ) -> int:
@@ -58,35 +67,46 @@ def against(
 
     Args:
         checkout: Directory with another version of this project: a clone or a `git worktree`.
+        loads: The workloads: 1, 64/16, 256/16 and 256/1 are puts, as callers/connections. orders is shop orders at
+            256/1, and many is submit_many of 256 puts.
         instances: Number of times both clusters are recreated. The rounds are divided among the instances.
     """
-    other = Checkout(_OTHER, checkout)
-    own = Checkout(_THIS, Path(replog.__file__).parent.parent)
-    return compare_pair("against", own, other, instances=instances, options=options, checkout=other.root.name)
+    roots = {_THIS: Path(replog.__file__).parent.parent, _OTHER: checkout}
+    return compare_with_last(
+        "against",
+        lambda machine: [Checkout(name, root, machine) for name, root in roots.items()],
+        loads=loads,
+        instances=instances,
+        options=options,
+        checkout=checkout.resolve().name,
+    )
 
 
-def compare_pair(name: str, own: System, other: System, *, instances: int, options: RunOptions, **settings: str) -> int:
-    """Measure two systems in alternating slices, report the ratios ``own / other``, and return the exit code.
+def compare_with_last(
+    name: str,
+    systems_for: Callable[[str], Sequence[System]],
+    *,
+    loads: Sequence[str],
+    instances: int,
+    options: RunOptions,
+    **settings: str,
+) -> int:
+    """Measure systems in alternating slices, report each one divided by the last, and return the exit code.
 
     Args:
         name: The benchmark's name.
+        systems_for: Returns the systems, running the state machine ``module:Class``.
+        loads: Keys of ``_LOADS``.
         settings: Further settings to record in the result file.
     """
-    setups = [Setup(own), Setup(other)]
-    groups = [
-        [
-            Cell(setup=setup, plan=attrs.evolve(plan, seconds=options.seconds, warmup_s=options.warmup), label=label)
-            for setup in setups
-        ]
-        for label, plan in _LOADS.items()
-    ]
+    groups = _groups(systems_for, loads, options)
     systems = described(groups[0])
     with options.data_folder() as folder:
         outcome = trio.run(
             lambda: measure_interleaved(name, groups, options=options, instances=instances, folder=folder)
         )
-        pairs = _pairs_by_load(outcome, own.name, other.name)
-        facts = [_fact(label, each) for label, each in pairs.items()]
+        pairs = _pairs(outcome, list(systems)[-1])
+        facts = [_fact(*key, each) for key, each in pairs.items()]
         with result_file(
             name,
             results=options.results,
@@ -109,18 +129,41 @@ def compare_pair(name: str, own: System, other: System, *, instances: int, optio
     return exit_code(outcome.failures)
 
 
-def _pairs_by_load(outcome: Interleaved, own: str, other: str) -> dict[str, list[Pair]]:
-    slices = {(each.label, each.system): each.rounds for each in outcome.series}
-    pairs = {label: paired(slices.get((label, own), ()), slices.get((label, other), ())) for label in _LOADS}
-    return {label: each for label, each in pairs.items() if each}
+def _groups(
+    systems_for: Callable[[str], Sequence[System]], loads: Sequence[str], options: RunOptions
+) -> list[list[Cell]]:
+    """Return the cells of each workload. Workloads that need the same state machine share their clusters."""
+    if unknown := [load for load in loads if load not in _LOADS]:
+        raise BenchError(f"{', '.join(unknown)}: no such load; choose from {', '.join(_LOADS)}.")
+    setups_for = functools.cache(lambda machine: [Setup(system) for system in systems_for(machine)])
+    return [
+        [
+            Cell(setup=setup, plan=attrs.evolve(plan, seconds=options.seconds, warmup_s=options.warmup), label=label)
+            for setup in setups_for(state_machine_for(plan.work))
+        ]
+        for label, plan in map(_LOADS.__getitem__, loads)
+    ]
 
 
-def _fact(label: str, pairs: Sequence[Pair]) -> dict[str, Any]:
+def _pairs(outcome: Interleaved, baseline: str) -> dict[tuple[str, str], list[Pair]]:
+    """Pair the slices of each other system with those of ``baseline``, by load and system."""
+    theirs = {each.label: each.rounds for each in outcome.series if each.system == baseline}
+    return {
+        (each.label, each.system): pairs
+        for each in outcome.series
+        if each.system != baseline and (pairs := paired(each.rounds, theirs.get(each.label, ())))
+    }
+
+
+def _fact(label: str, system: str, pairs: Sequence[Pair]) -> dict[str, Any]:
     rates = sorted(own.per_s / other.per_s for own, other in pairs if other.operations)
     fact = {
         "load": label,
+        "system": system,
         "puts_per_s": statistics.median(own.per_s for own, _ in pairs),
         "other_puts_per_s": statistics.median(other.per_s for _, other in pairs),
+        "server_memory_mib": confidence_intervals.server_memory([own for own, _ in pairs]),
+        "other_server_memory_mib": confidence_intervals.server_memory([other for _, other in pairs]),
         "quartiles": [rates[len(rates) // 4], rates[3 * len(rates) // 4]] if len(rates) > 1 else None,
         "pairs": len(pairs),
         "instances": len({own.instance for own, _ in pairs}),
@@ -134,16 +177,18 @@ def _range_text(quartiles: Sequence[float] | None) -> str:
     return "{:.2f}-{:.2f}".format(*quartiles) if quartiles else "needs more than one round"
 
 
-def _show(outcome: Interleaved, pairs: dict[str, list[Pair]], systems: dict[str, dict[str, str]]) -> None:
-    columns = [("LOAD", lambda each: each.label), ("SYSTEM", lambda each: each.system)]
+def _show(outcome: Interleaved, pairs: dict[tuple[str, str], list[Pair]], systems: dict[str, dict[str, str]]) -> None:
+    columns: list[Column] = [
+        ("LOAD", lambda each: each.label),
+        ("SYSTEM", lambda each: each.system),
+        ("SERVER MIB", lambda each: number(confidence_intervals.server_memory(each.rounds))),
+    ]
     print_series(outcome.series, columns, is_json=False)
     print_background(outcome.background_cores)
     print()
+    *ours, baseline = (f"{name} ({about['version']})" for name, about in systems.items())
     print_ratios(
-        " divided by ".join(f"{name} ({about['version']})" for name, about in systems.items()),
-        ["LOAD"],
-        [
-            ([label], {name: estimate_ratio(each, metric) for _key, name, metric in _METRICS})
-            for label, each in pairs.items()
-        ],
+        f"{ours[0] if len(ours) == 1 else 'each system'} divided by {baseline}",
+        ["LOAD", "SYSTEM"],
+        [(key, {name: estimate_ratio(each, metric) for _key, name, metric in _METRICS}) for key, each in pairs.items()],
     )

@@ -14,7 +14,7 @@ from bench.replog_system import Replog, ReplogCluster
 from bench.run_options import Count, RunOptions, with_own_defaults
 from bench.systems import Host
 
-from .compare_versions import compare_pair
+from .compare_versions import compare_with_last
 
 _GUARD_S_MAX = 20.0
 
@@ -64,4 +64,10 @@ def deploy(
     Args:
         instances: Number of times both clusters are recreated. The rounds are divided among the instances.
     """
-    return compare_pair("deploy", _DifferentCode(), _SameCode(), instances=instances, options=options)
+    return compare_with_last(
+        "deploy",
+        lambda machine: [_DifferentCode(machine), _SameCode(machine)],
+        loads=("1", "256/16", "many"),
+        instances=instances,
+        options=options,
+    )

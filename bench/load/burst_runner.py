@@ -18,7 +18,7 @@ from typing import Any
 import attrs
 import trio
 
-from bench.child_process import Child, precise_cpu_s, started
+from bench.child_process import Child, memory_mib, precise_cpu_s, started
 from bench.errors import ChildFailed
 
 from .generator_events import STARTING_S_MAX
@@ -93,6 +93,7 @@ class SliceRunner:
             client_cpu_s=share * max(0.0, precise_cpu_s(self._child.pid) - client_before),
             longest_gap_ms=result["longest_gap_ms"],
             longest_gap_from_s=result["longest_gap_from_s"],
+            server_memory_mib=sum(memory_mib(pid)[1] for pid in self._servers.values()),
             is_client_single_threaded=self._is_single_threaded,
         )
 

@@ -1,6 +1,6 @@
 """Runs a local cluster of whichever replog is first on ``PYTHONPATH``, for ``bench against``.
 
-    python -m PACKAGE.cluster_host DATA_DIR REPLICAS
+    python -m PACKAGE.cluster_host DATA_DIR REPLICAS MODULE:CLASS
 
 It prints one JSON line that describes the cluster, and then one with the nodes' counters for each line on stdin.
 """
@@ -18,9 +18,8 @@ from replog.client import ask_status
 from replog.local_cluster import local_cluster
 
 
-async def host(folder: Path, replicas: int) -> None:
+async def host(folder: Path, replicas: int, machine: str) -> None:
     """Start the cluster, wait for a leader and describe the cluster on stdout."""
-    machine = f"{__package__}.put_machine:PutMachine"
     async with local_cluster(replicas=replicas, state_machine=machine, data_dir=folder) as cluster:
         description = {
             "replog": str(Path(replog.__file__).parent),
@@ -35,4 +34,4 @@ async def host(folder: Path, replicas: int) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(host, Path(sys.argv[1]), int(sys.argv[2]))
+    trio.run(host, Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3])

@@ -8,7 +8,7 @@ import attrs
 from attrs.validators import ge, gt, in_
 
 WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed", "typed_put", "typed_rows")
-"""The operation types of replog's load generator. The generators for other systems support only ``put``."""
+"""The operation types of replog's load generator. ``System.works`` lists those of other systems."""
 
 
 @attrs.frozen(kw_only=True)

@@ -7,7 +7,7 @@ import itertools
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 import replog
@@ -16,12 +16,10 @@ from shop_sm.limits import PAY_WITHIN_MS_DEFAULT
 
 from .plan import LoadPlan
 from .put_machine import encode_put
+from .slices import Call
 
 if TYPE_CHECKING:
     from .typed_machine import TypedMachine
-
-Call = Callable[[], Awaitable[object]]
-"""A function that starts one operation and returns a new awaitable on each call."""
 
 ORDER_LINES = 3
 PRODUCTS = 1000

@@ -10,7 +10,7 @@ from bench.errors import BenchError
 from bench.replog_system import Replog, ReplogDirect, ReplogTls
 from bench.systems import System
 
-from .etcd import Etcd, Etcd35
+from .etcd import Etcd, Etcd35, EtcdPython
 from .nats import Nats, NatsAlways
 from .pysyncobj import PySyncObj
 from .rabbitmq import RabbitMQ
@@ -18,7 +18,7 @@ from .zookeeper import ZooKeeper
 
 PEERS: dict[str, type[System]] = {
     kind.name: kind
-    for kind in (ReplogDirect, ReplogTls, Etcd, Etcd35, ZooKeeper, NatsAlways, Nats, RabbitMQ, PySyncObj)
+    for kind in (ReplogDirect, ReplogTls, Etcd, Etcd35, EtcdPython, ZooKeeper, NatsAlways, Nats, RabbitMQ, PySyncObj)
 }
 ALL_PEERS = tuple(PEERS)
 NO_PEERS = "none"

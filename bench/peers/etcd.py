@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import sys
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -14,18 +16,20 @@ from typing import Any
 import attrs
 import trio
 
-from bench.child_process import Child, free_ports, started
+from bench.child_process import Child, free_ports, python_command, started
 from bench.errors import ChildFailed
 from bench.load.burst_runner import GeneratorCommand
-from bench.load.generator_events import During
+from bench.load.generator_events import During, follow_window
 from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
 from bench.systems import Cluster, Host, System
 
-from .generators import built_path, generator_command, measure_with, missing_parts, package_version, program_version
+from .generators import PUTS_AND_READS, built_path, generator_command, missing_parts, package_version, program_version
 
 _GENERATOR = "etcd_load"
 _START_S_MAX = 30.0
+_PYTHON_CLIENT = Path(__file__).parents[2] / "build" / "aetcd"
+"""The directory in which ``install.sh`` puts aetcd and its dependencies."""
 
 
 @attrs.frozen
@@ -52,7 +56,7 @@ class _Member:
 class EtcdCluster(Cluster):
     """A running etcd cluster."""
 
-    def __init__(self, members: list[_Member], folder: Path, system: str) -> None:
+    def __init__(self, members: list[_Member], folder: Path, system: Etcd) -> None:
         self._members = members
         self._folder = folder
         self._system = system
@@ -84,14 +88,16 @@ class EtcdCluster(Cluster):
         leader = await self.leader()
         targets = [member for member in self._members if (member.name == leader) != bool(during)]
         endpoints = [member.address for member in targets]
-        return await measure_with(
-            _GENERATOR, plan, endpoints, self.servers, system=self._system, folder=self._folder, during=during
-        )
+        command = self._system.generator(plan, endpoints, self._folder)
+        with started(
+            command.words, log_path=command.log_path, has_pipes=True, environment=command.environment
+        ) as child:
+            return await follow_window(child, plan, system=self._system.name, servers=self.servers, during=during)
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         leader = await self.leader()
         endpoints = [member.address for member in self._members if member.name == leader]
-        return generator_command(_GENERATOR, plan, endpoints, self._folder)
+        return self._system.generator(plan, endpoints, self._folder)
 
 
 class Etcd(System):
@@ -100,6 +106,7 @@ class Etcd(System):
     name = "etcd"
     durability = "fsync on a quorum before the answer"
     asked = "the leader only"
+    works = PUTS_AND_READS
 
     @property
     def program(self) -> Path:
@@ -111,6 +118,10 @@ class Etcd(System):
 
     def version(self) -> str:
         return package_version("etcd-server")
+
+    def generator(self, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
+        """Return the command line of the load generator."""
+        return generator_command(_GENERATOR, plan, endpoints, folder)
 
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[EtcdCluster]:
@@ -128,7 +139,7 @@ class Etcd(System):
                 ]
                 child = stack.enter_context(started(command, log_path=folder / f"{name}.log"))
                 members.append(_Member(name, client, child))
-            cluster = EtcdCluster(members, folder, self.name)
+            cluster = EtcdCluster(members, folder, self)
             await cluster.leader()
             yield cluster
 
@@ -144,6 +155,24 @@ class Etcd35(Etcd):
 
     def version(self) -> str:
         return program_version(self.program)
+
+
+class EtcdPython(Etcd35):
+    """etcd 3.5 with a Python client, so that both sides of a comparison pay for one."""
+
+    name = "etcd-python"
+
+    def missing(self) -> str | None:
+        return super().missing() if _PYTHON_CLIENT.exists() else "aetcd is not installed; run bench/peers/install.sh"
+
+    def generator(self, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
+        return GeneratorCommand(
+            words=python_command("bench.peers.etcd_python_load", *plan.words(endpoints), "--work", plan.work),
+            log_path=folder / "load.log",
+            environment={"PYTHONPATH": os.pathsep.join([str(_PYTHON_CLIENT), *filter(None, sys.path)])},
+            is_single_threaded=True,
+            advice="If aetcd was installed for another Python, delete build/aetcd and run install.sh.",
+        )
 
 
 def _server_options(name: str, client: str, peer: str, data: Path, initial_cluster: str) -> list[str]:

@@ -17,6 +17,7 @@ from bench.load.plan import LoadPlan
 
 INSTALLER = Path(__file__).parent / "install.sh"
 PREPARED_S_MAX = 60.0
+PUTS_AND_READS = ("put", "linearizable", "stale")
 _TRY_AGAIN_S = 0.3
 _BUILD = Path(__file__).parent / "build"
 
@@ -67,9 +68,13 @@ async def prepare_with(generator: str, endpoints: Sequence[str], folder: Path, *
 def generator_command(generator: str, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
     """Return the command that runs ``plan`` with a generator that ``install.sh`` built."""
     return GeneratorCommand(
-        words=[str(built_path(generator)), *plan.words(endpoints)],
+        words=[
+            str(built_path(generator)),
+            *plan.words(endpoints),
+            *([] if plan.work == "put" else ["--work", plan.work]),
+        ],
         log_path=folder / "load.log",
-        advice="If the load generator does not know --slices, run bench/peers/install.sh to rebuild it.",
+        advice="If the load generator does not know an option, run bench/peers/install.sh to rebuild it.",
     )
 
 

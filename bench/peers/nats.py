@@ -24,7 +24,15 @@ from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
 from bench.systems import Cluster, Host, System
 
-from .generators import built_path, generator_command, measure_with, missing_parts, prepare_with, program_version
+from .generators import (
+    PUTS_AND_READS,
+    built_path,
+    generator_command,
+    measure_with,
+    missing_parts,
+    prepare_with,
+    program_version,
+)
 
 _GENERATOR = "nats_load"
 _START_S_MAX = 30.0
@@ -90,6 +98,7 @@ class Nats(System):
     name = "nats"
     durability = "in memory of a quorum, fsync every 2 minutes"
     asked = "the stream's leader only"
+    works = PUTS_AND_READS
     stop_gap_s_max = 20.0  # NATS takes four to nine seconds to detect an unresponsive leader
     jetstream: Mapping[str, str] = {}
     """Non-default settings for the ``jetstream`` section of the server configuration."""

@@ -15,11 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import attrs
-import psutil  # type: ignore[import-untyped]  # psutil ships no types
 import trio
 
 import replog
-from bench.child_process import Child, python_command, started
+from bench.child_process import Child, memory_mib, python_command, started
 from bench.errors import ChildFailed
 from bench.load.counter_generator import FINAL_S_MAX
 from bench.load.plan import LoadPlan
@@ -198,7 +197,7 @@ class Endurance:
                 nursery.start_soon(_collect_status, cluster, name, found)
         leading = [status for status in found.values() if status.role == "leader"]
         self._ballots.update(status.ballot for status in leading)
-        memory = {name: _memory_mib(pid) for name, pid in sorted(cluster.pids.items())}
+        memory = {name: memory_mib(pid) for name, pid in sorted(cluster.pids.items())}
         counters = leading[0].counters if leading else {}
         return Sample(
             at_s=trio.current_time() - self._began_s,
@@ -282,14 +281,6 @@ async def _collect_status(cluster: replog.LocalCluster, name: str, found: dict[s
         found[name] = await ask_status(cluster.endpoint(name), timeout=_STATUS_TIMEOUT_S)
     except replog.ReplogError:
         return
-
-
-def _memory_mib(pid: int) -> tuple[float, float]:
-    try:
-        memory = psutil.Process(pid).memory_info()
-    except psutil.NoSuchProcess:
-        return math.nan, math.nan
-    return memory.rss / _MIB, (memory.rss - memory.shared) / _MIB
 
 
 def _files_mib(folder: Path) -> float:

@@ -32,7 +32,11 @@ Line = tuple[str, int, str]
 
 
 def charts(result: Result) -> Iterator[Chart]:
-    """Yield the throughput, percentile and CPU charts if the result contains measurements."""
+    """Yield the throughput, percentile and CPU charts if the result contains measurements of puts."""
+    result = result | {
+        "summaries": [row for row in result["summaries"] if row.get("work", "put") == "put"],
+        "rounds": [row for row in result["rounds"] if row["plan"].get("work", "put") == "put"],
+    }
     if result["summaries"]:
         yield Chart("compare-throughput-latency", lambda theme: _throughput_latency(result, theme))
         yield Chart("compare-percentiles", lambda theme: _percentiles(result, theme))

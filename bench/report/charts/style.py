@@ -53,7 +53,7 @@ LIGHT = Theme(
     grid="#e4e8ec",
     systems={
         "replog": "#0a66c2", "replog-direct": "#0a9ec2", "replog-tls": "#5b4fc2",
-        "etcd": "#d9600a", "etcd35": "#a8440a",
+        "etcd": "#d9600a", "etcd35": "#a8440a", "etcd-python": "#6e3b12",
         "zookeeper": "#0f8a5f", "nats-always": "#c2185b", "nats": "#e0699a",
         "rabbitmq": "#8a6d00", "pysyncobj": "#8a4fbf",
     },
@@ -67,7 +67,7 @@ DARK = Theme(
     grid="#262c34",
     systems={
         "replog": "#58a6ff", "replog-direct": "#58dfff", "replog-tls": "#a89dff",
-        "etcd": "#f0883e", "etcd35": "#ffb27a",
+        "etcd": "#f0883e", "etcd35": "#ffb27a", "etcd-python": "#c49a78",
         "zookeeper": "#3fb98c", "nats-always": "#ff5c95", "nats": "#ffa3c2",
         "rabbitmq": "#d8b429", "pysyncobj": "#bc8cff",
     },
@@ -75,7 +75,7 @@ DARK = Theme(
 )  # fmt: skip
 SYSTEM_TITLES = {
     "replog": "replog", "replog-direct": "replog without journal", "replog-tls": "replog over TLS",
-    "etcd": "etcd", "etcd35": "etcd 3.5", "zookeeper": "ZooKeeper",
+    "etcd": "etcd", "etcd35": "etcd 3.5", "etcd-python": "etcd 3.5, Python client", "zookeeper": "ZooKeeper",
     "nats-always": "NATS, sync always", "nats": "NATS, as shipped",
     "rabbitmq": "RabbitMQ", "pysyncobj": "PySyncObj",
 }  # fmt: skip

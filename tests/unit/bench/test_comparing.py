@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import attrs
+
 from bench.commands.compare_systems import _gaps, _ratios
 from bench.load.latencies import Latencies
 from bench.load.measurement import Measurement, Series
@@ -25,6 +27,12 @@ def test_a_ratio_is_to_the_row_that_it_names() -> None:
     found = [_ratios(series, everybody) for series in everybody]
     assert found[0] == found[1] == {}
     assert [(one["ours_connections"], one["ours_ops_ratio"]) for one in found[2:]] == [(16, 2.0), (1, 4.0)]
+
+
+def test_reads_are_not_divided_by_puts() -> None:
+    puts, theirs = measurement("replog"), measurement("etcd")
+    reads = Series([attrs.evolve(theirs, plan=attrs.evolve(theirs.plan, work="stale"))])
+    assert _ratios(reads, [Series([puts]), reads]) == {}
 
 
 def test_a_gap_that_the_window_cut_off_was_longer() -> None:

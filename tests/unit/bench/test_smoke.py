@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import subprocess
 import sys
 from pathlib import Path
@@ -98,7 +99,15 @@ def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
     """``bench against`` can compare this checkout with itself."""
     lines, result = measured(tmp_path, "against", str(ROOT), "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
     assert_reproducible(result, "against")
-    assert [line["load"] for line in lines] == ["one caller", "256 callers, 16 connections", "submit_many of 256"]
+    assert [line["load"] for line in lines] == [
+        "one caller",
+        "64 callers, 16 connections",
+        "256 callers, 16 connections",
+        "256 callers, 1 connection",
+        "shop orders, 256 callers, 1 connection",
+        "submit_many of 256",
+    ]
+    assert all(line["server_memory_mib"] > 30 and line["server_memory_ratio"] > 0 for line in lines)
     assert all(line["rate_ratio"] > 0 for line in lines)
     assert {(line["rate_ratio_interval"], line["rate_ratio_verdict"]) for line in lines} == {(None, "no interval")}
 
@@ -109,6 +118,29 @@ def test_different_code_is_measured_beside_the_same_code(tmp_path: Path) -> None
     assert_reproducible(result, "deploy")
     assert len(lines) == 3
     assert all(line["rate_ratio"] > 0 for line in lines)
+
+
+@whole_only
+def test_embedded_replicas_and_another_python_are_measured_beside_serve(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "hosting", "--other-python", sys.executable, "--loads", "1", *SHORT)
+    assert_reproducible(result, "hosting")
+    other = f"serve, Python {platform.python_version()}"
+    assert [line["system"] for line in lines] == ["embedded, trio", "embedded, asyncio", other]
+    assert all(line["rate_ratio"] > 0 for line in lines)
+
+
+@pytest.mark.parametrize("words", [("against", ".", "--loads", "64/3"), ("compare", "--works", "order")])
+def test_an_unknown_load_is_refused(words: tuple[str, ...]) -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", "bench", *words],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
+    )
+    assert done.returncode == 4
+    assert f"{words[-1]}: no such" in done.stderr
 
 
 def test_what_is_no_other_version_is_refused(tmp_path: Path) -> None:
@@ -266,6 +298,17 @@ def test_a_peer_is_measured_beside_us(peer: str, tmp_path: Path) -> None:
         assert promised <= line.keys()
         assert line["ops_per_s"] > 0
         assert (line["failover_gap_ms"] or 0) >= kills
+
+
+@whole_only
+@pytest.mark.parametrize("peer", ["etcd", "etcd-python", "nats-always"])
+def test_reads_are_compared_with_reads_of_the_same_kind(peer: str, tmp_path: Path) -> None:
+    if reason := PEERS[peer]().missing():
+        pytest.skip(reason)
+    words = ["--peers", peer, "--works", "linearizable,stale", "--clients", "4", "--connections", "2", "--kills", "0"]
+    lines, result = measured(tmp_path, "compare", *words, *SHORT)
+    assert [(each["work"], each["system"]) for each in result["ratios"]] == [("linearizable", peer), ("stale", peer)]
+    assert all(line["ops_per_s"] > 0 and not line["errors"] for line in lines)
 
 
 def test_a_missing_peer_is_said_to_be_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

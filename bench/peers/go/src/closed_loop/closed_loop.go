@@ -169,6 +169,7 @@ type Plan struct {
 	Replicas    int
 	IsPrepare   bool
 	IsSliced    bool
+	Work        string
 }
 
 // FailurePause is how long a caller waits after a failure before it calls again.
@@ -188,10 +189,11 @@ func ReadPlan() Plan {
 	replicas := flag.Int("replicas", 3, "copies of what is made with -prepare")
 	prepare := flag.Bool("prepare", false, "make what the puts go into, and end")
 	slices := flag.Bool("slices", false, "run one slice for each line on stdin")
+	work := flag.String("work", "put", "put, or the read linearizable or stale")
 	flag.Parse()
 	return Plan{
 		strings.Split(*endpoints, ","), *connections, *outstanding, *valueBytes, *keys,
-		secondsOf(*warmup), secondsOf(*seconds), secondsOf(*deadline), *timeline, *replicas, *prepare, *slices,
+		secondsOf(*warmup), secondsOf(*seconds), secondsOf(*deadline), *timeline, *replicas, *prepare, *slices, *work,
 	}
 }
 
@@ -199,6 +201,22 @@ func secondsOf(value float64) time.Duration { return time.Duration(value * float
 
 // Value is what every put writes.
 func (p Plan) Value() string { return strings.Repeat("v", p.ValueBytes) }
+
+// Key returns the name of a key.
+func Key(number int) string { return fmt.Sprintf("key-%06d", number) }
+
+// Fill stores every key with put, concurrently, if the plan reads keys.
+func (p Plan) Fill(put func(key string) error) {
+	var done sync.WaitGroup
+	for number := 0; number < p.Keys && p.Work != "put"; number++ {
+		done.Add(1)
+		go func(key string) {
+			defer done.Done()
+			Must(put(key))
+		}(Key(number))
+	}
+	done.Wait()
+}
 
 // Must ends the program if there is an error.
 func Must(err error) {

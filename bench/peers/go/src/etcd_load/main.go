@@ -1,4 +1,4 @@
-// Load generator for etcd: puts through etcd's own Go client, in a closed loop.
+// Load generator for etcd: puts or gets through etcd's own Go client, in a closed loop.
 package main
 
 import (
@@ -31,7 +31,24 @@ func dialAll(p loop.Plan) []*clientv3.Client {
 	return clients
 }
 
-// call puts random keys one after the other until the program ends.
+// operate puts or gets one key. A get that finds nothing is an error.
+func operate(ctx context.Context, client *clientv3.Client, work, key, value string) error {
+	if work == "put" {
+		_, err := client.Put(ctx, key, value)
+		return err
+	}
+	var options []clientv3.OpOption
+	if work == "stale" {
+		options = append(options, clientv3.WithSerializable())
+	}
+	response, err := client.Get(ctx, key, options...)
+	if err == nil && len(response.Kvs) == 0 {
+		return fmt.Errorf("%s is missing", key)
+	}
+	return err
+}
+
+// call puts or gets random keys one after the other until the program ends.
 func call(client *clientv3.Client, p loop.Plan, w *loop.Window, seed int64) {
 	random := rand.New(rand.NewSource(seed))
 	value := p.Value()
@@ -41,10 +58,10 @@ func call(client *clientv3.Client, p loop.Plan, w *loop.Window, seed int64) {
 			w.Park(func() { close(resumed) })
 			<-resumed
 		}
-		key := fmt.Sprintf("key-%06d", random.Intn(p.Keys))
+		key := loop.Key(random.Intn(p.Keys))
 		ctx, cancel := context.WithTimeout(context.Background(), p.Deadline)
 		started := time.Now()
-		_, err := client.Put(ctx, key, value)
+		err := operate(ctx, client, p.Work, key, value)
 		cancel()
 		if err == nil {
 			w.Acknowledged(started, time.Now())
@@ -59,6 +76,7 @@ func main() {
 	p := loop.ReadPlan()
 	w := loop.NewWindow(p)
 	clients := dialAll(p)
+	p.Fill(func(key string) error { return operate(context.Background(), clients[0], "put", key, p.Value()) })
 	for i := 0; i < p.Outstanding; i++ {
 		go call(clients[i%len(clients)], p, w, int64(i))
 	}

@@ -1,5 +1,5 @@
 // Load generator for NATS JetStream: puts into a stream that keeps the newest message of each subject, as a key-value
-// bucket does, through NATS's own Go client, in a closed loop.
+// bucket does, through NATS's own Go client, in a closed loop. It also reads the newest message of a subject.
 //
 // The client's own call for it (PublishAsync) makes a future a message. Here each acknowledgement begins the next put
 // from within the subscription's callback instead, so no goroutine waits for another: this is the client's best.
@@ -7,7 +7,6 @@ package main
 
 import (
 	"bytes"
-	"fmt"
 	"math/rand"
 	"strconv"
 	"strings"
@@ -36,6 +35,7 @@ func prepare(p loop.Plan) {
 		Storage:           nats.FileStorage,
 		Replicas:          p.Replicas,
 		MaxMsgsPerSubject: 1,
+		AllowDirect:       true,
 	})
 	loop.Must(err)
 }
@@ -69,10 +69,23 @@ type connection struct {
 	callers []*caller
 	value   []byte
 	keys    int
+	work    string
 	window  *loop.Window
 }
 
-// call begins the next put; the caller's lock is held.
+// request returns the subject and the body of the request that puts or reads a key. JetStream has no linearizable
+// read; the nearest is a read on the stream's leader.
+func (c *connection) request(key string) (string, []byte) {
+	switch c.work {
+	case "linearizable":
+		return "$JS.API.STREAM.MSG.GET." + stream, []byte(`{"last_by_subj":"` + subjectPrefix + key + `"}`)
+	case "stale":
+		return "$JS.API.DIRECT.GET." + stream + "." + subjectPrefix + key, nil
+	}
+	return subjectPrefix + key, c.value
+}
+
+// call begins the next operation; the caller's lock is held.
 func (c *caller) call() {
 	c.number++
 	c.isParked = c.connection.window.IsPaused()
@@ -85,9 +98,9 @@ func (c *caller) call() {
 		return
 	}
 	c.started = time.Now()
-	subject := fmt.Sprintf("%skey-%06d", subjectPrefix, c.random.Intn(c.connection.keys))
+	subject, body := c.connection.request(loop.Key(c.random.Intn(c.connection.keys)))
 	reply := c.connection.inbox + "." + strconv.Itoa(c.index) + "." + strconv.Itoa(c.number)
-	if err := c.connection.nc.PublishRequest(subject, reply, c.connection.value); err != nil {
+	if err := c.connection.nc.PublishRequest(subject, reply, body); err != nil {
 		c.failed()
 	}
 }
@@ -145,7 +158,7 @@ func (c *connection) giveUp(deadline time.Duration) {
 func connectAll(p loop.Plan, w *loop.Window) []*connection {
 	connections := make([]*connection, p.Connections)
 	for i := range connections {
-		c := &connection{nc: dial(p.Endpoints), inbox: nats.NewInbox(), value: []byte(p.Value()), keys: p.Keys, window: w}
+		c := &connection{nc: dial(p.Endpoints), inbox: nats.NewInbox(), value: []byte(p.Value()), keys: p.Keys, work: p.Work, window: w}
 		_, err := c.nc.Subscribe(c.inbox+".*.*", c.onAnswer)
 		loop.Must(err)
 		connections[i] = c
@@ -161,6 +174,10 @@ func main() {
 	}
 	w := loop.NewWindow(p)
 	connections := connectAll(p, w)
+	p.Fill(func(key string) error {
+		_, err := connections[0].nc.Request(subjectPrefix+key, connections[0].value, time.Minute)
+		return err
+	})
 	for i := 0; i < p.Outstanding; i++ {
 		c := connections[i%len(connections)]
 		c.callers = append(c.callers, &caller{connection: c, index: len(c.callers), random: rand.New(rand.NewSource(int64(i)))})

@@ -23,7 +23,7 @@ from replog.errors import ConfigError
 
 TextSource: TypeAlias = "str | os.PathLike[str] | IO[bytes]"
 
-CHUNK_BYTES: Final = 65_536
+READ_CHUNK_BYTES: Final = 65_536
 LINE_BYTES_MAX: Final = 2**20
 FILE_BYTES_MAX: Final = 16 * 2**20
 
@@ -141,8 +141,8 @@ class LineSplitter:
                 return
             pending, self._head = bytes(self._head), None
             self._detect(pending)
-        for start in range(0, len(pending), CHUNK_BYTES):
-            yield from self._batches(pending[start : start + CHUNK_BYTES], is_last=False)
+        for start in range(0, len(pending), READ_CHUNK_BYTES):
+            yield from self._batches(pending[start : start + READ_CHUNK_BYTES], is_last=False)
         if not chunk:
             yield from self._batches(b"", is_last=True)
 
@@ -161,9 +161,9 @@ class LineSplitter:
 
     def _has_first_line(self, head: bytearray) -> bool:
         """Return whether ``head`` suffices to detect the encoding. A pipe's writer may wait for a reply to one line."""
-        if len(head) > max(self._line_bytes_max, CHUNK_BYTES):
+        if len(head) > max(self._line_bytes_max, READ_CHUNK_BYTES):
             return True
-        if b"\n" not in head[-CHUNK_BYTES - 1 :]:
+        if b"\n" not in head[-READ_CHUNK_BYTES - 1 :]:
             return False
         if b"\0" not in head:
             return True
@@ -175,7 +175,7 @@ class LineSplitter:
         """Return the codec if ``head`` starts UTF-16 or UTF-32 text."""
         if marked := _marked_encoding(head):
             return marked if not self._may_be_binary or _is_clearly_text(head, marked) else None
-        head = head[:CHUNK_BYTES]
+        head = head[:READ_CHUNK_BYTES]
         if b"\0" not in head:
             return None
         texts = {encoding: _text_of(head, encoding) or "" for encoding in ("utf-16-le", "utf-16-be")}
@@ -240,10 +240,10 @@ class LineSplitter:
         end = len(lines)
         while end and not lines[end - 1].strip(b" \t\r\n"):
             end -= 1
-        if end or sum(len(line) + 1 for line, _ in self._blank_runs) > CHUNK_BYTES:  # bounds the memory
+        if end or sum(len(line) + 1 for line, _ in self._blank_runs) > READ_CHUNK_BYTES:  # bounds the memory
             for line, count in self._blank_runs:
-                for start in range(0, count, CHUNK_BYTES):
-                    yield [line] * min(count - start, CHUNK_BYTES)
+                for start in range(0, count, READ_CHUNK_BYTES):
+                    yield [line] * min(count - start, READ_CHUNK_BYTES)
             self._blank_runs.clear()
         if end:
             yield lines[:end]
@@ -324,7 +324,7 @@ def _chunks(source: TextSource, name: str, bytes_max: int | None) -> Iterator[by
     """Yield the content of ``source`` in chunks, and then an empty chunk."""
     with _opened(source) as file:
         total_bytes = 0
-        while (chunk := file.read(CHUNK_BYTES)) != b"":
+        while (chunk := file.read(READ_CHUNK_BYTES)) != b"":
             if chunk is None:  # a non-blocking pipe that is empty for now
                 select.select([file], [], [])
                 continue

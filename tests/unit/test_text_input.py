@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from replog.cli_kit import TextError, read_lines, read_text
-from replog.text_input import CHUNK_BYTES, LineSplitter
+from replog.text_input import READ_CHUNK_BYTES, LineSplitter
 
 LINES = ["first", "", "zwölf 上 \u2028 😀", " ", "last"]
 ENCODINGS = [
@@ -77,7 +77,7 @@ def test_an_endless_line_or_file_is_refused() -> None:
     with pytest.raises(TextError, match="line 1 of /dev/zero is longer"):
         next(read_lines("/dev/zero"))
     with pytest.raises(TextError, match="/dev/zero is larger"):
-        read_text("/dev/zero", bytes_max=CHUNK_BYTES)
+        read_text("/dev/zero", bytes_max=READ_CHUNK_BYTES)
 
 
 def test_windows_1252_is_reported_once_and_newlines_can_be_kept() -> None:

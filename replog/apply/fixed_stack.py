@@ -61,8 +61,8 @@ _depths: dict[str, int] = {}
 get_limit, set_limit = sys.getrecursionlimit, sys.setrecursionlimit
 get_digits, set_digits = sys.get_int_max_str_digits, sys.set_int_max_str_digits
 
-_calling = threading.Lock()
-"""Held while a call runs."""
+limits_lock = threading.Lock()
+"""Held while a call or a query runs, because either may change the limits of the whole process."""
 _caller = 0
 """The id of the thread that runs the call, or 0."""
 _host_limits = (0, 0)
@@ -90,7 +90,7 @@ def call_with_moved_limit(call: Callable[..., _T], *arguments: Any, context: Con
     """
     global _caller, _host_limits
     assert get_ident() != _caller, "fixed-stack calls must not be nested"
-    with _calling:
+    with limits_lock:
         limit, digits = _host_limits = get_limit(), get_digits()
         _caller = get_ident()
         try:
@@ -168,10 +168,10 @@ _thread_lock = threading.Lock()
 
 def _forget_thread() -> None:
     """Reset the locks and limits in a forked child, which has none of its parent's other threads."""
-    global _thread_lock, _caller, _calling, _starting, _thread
+    global _thread_lock, _caller, limits_lock, _starting, _thread
     _thread, _thread_lock, _starting = None, threading.Lock(), threading.Lock()
     if _caller != get_ident():
-        _calling = threading.Lock()
+        limits_lock = threading.Lock()
         if _caller:
             _caller = 0
             limit, digits = _host_limits

@@ -7,6 +7,7 @@ from typing import Protocol
 
 import trio
 
+from replog.apply import fixed_stack
 from replog.apply.fixed_stack import get_limit, set_limit
 from replog.errors import StorageError, error_text
 
@@ -45,17 +46,18 @@ def answer_query(state: Queried, request: bytes, passed_on: tuple[type[BaseExcep
     Raises:
         StorageError: The state could not be read, even if ``query`` caught the error. The answer would be wrong.
     """
-    limit = get_limit()
-    try:
-        answer, is_failed = checked(Context().run(state.query, request)), False
-    except BaseException as error:
-        set_limit(limit)
-        if issubclass(type(error), passed_on):
-            raise
-        BaseException.with_traceback(error, None)  # the traceback keeps the query's locals alive, which may be huge
-        answer, is_failed = error_text(error), True
-    if get_limit() != limit:
-        set_limit(limit)
+    with fixed_stack.limits_lock:  # another replica of this process may be applying a command
+        limit = get_limit()
+        try:
+            answer, is_failed = checked(Context().run(state.query, request)), False
+        except BaseException as error:
+            set_limit(limit)
+            if issubclass(type(error), passed_on):
+                raise
+            BaseException.with_traceback(error, None)  # the traceback keeps the query's locals alive
+            answer, is_failed = error_text(error), True
+        if get_limit() != limit:
+            set_limit(limit)
     if state.failure is not None:
         raise state.failure
     return answer, is_failed

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import decimal
 import sys
+import threading
 
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.fixed_stack import call_with_moved_limit
 from replog.node.clients.queries import answer_query
 from replog.state_machine import StateView
 from replog.storage.state.memory_store import MemoryStateStore
@@ -43,3 +45,28 @@ def test_a_query_leaves_nothing_behind(request_: bytes, answer: bytes) -> None:
         assert (sys.getrecursionlimit(), decimal.getcontext().prec) == before
     finally:
         sys.setrecursionlimit(before[0])
+
+
+def test_a_query_does_not_reset_the_recursion_limit_of_another_replicas_command() -> None:
+    is_querying, is_applying, is_answered = threading.Event(), threading.Event(), threading.Event()
+
+    class Slow(Careless):
+        def query(self, view: StateView, request: bytes) -> bytes:
+            is_querying.set()
+            is_applying.wait(0.2)  # the command may also wait for this query
+            return b""
+
+    def ask() -> None:
+        answer_query(Applier(Slow(), MemoryStateStore()), b"")
+        is_answered.set()
+
+    def command() -> tuple[int, int]:
+        before = sys.getrecursionlimit()
+        is_applying.set()
+        assert is_answered.wait(60)
+        return before, sys.getrecursionlimit()
+
+    threading.Thread(target=ask, daemon=True).start()
+    assert is_querying.wait(60)
+    before, after = call_with_moved_limit(command)
+    assert after == before

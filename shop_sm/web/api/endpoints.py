@@ -26,6 +26,7 @@ from shop_sm.commands import (
     Wanted,
     WithdrawProduct,
 )
+from shop_sm.model.validation import is_identifier
 from shop_sm.order_status import Status
 from shop_sm.results import LinesCancelled, OrderPlaced, RefundOwed, Refusal, StockAdjusted
 from shop_sm.web.forms import parse_address, parse_product_name
@@ -108,7 +109,8 @@ async def put_product(call: Call, new: schemas.NewProduct) -> Reply:
     if has_preconditions(call.headers):
         found = await call.service.shop.ask(queries.ProductQuery(sku), within_s=call.within_s)
         etag = product_etag(found) if isinstance(found, answers.ProductAnswer) else None
-        revision = required_revision(call.headers, etag, "ProductChanged")
+        if etag or is_identifier(sku):  # otherwise the command's 422 takes precedence over 412
+            revision = required_revision(call.headers, etag, "ProductChanged")
     await call.run(put if revision < 0 else ChangeProduct(put, revision), f"/api/products/{segment(sku)}")
     return await show_product(call)
 
@@ -155,6 +157,7 @@ async def set_cart(call: Call, new: schemas.NewQuantity) -> Reply:
     """Set the quantity of a product in the cart. A quantity of 0 removes it. Conditions refer to the cart's ETag."""
     revision = -1
     if has_preconditions(call.headers):
+        await show_product(call)  # 404 takes precedence over 412
         revision = required_revision(call.headers, (await show_cart(call)).etag, "CartDiffers")
     await call.run(SetCart(call.customer, call.parameters["sku"], new.quantity, revision), "/api/cart")
     return await show_cart(call)

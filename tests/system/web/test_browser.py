@@ -113,6 +113,9 @@ def back_button(street: Street) -> None:
 def two_tabs(street: Street) -> None:
     visit, page = street.customer("tabs")
     other = visit.new_page()
+    # A visible tab would refresh itself, and could show the payment before the second click.
+    other.add_init_script("Object.defineProperty(document, 'hidden', {value: true})")
+    other.set_default_timeout(60_000)
     other.goto(page.url)
     for one in (page, other):
         one.locator("main").get_by_role("button", name="Pay").click(no_wait_after=True)

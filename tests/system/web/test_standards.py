@@ -49,6 +49,8 @@ async def test_preconditions_on_a_missing_product(town: Town) -> None:
     merchant, where = await town.merchant(), "/api/products/kettle"
     for method in ("GET", "DELETE"):
         assert (await merchant.send(method, where, if_match='"1.0"')).status == 404
+    assert (await merchant.send("PUT", "/api/cart/kettle", json={"quantity": 1}, if_match='"x"')).status == 404
+    assert (await merchant.send("PUT", where + "e" * 64, json=DEARER, if_match='"x"')).status == 422
     assert (await merchant.send("PUT", where, json=DEARER, if_match='"0.0"')).status == 412
     statuses = [(await merchant.send("PUT", where, json=DEARER, if_none_match="*")).status for _ in range(2)]
     assert statuses == [200, 412]

@@ -113,5 +113,5 @@ def _fields(segment: Segment) -> dict[str, Any]:
 
 def _line(segment: Segment) -> str:
     facts = segment.facts
-    begins = "" if facts.previous else "  (does not continue an earlier segment)"
+    begins = "" if facts.previous else "  (first segment of a chain)"
     return f"slots {facts.first_slot:,} to {facts.last_slot:,}, {format_moment(facts.time_ms)}{begins}"

@@ -180,6 +180,7 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
         )
     else:
         print_text(f"{deploy} computed the same results in every comparison")
+        print_text("--deploy activates no version. Test new commands and migrations with Sandbox.upgrade().")
 
 
 def _print_untested(report: SimulationReport) -> None:

@@ -189,7 +189,9 @@ class _BlockingIterator(Iterator[_T]):
 
     def __next__(self) -> _T:
         if self._is_read:
-            raise RuntimeError("another thread is already waiting for this iterator's next item; create one in each")
+            raise RuntimeError(
+                "another thread is already waiting for this iterator's next item; give each thread its own iterator"
+            )
         self._is_read = True
         try:
             item = self._runner.call(self._step())

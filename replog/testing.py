@@ -154,7 +154,7 @@ class Sandbox(BlockingCalls):
         if not isinstance(duration, timedelta):
             raise TypeError(f"duration must be a datetime.timedelta, not {type(duration).__name__}")
         if duration < timedelta(0):
-            raise ValueError(f"log time cannot move backwards, by {-duration}")
+            raise ValueError(f"log time cannot move backwards: duration must not be negative, but is -{-duration}")
         end_ms, repeats = self._time_ms - -duration // _MILLISECOND, 0
         while (due_ms := self._applier.next_timer_ms) is not None and due_ms <= end_ms:
             repeats = repeats + 1 if due_ms <= self._time_ms else 0

@@ -160,7 +160,10 @@ class LineSplitter:
             )
 
     def _has_first_line(self, head: bytearray) -> bool:
-        """Return whether ``head`` suffices to detect the encoding. A pipe's writer may wait for a reply to one line."""
+        """Return whether ``head``, the input so far, suffices to detect the encoding.
+
+        One line must be enough, because the process that writes to a pipe may wait for a reply before it sends more.
+        """
         if len(head) > max(self._line_bytes_max, READ_CHUNK_BYTES):
             return True
         if b"\n" not in head[-READ_CHUNK_BYTES - 1 :]:
@@ -305,7 +308,10 @@ def _decoded(
                         is_utf8 = False
                         on_windows_1252(f"{where} is not UTF-8, so the file is read as Windows-1252.")
                 if text is not None and not is_utf8:
-                    raise TextError(f"{where} is UTF-8, but line {decided_at:,} is not; {_SAVE_AS_UTF8}.")
+                    raise TextError(
+                        f"{where} is UTF-8, but line {decided_at:,} is not, so the file mixes encodings; "
+                        f"{_SAVE_AS_UTF8}."
+                    )
                 text = text if is_utf8 else _try_decode(line, "cp1252")
                 if text is None:
                     expected = "UTF-8" if is_utf8 else "UTF-8 or Windows-1252"

@@ -236,7 +236,9 @@ class Archiver:
             raise self._other_log(str(error).removesuffix(".")) from error
         except Compacted as error:
             if has_received or not self._end:
-                raise self._gap(f"the cluster's log begins at slot {error.first_slot:,}") from error
+                raise self._gap(
+                    f"the next slot to archive is gone (the cluster's log begins at slot {error.first_slot:,})"
+                ) from error
             self._end = {}  # compacted meanwhile, so nothing is left to compare
             await self._read(client, first)
 
@@ -303,7 +305,7 @@ class Archiver:
             self._unsent = list(found[-1]) if self._words else []
             self._shipped_through = Slot(0) if self._words else last.facts.last_slot
             if last.facts.last_slot + 1 < log_begins:
-                raise self._gap(f"the cluster's log begins at slot {log_begins:,}")
+                raise self._gap(f"the next slot to archive is gone (the cluster's log begins at slot {log_begins:,})")
         return Slot(max(log_begins, last.facts.last_slot + 1))
 
     def _gap(self, why: str) -> Refused:
@@ -350,13 +352,13 @@ class Archiver:
                 del self._digests[slot]
 
     async def _close(self) -> None:
-        """Write the open segment, and wait for as long as the disk fails."""
+        """Write the collected slots to the archive as a segment file, and retry for as long as the disk fails."""
         async with self._is_writing:
             if self._unwritten or self._take_open():
                 self._note_written(await self._retrying(self._write_segment))
 
     def _take_open(self) -> bool:
-        """Make the open segment the next one to write, and return whether it has any slots."""
+        """Stop adding slots to the current segment and queue it for writing. Return whether it has any slots."""
         self._unwritten, self._open, self._open_bytes = self._open, [], 0
         self._agreed = {slot: digest for slot, digest in self._digests.items() if slot <= self._agreed_through}
         return bool(self._unwritten)

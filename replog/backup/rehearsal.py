@@ -176,8 +176,9 @@ def _contradicts_cluster(trace: SlotTrace, recorded: dict[Slot, str]) -> bool:
 def _check_old_code(trace: SlotTrace, recorded: dict[Slot, str]) -> None:
     if _contradicts_cluster(trace, recorded):
         raise Refused(
-            f"the old code computes another state than the cluster did, at or before slot {trace.slot:,}. Name the "
-            "code that the cluster ran, or use a backup that was made after its last change of behaviour."
+            f"the old code computes another state than the cluster did, at or before slot {trace.slot:,}, so it "
+            "cannot serve as the baseline. Pass the code that the cluster ran (--old-state-machine, --old-path), or "
+            "use a backup that was made after its last change of behaviour."
         )
 
 

@@ -71,7 +71,7 @@ class _TracedMachine:
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[StateMachine]:  # type: ignore[override]
-        """The class that error messages name."""
+        """The wrapped state machine's class, so that error messages name it and not this wrapper."""
         return type(self._machine)
 
     def __getattr__(self, name: str) -> Any:

@@ -24,7 +24,7 @@ _STDERR_BYTES_MAX: Final = 200
 
 @attrs.frozen
 class Failure:
-    """Why a command did not succeed, as a phrase that follows the program's name."""
+    """Why the command that uploads an archive segment failed, as a phrase that follows the program's name."""
 
     reason: str
     is_timeout: bool = False

@@ -46,12 +46,15 @@ class WaitLog:
 
 
 async def pause() -> None:
-    """Sleep between two rounds. The jitter separates nodes that compete for one membership version."""
+    """Sleep before a bootstrapping node polls the others again.
+
+    The jitter separates nodes that request a membership change at the same time.
+    """
     await trio.sleep(ROUND_INTERVAL_S * _random.uniform(0.5, 1.0))
 
 
 class BlankStart:
-    """Founds or joins the cluster for one blank directory. ``listener`` must be running during ``run``."""
+    """Founds or joins a cluster for a node with an empty data directory. ``run`` needs a running ``listener``."""
 
     def __init__(self, config: ReplicaConfig, directory: CandidateDirectory, trust: TlsPolicy, log: EventLog) -> None:
         self._config = config
@@ -100,7 +103,7 @@ class BlankStart:
             await pause()
 
     def _addresses_to_ask(self, last_answers: Iterable[Answer]) -> list[str]:
-        """Return the other founders' addresses, and those of the members that the last round revealed."""
+        """Return the addresses to poll: the other founders, and the members that the previous poll revealed."""
         running = [answer for answer in last_answers if isinstance(answer, Running)]
         members = [member.address for answer in running for member in answer.membership.described]
         known = dict.fromkeys([*self._placement.founders.values(), *members])

@@ -28,7 +28,7 @@ from replog.paxos.membership import Member, Membership
 
 @attrs.frozen(kw_only=True)
 class Placement:
-    """A node's own label and address, and each founder's address by label."""
+    """A node's bootstrap settings: its label (a stable name like ``web-0``), its address, and those of the founders."""
 
     label: str
     address: str
@@ -37,7 +37,7 @@ class Placement:
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """What a node with a blank directory tells others about itself.
+    """What a node with an empty data directory tells others about itself. This is unrelated to leader election.
 
     Attributes:
         incarnation: The id that its directory will have. It carries the node's label.
@@ -80,7 +80,10 @@ Answer = Candidate | Running | NoAnswer
 
 @attrs.frozen
 class Wait:
-    """Publish ``proposal`` and start another round. ``reason`` is for the operator."""
+    """The decision of a node with an empty data directory to wait and poll the other nodes again.
+
+    Meanwhile it offers them ``proposal`` as the initial membership. ``reason`` is logged for the operator.
+    """
 
     reason: str
     proposal: Membership | None = None
@@ -88,7 +91,7 @@ class Wait:
 
 @attrs.frozen
 class Format:
-    """Format the directory for ``node``, with ``membership`` as its initial one, and run the node.
+    """The decision to format the empty data directory for ``node``, with the initial ``membership``, and run the node.
 
     Attributes:
         retired: The removed members to remember, so that the record outlives the nodes that met them (B5).
@@ -113,7 +116,9 @@ class Change:
 
 @attrs.frozen
 class Join:
-    """Request ``change``, and continue with ``then`` only if it is committed. Otherwise start another round.
+    """The decision to join a running cluster by requesting the membership change ``change``.
+
+    If the change is committed, the node formats its directory as ``then`` says. Otherwise it polls the cluster again.
 
     Attributes:
         replaces: The members that this node succeeds. Empty if it is an additional member.
@@ -125,12 +130,15 @@ class Join:
 
 
 def shows_cluster(answers: Mapping[str, Answer]) -> bool:
-    """Return whether the answers prove that the cluster holds data. The caller must record that durably (B4)."""
+    """Return whether any polled node reports that the cluster already holds data.
+
+    The caller must record that durably, so that this node never founds an empty cluster in its place (B4).
+    """
     return any(isinstance(answer, Running) and answer.genesis for answer in answers.values())
 
 
 def caller_shows_cluster(placement: Placement, incarnation: bytes, genesis: bytes) -> bool:
-    """Return whether a member that dialled this candidate proves that the cluster holds data (B4).
+    """Return whether a member that connected to this unformatted node proves that the cluster holds data (B4).
 
     A founder without data proves nothing: it is asked in every round anyway, and may be wiped before it ever votes.
     """
@@ -140,12 +148,12 @@ def caller_shows_cluster(placement: Placement, incarnation: bytes, genesis: byte
 def decide(
     placement: Placement, own: Candidate, answers: Mapping[str, Answer], *, has_listened: bool
 ) -> Wait | Format | Join:
-    """Return a candidate's next step.
+    """Decide whether a node with an empty data directory waits, formats the directory, or asks to join a cluster.
 
     Args:
-        own: What the candidate has published during this round.
-        answers: This round's answers by address, including one for each other founder.
-        has_listened: Whether surviving members have had time to dial this candidate.
+        own: What this node has told the others while it polled them.
+        answers: The answers to that poll by address, including one for each other founder.
+        has_listened: Whether surviving members have had time to connect to this node.
     """
     running = [answer for answer in answers.values() if isinstance(answer, Running)]
     if running:

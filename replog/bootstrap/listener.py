@@ -39,11 +39,13 @@ CONNECTIONS_MAX: Final = 64
 
 
 class CandidateListener:
-    """Serves a candidate's connections. It also implements ``admin_http.routes.Source``.
+    """Answers peers and health probes while a node's data directory is not formatted yet.
+
+    It also implements ``admin_http.routes.Source``.
 
     Args:
-        published: What the candidate tells others. Its owner replaces the attribute between rounds.
-        on_member_called: Receives the handshake of a member of this cluster that dialled the candidate.
+        published: What this node tells others about itself. The owner replaces the attribute between its polls.
+        on_member_called: Receives the handshake of a member of this cluster that connected to this node.
     """
 
     def __init__(

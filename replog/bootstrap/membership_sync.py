@@ -51,7 +51,10 @@ def configured_addresses(config: ReplicaConfig, identity: Identity, peers: Mappi
 
 
 async def keep_membership(node: Node) -> None:
-    """Request each change that ``next_change`` returns, until cancelled."""
+    """Keep the cluster's membership in line with this node's bootstrap settings, until cancelled.
+
+    The node asks the leader to make it a voter at its configured address, and to remove older members with its label.
+    """
     placement, waits = placement_of(node.config.bootstrap), WaitLog(node.log)
     while True:
         await pause()

@@ -31,7 +31,7 @@ CHANGE_TIMEOUT_S: Final = 10.0
 
 
 def placement_of(options: BootstrapOptions) -> Placement:
-    """Return the settings that the decision needs, with their defaults applied."""
+    """Extract the settings by which a node decides whether to found or join a cluster, with their defaults applied."""
     return Placement(
         label=options.own_label,
         address=options.own_address,

@@ -51,7 +51,7 @@ def converter() -> cattrs.Converter:
 def _strictly(kind: type, words: str) -> Structure:
     def structure(value: object, _kind: object) -> object:
         if type(value) is not kind:
-            raise TypeError(f"must be {words}, not {value!r}")
+            raise TypeError(f"the setting must be {words}, not {value!r}")
         return value
 
     return structure
@@ -59,39 +59,43 @@ def _strictly(kind: type, words: str) -> Structure:
 
 def _number(value: object, _kind: object) -> float:
     if type(value) not in (int, float) or not abs(value) <= sys.float_info.max:  # type: ignore[arg-type]
-        raise TypeError(f"must be a number, not {value!r:.100}")
+        raise TypeError(f"the setting must be a number, not {value!r:.100}")
     return float(value)  # type: ignore[arg-type]
 
 
 def _path(value: object, _kind: object) -> Path:
     if not isinstance(value, str | Path) or not str(value):
-        raise TypeError(f'must be a path in quotes, like "/var/lib/replog", not {value!r}')
+        raise TypeError(f'the setting must be a path in quotes, like "/var/lib/replog", not {value!r}')
     return Path(value)
 
 
 def _members(value: object, _kind: object) -> dict[NodeId, str]:
     if not isinstance(value, Mapping):
-        raise TypeError('must be a table, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}')
+        raise TypeError('the setting must be a table, like members = {n1 = "10.0.0.1:7101", n2 = "10.0.0.2:7101"}')
     members: dict[NodeId, str] = {}
     for name, address in value.items():
         try:
             node = parse_node(str(name))
         except ValueError:
-            raise TypeError(f"has the invalid node name {name!r}; nodes are called n1, n2 and so on") from None
+            raise TypeError(
+                f"the setting has the invalid node name {name!r}; nodes are called n1, n2 and so on"
+            ) from None
         if not isinstance(address, str):
-            raise TypeError(f'must give {name} an address like "host:port", not {address!r}')
+            raise TypeError(f'the setting must give {name} an address like "host:port", not {address!r}')
         if node in members:
-            raise TypeError(f"names n{node} twice; name each node once")
+            raise TypeError(f"the setting names n{node} twice; name each node once")
         members[node] = address
     if not members:
-        raise TypeError('is empty; name every node, like n1 = "10.0.0.1:7101"')
+        raise TypeError('the setting is empty; name every node, like n1 = "10.0.0.1:7101"')
     return dict(sorted(members.items()))
 
 
 def _access(value: object, _kind: object) -> dict[str, frozenset[Role]]:
     """Validate the ``[access]`` table. An empty table is rejected: it looks like "deny all" but means the defaults."""
     if not isinstance(value, Mapping) or not value:
-        raise TypeError('must be a table that grants at least one role, like "client/shop-*" = ["read", "write"]')
+        raise TypeError(
+            'the setting must be a table that grants at least one role, like "client/shop-*" = ["read", "write"]'
+        )
     return rules_checked(value)
 
 
@@ -103,7 +107,7 @@ def _table(strict: cattrs.Converter, kind: type) -> Structure:
 
     def structure(value: object, wanted: object) -> Any:
         if not isinstance(value, Mapping):
-            raise TypeError("must be a table: a [heading] followed by key = value lines")
+            raise TypeError("the setting must be a table: a [heading] followed by key = value lines")
         return fields(value, wanted)
 
     return structure
@@ -121,7 +125,7 @@ def _in_range(strict: cattrs.Converter, field: attrs.Attribute[Any]) -> Structur
                 bound = _bound(field.validator)
                 if not bound:
                     raise
-                raise TypeError(f"must be {bound}, not {found}") from None
+                raise TypeError(f"the setting must be {bound}, not {found}") from None
         return found
 
     return structure
@@ -186,13 +190,14 @@ def _of_a_field(error: BaseException, place: tuple[str, ...]) -> Problem:
     """
     *tables, key = place if place and place[-1] not in TABLES else (*place, "")
     table = "".join(tables)
+    complaint = str(error).removeprefix("the setting ")  # the key takes the place of these words
     match error:
         case KeyError():
             return Problem(table, key, _MISSING[key])
         case TypeError() if key:
-            return Problem(table, key, f"{key} {error}.")
+            return Problem(table, key, f"{key} {complaint}.")
         case TypeError():
-            return Problem("", table, f"[{table}] {error}.")
+            return Problem("", table, f"[{table}] {complaint}.")
     text = str(error)
     return Problem(table, key or text.split(" ", 1)[0], text if text.endswith(".") else f"{text}.")
 

@@ -13,7 +13,7 @@ from .cancellation import TaskScope, cancel_scope
 
 
 class Terms:
-    """Follows the node's terms on the program's event loop.
+    """Tracks the periods in which the embedded replica is the leader, on the embedding program's event loop.
 
     Args:
         check_usable: Raises if the caller is on another event loop, or the replica is closed.
@@ -87,7 +87,9 @@ class Term:
 
     async def __aenter__(self) -> Term:
         if self._scope is not None:
-            raise RuntimeError("this term is already in use in an `async with` block; call leadership() in each task")
+            raise RuntimeError(
+                "this leadership term is already in use in an `async with` block; call leadership() in each task"
+            )
         if self.is_active:
             self._terms.check_usable()
         scope = self._scope = cancel_scope()

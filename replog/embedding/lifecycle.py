@@ -115,14 +115,17 @@ class _Launch:
 
 
 def _embedded(kind: type[Client]) -> type[EmbeddedReplica]:
-    """Return the variant of ``EmbeddedReplica`` that the client class ``kind``, such as the traced one, wraps."""
+    """Return the class to instantiate: ``EmbeddedReplica``, combined with ``kind`` if that is the traced client."""
     if kind is Client:
         return EmbeddedReplica
     return type("EmbeddedReplica", (kind, EmbeddedReplica), {"__init__": EmbeddedReplica.__init__})
 
 
 class _ReplicaContext(AbstractAsyncContextManager[EmbeddedReplica]):
-    """The context manager that ``open_replica`` returns. It is a class for the same reason as ``ClientContext``."""
+    """The context manager that ``open_replica`` returns.
+
+    It is a class and not a generator, because asyncio closes all remaining async generators concurrently at shutdown.
+    """
 
     def __init__(self, launch: _Launch) -> None:
         self._launch = launch

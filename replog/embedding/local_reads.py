@@ -30,7 +30,10 @@ LOCAL_WAIT_S_MAX = 2 * WAIT_S_MAX
 
 
 class LocalReads:
-    """The program's side of in-process reads. All methods run on the program's event loop."""
+    """Passes the embedding program's reads to the replica in the same process, without a socket.
+
+    All methods run on the program's event loop.
+    """
 
     def __init__(self, bridge: Bridge, loop: Loop) -> None:
         self._bridge = bridge
@@ -69,7 +72,10 @@ class LocalReads:
         return Answer(reply, applied_through)
 
     async def read(self, read: Read) -> bool:
-        """Have the driver give ``read`` its answer or its error. Return False if another node must answer it."""
+        """Ask the local replica to run ``read``, and store the answer or the error in it.
+
+        Returns False if the replica gave neither in time, so that the caller must send the read to another node.
+        """
         if self._is_closed:
             return False
         if not self._queued:

@@ -93,7 +93,7 @@ class EmbeddedReplica(Client):
         return self._options.follower_reads is not False and session.abandoned_through < session.answered_below
 
     def _close(self) -> None:
-        """End the terms and the local reads, just before the client is closed."""
+        """End the current leadership term and wake the waiting in-process reads, just before the client is closed."""
         if not isinstance(self._refusal, RuntimeError):  # In a forked child, the waiting tasks belong to the parent.
             self._terms.close()
             self._local_reads.close()

@@ -219,7 +219,10 @@ def adding(node: str, address: str, *, is_witness: bool = False, label: str = ""
             )
         learners = members.learners if name in members.voters else (*members.learners, name)
         if label and (taken := _without(labelled(members, label), name)):
-            raise ConfigError(f"cannot add {label}: {taken[0]} has that label, so its node can join as it is.")
+            raise ConfigError(
+                f"cannot add {label}: the member {taken[0]} has that label already. Start the node with that label; "
+                "it joins without this command."
+            )
         incarnations = {name: placeholder} if label and name not in members.addresses else {}
         witnesses = (name,) if is_witness else ()
         return Plan(members.voters, learners, {name: address}, witnesses=witnesses, incarnations=incarnations)

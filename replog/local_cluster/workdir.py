@@ -179,7 +179,7 @@ def _toml_line(key: object, value: object) -> str:
     """Format one ``key = value`` line. Raises ``TypeError`` if TOML cannot represent the value."""
     try:
         if value is None:
-            raise ValueError("TOML has no null")
+            raise ValueError("a setting cannot be None, because TOML has no null")
         return f"{_toml_value(str(key))} = {_toml_value(value)}"
     except (TypeError, ValueError):
         raise TypeError(f"settings: {key!s:.100} = {value!r:.100} cannot be written to a TOML file") from None

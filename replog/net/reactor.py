@@ -27,7 +27,7 @@ Callback = Callable[[], None]
 
 
 class Reactor(Protocol):
-    """Runs callbacks on one event loop. Use it only from that loop's thread."""
+    """Runs callbacks on one event loop, soon or when a socket is readable. Use it only from that loop's thread."""
 
     def add_reader(self, descriptor: int, callback: Callback) -> bool:
         """Call ``callback`` in every poll that finds ``descriptor`` readable. Return False if that is unsupported."""
@@ -43,7 +43,7 @@ class Reactor(Protocol):
 
 
 class TrioReactor:
-    """The ``Reactor`` of a trio run. Its two system tasks end with the run."""
+    """Runs callbacks for readable sockets under trio. Its two system tasks end when ``trio.run`` does."""
 
     def __init__(self) -> None:
         self._selector: selectors.BaseSelector | None = None

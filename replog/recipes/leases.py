@@ -54,7 +54,7 @@ def seconds_of(name: str, duration: object) -> float:
 
 
 class Link:
-    """An async or blocking client, as the recipes use it."""
+    """Wraps an async or a blocking client, so that locks and queues can use either kind through the same async code."""
 
     def __init__(self, client: Client | blocking.Client) -> None:
         if not isinstance(client, (Client, blocking.Client)):
@@ -63,12 +63,12 @@ class Link:
         self.client: Client = client._runner.client if isinstance(client, blocking.Client) else client
 
     def expect(self, *, is_blocking: bool) -> None:
-        """Raise ``TypeError`` if the program uses the statement that belongs to the other kind of client."""
+        """Raise ``TypeError`` if a blocking ``with`` or ``for`` uses an async client, or the reverse."""
         if is_blocking != (self._runner is not None):
             kind, advice = (
                 ("an async", "`async with` or `async for`") if is_blocking else ("a blocking", "`with` or `for`")
             )
-            raise TypeError(f"this is {kind} client; use {advice}")
+            raise TypeError(f"this lock or queue was given {kind} client; use {advice}")
 
     def block_on(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
         """Run a coroutine on the blocking client's event loop."""
@@ -85,7 +85,7 @@ class Link:
             await anyio.sleep(RETRY_PAUSE_S)
 
     async def wait_for(self, source: Any, is_wanted: Callable[[Any], bool]) -> None:
-        """Wait until the one row that ``source`` selects has a wanted value. This watches, and does not poll."""
+        """Watch the one table row that ``source`` selects, and return when ``is_wanted`` accepts its value."""
 
         async def watch() -> None:
             async with self.client.watch(source) as batches:

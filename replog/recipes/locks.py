@@ -295,7 +295,7 @@ class Lease:
 
 
 class Campaign:
-    """An endless iterator, async or blocking, over the terms of one candidate."""
+    """An endless iterator, async or blocking, that yields a lease for each attempt to win an application's election."""
 
     def __init__(self, new_term: partial[Lease]) -> None:
         self._new_term = new_term
@@ -306,7 +306,10 @@ class Campaign:
 
     def __next__(self) -> Lease:
         if self._term is not None and not self._term._is_used:
-            raise RuntimeError("enter each term with `async with term:` or `with term:`, which waits for the election")
+            raise RuntimeError(
+                "the previous term of campaign() was never entered; "
+                "enter each term with `async with term:` or `with term:`, which waits for the election"
+            )
         self._term = self._new_term()
         return self._term
 

@@ -124,7 +124,7 @@ class Queue(Part, Generic[T]):
 
     @command
     def extend(self, id: int, attempt: int) -> bool:
-        """Renew the lease of an attempt. Return False if the attempt has ended."""
+        """Renew a worker's lease on job ``id``. Return False if delivery number ``attempt`` has already ended."""
         if job := self._taken(id, attempt):
             self._store(job, job, self._lease)
         return job is not None
@@ -205,7 +205,10 @@ class Queue(Part, Generic[T]):
         self._store(job, failed, None if is_dead else delay)
 
     def _store(self, old: Job[T] | None, new: Job[T], duration: timedelta | None = None) -> Job[T]:
-        """Write a job in its new state, which a timer ends after ``duration``."""
+        """Store the job ``new`` in place of ``old``, and update the counts of jobs by state.
+
+        With ``duration``, set a timer that ends the job's delay or lease after that time. Otherwise cancel its timer.
+        """
         new = self._jobs[new.id] = attrs.evolve(new, until=None if duration is None else self.now + duration)
         if duration is not None:
             self.after(duration, self._wake, new.id)

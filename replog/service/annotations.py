@@ -41,11 +41,11 @@ known_classes: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValue
 
 
 class Unresolved(TypeError):
-    """An annotation names something that is not defined, or not yet."""
+    """A type annotation uses a name that is undefined, or is defined only later in its module."""
 
 
 class Resolver:
-    """Compiles the annotations of one service or part.
+    """Turns the type annotations of one service or part into codecs (``Shape`` objects) that validate values.
 
     Args:
         scope: The names that were visible where the class was defined, for annotations that are strings.
@@ -67,7 +67,10 @@ class Resolver:
         return Resolver(self._scope, self._variables, is_strict=True)
 
     def binding(self, variables: Mapping[Any, Any], outer: Resolver | None = None) -> Resolver:
-        """Return a resolver in which type variables stand for the given types, which ``outer`` or this one resolves."""
+        """Return a resolver for a generic class, which replaces each type variable with its type in ``variables``.
+
+        Those types are looked up by ``outer``, the resolver of the place where they were written, or else by this one.
+        """
         resolver = Resolver(self._scope, {name: (hint, outer or self) for name, hint in variables.items()})
         resolver._is_strict, resolver._records = self._is_strict, self._records
         return resolver
@@ -98,7 +101,7 @@ class Resolver:
             raise Unresolved(f"{where}: {error}; define or import it at run time, not under TYPE_CHECKING") from None
 
     def shape(self, hint: Any, where: str) -> Shape:
-        """Compile an annotation. ``where`` names its field, for errors.
+        """Return the codec for the values of the type annotation ``hint``. ``where`` names its field, for errors.
 
         Raises:
             TypeError: The annotation is not supported.
@@ -228,7 +231,10 @@ class _Declared(NamedTuple):
 
 
 def _declared(cls: Any, hints: Mapping[str, Any]) -> Iterator[_Declared]:
-    """Yield the fields that the constructor of a record class takes. It computes the others again."""
+    """Yield the name, type and default of each constructor argument of an attrs class, dataclass or similar class.
+
+    Other fields are not stored, because the constructor computes them again.
+    """
 
     def declared(name: str, default: Any, factory: Any, missing: Any) -> _Declared:
         constant = _constant(factory) if factory is not missing else _ABSENT if default is missing else default
@@ -260,7 +266,7 @@ def _declared(cls: Any, hints: Mapping[str, Any]) -> Iterator[_Declared]:
 
 
 def _constant(factory: Callable[[], Any]) -> Any:
-    """Return the result of a default factory that cannot depend on a clock or on chance, otherwise ``_ABSENT``.
+    """Return the default value that a field's ``factory`` creates if it is always the same, and otherwise ``_ABSENT``.
 
     A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.
     """
@@ -275,7 +281,7 @@ def _constant(factory: Callable[[], Any]) -> Any:
 
 
 def packed_default(shape: Shape, default: Any) -> bytes | None:
-    """Return the encoding of a default value, or None if it does not fit the shape."""
+    """Return a field's default value as MessagePack, or None if it does not have the field's type ``shape``."""
     try:
         return value_codecs.pack(shape.unstructure(default))
     except Mismatch:

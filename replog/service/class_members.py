@@ -23,7 +23,10 @@ _CLASS_CREATION: Final = frozenset({"scope_of", "__init_subclass__", "__new__", 
 
 
 class Attachable:
-    """The base of ``Part``. A part becomes immutable when a service attaches it."""
+    """The base class of ``Part``, a reusable group of tables and methods.
+
+    Once a service class includes a part, the part's attributes can no longer be set.
+    """
 
     _replog_path = ""
     _replog_methods: Mapping[Any, Method] = {}
@@ -41,12 +44,15 @@ def scope_of(cls: type) -> Mapping[str, Any]:
 
 
 def _resolver(owner: type) -> Resolver:
-    """Return a resolver for the members that ``owner`` defines. A plain mixin class has only its module's names."""
+    """Return the object that evaluates the type annotations in the class ``owner``.
+
+    It sees the names that were visible where the class was defined, or for a plain mixin, the names of its module.
+    """
     return Resolver(vars(owner).get("_replog_scope") or getattr(sys.modules.get(owner.__module__), "__dict__", {}))
 
 
 def _members(cls: type) -> dict[str, list[tuple[type, Any]]]:
-    """Return each attribute's definitions with their classes, the one in effect first."""
+    """Map each attribute name of ``cls`` to its definitions, as (class, value) pairs in method resolution order."""
     found: dict[str, list[tuple[type, Any]]] = {}
     for owner in reversed(cls.__mro__):
         for name, value in vars(owner).items():
@@ -55,7 +61,11 @@ def _members(cls: type) -> dict[str, list[tuple[type, Any]]]:
 
 
 def _markers(definitions: Sequence[tuple[type, Any]]) -> list[tuple[type, Any, Marker]]:
-    """Return the definitions of a decorated method. An override without a decorator inherits it."""
+    """Select the definitions of one method that are a command, query or invariant, and add their decorator's settings.
+
+    ``definitions`` holds a (class, value) pair for each class that defines the name, subclasses first. An override
+    without a decorator inherits the decorator of the method that it overrides.
+    """
     marked: list[tuple[type, Any, Marker]] = []
     for owner, value in reversed(definitions):
         if not inspect.isfunction(value):
@@ -81,7 +91,7 @@ def _check_instantiated(owner: type, name: str, value: Any) -> None:
 
 
 class Layout:
-    """The members of one service class, by the names under which they are stored and called.
+    """The tables, indexes, commands and queries of one service class, by their stored or called names.
 
     Attributes:
         oldest, version: The range of versions that the class declares.
@@ -109,7 +119,7 @@ class Layout:
         self._check_versions()
 
     def _collect(self, cls: type, part: Attachable | None, resolver_of: Callable[[type], Resolver]) -> None:
-        """Add the members of the service class ``cls``, or those of ``part`` if it is given."""
+        """Register the tables, indexes and methods of the service class ``cls``, or of ``part`` if it is given."""
         path = "" if part is None else part._replog_path
         for name, definitions in _members(cls).items():
             owner, value = definitions[0]
@@ -122,7 +132,7 @@ class Layout:
             else:
                 continue
             if name in _RESERVED:
-                raise TypeError(f"{cls.__name__}.{name} has a name that replog.Service uses; choose another")
+                raise TypeError(f"{cls.__name__}.{name} has a name that replog.Service uses itself; rename it")
 
     def _add_attribute(self, name: str, value: Any, resolver: Resolver, annotation: Any) -> None:
         if isinstance(value, Table):
@@ -139,7 +149,10 @@ class Layout:
             self.indexes.append(value)
         else:
             if value._replog_path not in ("", f"{name}."):
-                raise TypeError(f"{self.cls.__name__}.{name} is already the part {value._replog_path[:-1]}")
+                raise TypeError(
+                    f"{self.cls.__name__}.{name} is already the part {value._replog_path[:-1]}; "
+                    "one Part instance cannot have two names, so create another instance"
+                )
             declared = vars(value).get("__orig_class__", annotation)
             arguments = typing.get_args(resolver.evaluate(declared, name) if type(declared) is str else declared)
             vars(value).setdefault("_replog_methods", {})
@@ -168,7 +181,7 @@ class Layout:
         codecs[key] = chain[0]
 
     def _check_versions(self) -> None:
-        """Reject declarations that contradict the class's versions."""
+        """Raise ``TypeError`` if a method, index, table or migration does not fit the class's declared versions."""
         name, previous = self.cls.__name__, self.previous
         if previous is not None and previous.version >= self.version:
             raise TypeError(f"{name} must have a higher version than its previous class, which has {previous.version}")
@@ -190,7 +203,10 @@ class Layout:
                     )
         for what, version in needs:
             if version > self.version:
-                raise TypeError(f"{what} needs version {version}; declare it: class {name}(..., version={version})")
+                raise TypeError(
+                    f"{what} needs version {version}, but the service class has version {self.version}; "
+                    f"declare it: class {name}(..., version={version})"
+                )
         removed = set() if previous is None else previous.tables.keys() - self.tables.keys()
         if removed != set(self.drops):
             raise TypeError(
@@ -199,14 +215,17 @@ class Layout:
             )
 
     def compile(self) -> None:
-        """Compile all annotations now. Raises ``TypeError``, or ``Unresolved`` if a name is not defined yet."""
+        """Build the codecs of all tables and methods now, so that an unsupported type annotation is reported early.
+
+        Raises ``TypeError``, or ``Unresolved`` if a name is not defined yet.
+        """
         for table in self.tables.values():
             _ = table._codec
         for method in self.methods.values():
             method.compile()
 
     def at(self, version: int) -> Layout:
-        """Return the layout that runs while ``version`` is active."""
+        """Return the layout of the class that runs while ``version`` is active: this class or a previous one."""
         return self if self.previous is None or version > self.previous.version else self.previous.at(version)
 
     def method(self, name: str, version: int) -> Method:

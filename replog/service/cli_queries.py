@@ -40,7 +40,10 @@ _UNITS_S: Final = {"ms": 0.001, "s": 1, None: 1, "m": 60, "h": 3600, "d": 86_400
 
 
 def answer(layout: Layout, version: int, request: Request, run_query: Callable[[bytes], bytes]) -> bytes:
-    """Answer one of the built-in queries."""
+    """Answer one of the built-in queries through which the command line uses a service without having its classes.
+
+    They list the methods or tables, encode a call, run a query, or convert a reply or changed rows to JSON.
+    """
     given = request.arguments
     if request.method == "?methods":
         methods = sorted(layout.at(version).methods.items())
@@ -110,7 +113,7 @@ def _from_text(shape: Shape, text: str) -> Any:
 
 
 def _from_json(shape: Shape, data: Any) -> Any:
-    """Convert parsed JSON to a value of the shape. Raise if it does not fit."""
+    """Convert parsed JSON to a value of the type that ``shape`` describes. Raise an exception if it does not fit."""
     cls: Any = shape.classes[0] if shape.classes else None
     value = data
     if isinstance(shape, value_codecs.Nullable):

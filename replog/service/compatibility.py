@@ -17,7 +17,10 @@ from .value_codecs import Choice, Record, Shape
 
 
 def declare_versions(layout: Layout) -> None:
-    """Tell the methods of a new class which versions their requests name."""
+    """Record in each method of a new service class the class's version and the oldest version with compatible types.
+
+    Clients send both with every call, so that a node can refuse a caller whose types differ from its own.
+    """
     for name, method in layout.methods.items():
         method.declared_in.append((layout.version, partial(compatible_since, layout, name, layout.version)))
 
@@ -50,7 +53,7 @@ def check_caller(layout: Layout, request: Request, version: int) -> None:
     service = layout.cls.__name__
     if version < request.compatible_since:
         raise TypeError(
-            f"the client calls {request.method} as version {request.version} of {service} declares it, which needs "
+            f"the client is too new: it has version {request.version} of {service}, whose {request.method} needs "
             f"version {request.compatible_since}, and version {version} is active. The call did not run. Use the class "
             f"of version {version} until you have run `replog upgrade activate {request.compatible_since}`"
         )
@@ -62,9 +65,10 @@ def check_caller(layout: Layout, request: Request, version: int) -> None:
 
 
 def check_methods(layout: Layout) -> None:
-    """Raise ``TypeError`` if a method would use a migrated class while the version before the migration is active.
+    """Raise ``TypeError`` if a method could take or return a new row class before its migration is activated.
 
-    ``down`` converts only stored rows. Such a method would accept and return other bytes than the old code does.
+    During that part of a rolling upgrade, old and new nodes must compute the same replies. The migration's ``down``
+    function converts only stored rows, so such a method would accept and return other bytes than the old code does.
     """
     for table in layout.tables.values():
         for migration in table._migrations:
@@ -85,7 +89,7 @@ def check_methods(layout: Layout) -> None:
 
 
 def _classes(shape: Shape) -> set[type]:
-    """Return the record and enum classes within a shape."""
+    """Return the record classes (such as dataclasses) and enums that occur anywhere in the type ``shape``."""
     named = (part for part in shape.walk() if isinstance(part, (Record, Choice)))
     return {cls for part in named for cls in part.classes if cls.__module__ != "builtins"}
 

@@ -30,7 +30,10 @@ running: Final[ContextVar[Frame]] = ContextVar("replog.service")
 
 
 def current_frame(what: str) -> Frame:
-    """Return the running frame. ``what`` names the thing that needs it, for the error."""
+    """Return the context of the command or query that is running, or raise ``RuntimeError`` if none is.
+
+    ``what`` names the feature that needs the context, for the error message.
+    """
     try:
         return running.get()
     except LookupError:

@@ -82,7 +82,10 @@ def _number(value: int | float | Decimal) -> bytes:
     if not value:
         return _ZERO
     if abs(exponent) >= _EXPONENT_BIAS:
-        raise ValueError(f"the exponent of a key or indexed value must be below {_EXPONENT_BIAS:,}")
+        raise ValueError(
+            "a number in a key or indexed value is too large or too close to zero: "
+            f"the magnitude of its decimal exponent must be below {_EXPONENT_BIAS:,}"
+        )
     content = (exponent + _EXPONENT_BIAS).to_bytes(2) + digits.rstrip(b"0") + _END
     return _POSITIVE + content if value > 0 else _NEGATIVE + content.translate(_INVERTED)
 
@@ -120,7 +123,7 @@ def _decode_at(data: bytes, at: int) -> tuple[Any, int]:
         return count * _MICROSECOND if tag == _DURATION else _EPOCHS[tag] + count * _MICROSECOND, at
     constants = {_NONE: None, _ZERO: 0, _LOWEST: Decimal("-Infinity"), _HIGHEST: Decimal("Infinity")}
     if tag not in constants:
-        raise ValueError(f"malformed key {data!r:.100}")
+        raise ValueError(f"malformed key {data!r:.100}: the stored table key has an unknown type tag")
     return constants[tag], at
 
 

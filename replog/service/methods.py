@@ -29,7 +29,7 @@ MARKER_ATTRIBUTE: Final = "_replog_marker"
 
 
 class Marker(NamedTuple):
-    """What a decorator says about a function."""
+    """The settings that ``@command``, ``@query`` or ``@invariant`` stores on a method: its kind and ``since``."""
 
     kind: Literal["command", "query", "invariant"]
     since: int = 1
@@ -154,7 +154,7 @@ class Method:
 
     @cached_property
     def parameters(self) -> dict[str, Shape]:
-        """The shape of each parameter, ordered by name."""
+        """The codec of each parameter's type, ordered by parameter name."""
         hints, resolver, found = self._resolver.hints(self.function, self._title), self._resolver.strict(), {}
         for name, parameter in sorted(self.signature.parameters.items()):
             where = f"{self._title}: the parameter {name}"
@@ -180,7 +180,10 @@ class Method:
 
     @cached_property
     def _versions(self) -> tuple[int, int]:
-        """The two versions of a request. They span all classes that share the function, and thus its types."""
+        """The versions that each call sends: the caller's service version, and the oldest one with compatible types.
+
+        If subclasses inherit the method, these are the highest and the lowest among all of them.
+        """
         return max(version for version, _ in self.declared_in), min(since() for _, since in self.declared_in)
 
     def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
@@ -202,7 +205,7 @@ class Method:
             raise TypeError(f"{self._title}: {error}") from None
 
     def unstructure(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """Convert arguments, given by parameter name, to plain data."""
+        """Convert a call's arguments, given by parameter name, to the built-in types that MessagePack can encode."""
         plain = {}
         for name, shape in self.parameters.items():
             if name in given:
@@ -221,7 +224,10 @@ class Method:
         return pack((self.name, plain))
 
     def decode_reply(self, reply: bytes, *, is_trusted: bool = True) -> Any:
-        """Return the result in a reply, or raise the rejection in it. A reply from a node is trusted."""
+        """Return the result in a reply, or raise the ``Rejected`` exception in it.
+
+        Pass ``is_trusted=False`` for bytes that a client supplied, which limits the classes that they can instantiate.
+        """
         if reply == _NO_RESULT and self.result is NONE:
             return None
         try:
@@ -243,7 +249,7 @@ class Method:
     # --- the replica's side ---
 
     def structure(self, given: dict[str, Any]) -> None:
-        """Replace the plain arguments of a request with their values."""
+        """Convert a request's decoded MessagePack arguments to the parameters' declared types, in place."""
         parameters = self.parameters
         for name, value in given.items():
             if name not in parameters:

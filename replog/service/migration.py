@@ -23,9 +23,10 @@ STEP_BYTES_MAX: Final = 4 * 2**20
 
 
 def migrate_step(frame: Frame, old: int, cursor: bytes) -> bytes | None:
-    """Run one step of the migration from version ``old``. Return the next cursor, or None after the last step.
+    """Run one step of the migration of rows and indexes from service version ``old``.
 
-    A cursor is the number of a range in two bytes, followed by the key to continue at.
+    Returns the cursor for the next step, or None after the last step. A cursor is the number of the current key range
+    in two bytes, followed by the key to continue at.
     """
     ranges = _ranges(frame, old)
     number, size = int.from_bytes(cursor[:2]), 0
@@ -41,7 +42,11 @@ def migrate_step(frame: Frame, old: int, cursor: bytes) -> bytes | None:
 
 
 def _ranges(frame: Frame, old: int) -> list[tuple[bytes, Callable[[bytes, bytes], None]]]:
-    """Return the key prefixes to process, in order, each with the function that processes one key and value."""
+    """List the work of a migration from version ``old``, in order, as pairs of a key prefix and a function.
+
+    The migration calls the function with every key and value under the prefix. The first pairs delete dropped tables
+    and outdated indexes. The others convert a table's rows and build its new indexes.
+    """
     layout: Layout = frame.layout
     before, new = layout.at(old), frame.version
     rebuilt = [index for index in layout.indexes if layout.is_rebuilt(index, old, new)]

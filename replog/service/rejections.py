@@ -21,7 +21,10 @@ from .value_codecs import Dynamic, Mismatch, Shape
 
 
 class _Detail(Dynamic):
-    """The arguments of a rejection: ``Any``, and also records and enums, stored as ``[name, value, None]``."""
+    """The codec for the arguments and attributes of a ``Rejected`` exception, which have no type annotations.
+
+    It accepts scalars and built-in containers, and also records and enums, stored as ``[class name, value, None]``.
+    """
 
     def __init__(self, *scopes: Mapping[str, Any], is_strict: bool = False) -> None:
         super().__init__()
@@ -41,7 +44,7 @@ class _Detail(Dynamic):
 
 
 def attributes_of(rejection: Rejected) -> dict[str, Any]:
-    """Return the attributes that travel with a rejection."""
+    """Return the attributes of a ``Rejected`` exception that are sent to the caller."""
     found = {name: value for name, value in vars(rejection).items() if not name.startswith("__")}
     if attrs.has(cls := type(rejection)):
         found |= {field.name: getattr(rejection, field.name) for field in attrs.fields(cls)}
@@ -54,7 +57,7 @@ def _is_named(cls: object) -> bool:
 
 @cache
 def shape_of(cls: Any, *, is_strict: bool = False) -> Shape:
-    """Return the shape of a record or enum class that is known only from a value."""
+    """Return the codec for a record or enum class that occurs in an exception's arguments, not in an annotation."""
     return Resolver(known_classes, is_strict=is_strict).shape(cls, "an argument of a rejection")
 
 
@@ -62,7 +65,7 @@ _ENCODER = _Detail()
 
 
 def unstructure(rejection: Rejected, version: int) -> list[Any]:
-    """Return the name, arguments and attributes of a rejection as plain data, followed by the active version."""
+    """Convert a ``Rejected`` exception to a list for the reply: name, arguments, attributes and active version."""
     cls, attributes = type(rejection), attributes_of(rejection)
     try:
         return [cls.rejection_name, _ENCODER.unstructure(rejection.args), _ENCODER.unstructure(attributes), version]
@@ -71,7 +74,9 @@ def unstructure(rejection: Rejected, version: int) -> list[Any]:
 
 
 def structure(plain: list[Any], scope: Mapping[str, Any], versions: Collection[int], *, is_trusted: bool) -> Rejected:
-    """Recreate a rejection. ``scope`` has the names that the called method can see, which decide between equal names.
+    """Recreate a ``Rejected`` exception from a reply.
+
+    ``scope`` has the names that the called method can see, which decide between classes with the same name.
 
     An unknown class becomes a plain ``Rejected`` with the same ``rejection_name``. The constructor does not run,
     because its parameters need not be the exception's ``args``. Untrusted data can create only records that

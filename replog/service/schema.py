@@ -39,7 +39,7 @@ Schema = dict[str, dict[str, Fact]]
 
 
 def describe(layout: Layout) -> bytes:
-    """Return the schema of each version at which it changes."""
+    """Return the key and row types of a service's tables as JSON, for each service version at which they change."""
     return msgspec.json.encode({version: _schema(layout.at(version), version) for version in _steps(layout)})
 
 
@@ -66,7 +66,10 @@ def _schema(layout: Layout, version: int) -> Schema:
 
 
 def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[str, Fact]]:
-    """Yield the facts of a shape, its own first."""
+    """Describe a key or row type for the stored schema: yield a path and a description of it and each nested type.
+
+    ``path`` locates the type, as in ``row.owner``. ``outer`` holds the enclosing types, to detect recursion.
+    """
     inner = (*outer, shape)
     if shape in outer:
         yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up")
@@ -102,7 +105,10 @@ def is_extension(old: Shape, new: Shape) -> bool:
 
 
 def _wrong_old(layout: Layout, name: str, version: int) -> str:
-    """Name the ``old=`` that declares a table's rows at ``version``. Return an empty string if there is none."""
+    """Return advice to correct the ``old=`` argument of the first migration of table ``name`` after ``version``.
+
+    That argument must be the row type stored at ``version``. Returns "" if the table has no such migration.
+    """
     table = layout.tables[name]
     to = next((migration.to for migration in table._migrations if migration.to > version), None)
     declaration = f"{name}.migrate(to={to}, old={table._row_shape(version).name})"
@@ -133,7 +139,10 @@ def check_steps(layout: Layout) -> None:
 
 
 def check(frame: Frame, layout: Layout, described: bytes) -> None:
-    """Raise ``SchemaChanged`` unless the code reads the state as the code that ``described`` came from did."""
+    """Raise ``SchemaChanged`` if the service's tables or indexes no longer match the stored rows.
+
+    ``described`` is the schema that was saved by the code that last ran on this state.
+    """
     schemas = msgspec.json.decode(described, type=dict[int, Schema])
     stored = schemas[max(version for version in schemas if version <= frame.version)]
     problems = list(_differences(frame, stored, layout)) or [(problem, "") for problem in _stale_indexes(frame)]
@@ -152,7 +161,10 @@ def check(frame: Frame, layout: Layout, described: bytes) -> None:
 
 
 def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[tuple[str, str]]:
-    """Yield each difference, with its cause if that is known."""
+    """Yield a message for each incompatible difference between the ``stored`` schema and the code's tables.
+
+    Each message comes with its probable cause, or "" if that is unknown.
+    """
     wanted = _schema(frame.layout, frame.version)
     for name, before in stored.items():
         if name not in wanted:

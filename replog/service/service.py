@@ -99,7 +99,7 @@ def _command_frame(what: str) -> Any:
 
 
 def _timer(target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, bytes, bytes]:
-    """Return the running frame, and the name and payload of a timer."""
+    """Return the running command's context, and the name and payload of a timer that calls ``target``."""
     frame, method = _command_frame("a timer"), method_of(target)
     if not method.is_command or method.name not in frame.layout.methods:
         raise TypeError(f"a timer must run a @replog.command of this service, and {method.name} is not one")
@@ -229,7 +229,10 @@ def _reading(service: Service, view: StateView) -> Frame:
 
 
 def _instance(service: Service, layout: Layout) -> Any:
-    """Return the object whose methods run. Instances have no state, so a new one of a previous class will do."""
+    """Return ``service``, or an instance of its previous class if ``layout`` says that the older code must run.
+
+    Services have no instance state, so the new instance needs no initialization.
+    """
     return service if layout is service._replog_layout else object.__new__(layout.cls)
 
 
@@ -269,7 +272,7 @@ def _entered(frame: Frame) -> Iterator[Frame]:
 
 
 def _with_tables(violations: Callable[[Any, StateView], Iterable[str]]) -> Any:
-    """Let a service's own ``violations`` method read its tables."""
+    """Wrap a service's own ``violations`` method, so that it can read the service's tables as a query does."""
 
     @functools.wraps(violations)
     def wrapper(self: Service, view: StateView) -> Iterable[str]:

@@ -119,7 +119,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             TypeError: The table belongs to another class.
         """
         if type(to) is not int or to < 2 or any(migration.to == to for migration in self._migrations):
-            raise ValueError(f"to must be a version of at least 2 that has no migration yet, not {to!r}")
+            raise ValueError(f"migrate(to=...) must be a version of at least 2 that has no migration yet, not {to!r}")
         if self._prefix:
             raise TypeError(
                 f"migrate was called on the table {self.name} of a class that is already defined, which would change "
@@ -177,11 +177,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return self._codec.restore_key(keys.decode(stored_key[len(self._prefix) :]))  # type: ignore[no-any-return]
 
     def _row_shape(self, version: int) -> Shape:
-        """Return the shape in which ``version`` of the service stores rows."""
+        """Return the codec of the row type that ``version`` of the service stores."""
         return next((shape for to, shape in self._codec.old_rows.items() if to > version), self._codec.row)
 
     def _row_version_at(self, version: int) -> int:
-        """Return the row version that is written while ``version`` of the service is active."""
+        """Return the format version with which rows are tagged when written while service ``version`` is active."""
         return max([self._row_version, *(migration.to for migration in self._migrations if migration.to <= version)])
 
     def _encode_row(self, row: Any, version: int) -> bytes:
@@ -205,7 +205,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return row  # type: ignore[no-any-return]
 
     def _lend(self, frame: Frame, stored_key: bytes, data: bytes) -> V:
-        """Decode a row for the application. Remember a mutable row, so that ``check_loans`` can see a change."""
+        """Decode a stored row and return it to the application.
+
+        A row with mutable parts is remembered, so that the command fails if it changes the row without storing it.
+        """
         row = self._decode_row(data)
         if self._codec.is_mutable and frame.time_ms is not None:
             frame.loans.setdefault(stored_key, []).append((self, row, data))
@@ -366,7 +369,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         if value is not None and not self._row_version <= (version := unpack(value)[0]) <= newest:
             advice = "upgrade this program" if version > newest else "wait until the cluster has migrated its rows"
             raise TypeError(
-                f"the cluster stores a row of the table {self.name} as version {version} of the service declares it, "
+                f"cannot decode a row of the table {self.name}: it is stored with the row type of version {version}, "
                 f"and this program has the row type of version {newest}; {advice}"
             )
         return self._key_of(key), None if value is None else self._decode_row(value)
@@ -427,7 +430,7 @@ def check_loans(frame: Frame) -> None:
 
 def stored_prefix(text: str) -> bytes:
     if len(prefix := text.encode()) > PREFIX_BYTES_MAX:
-        raise ValueError(f"the name {text[:-1]} must be shorter than {PREFIX_BYTES_MAX} bytes")
+        raise ValueError(f"the table or index name {text[:-1]} must be shorter than {PREFIX_BYTES_MAX} bytes")
     return prefix
 
 
@@ -495,7 +498,7 @@ class Index(Generic[K, V, _I]):
             raise TypeError(f"the index {self.name}: {error}") from None
 
     def _entry(self, key: bytes, row: V) -> bytes:
-        """Return the entry of a row. ``key`` is its encoded key."""
+        """Return the key of a row's index entry: the encoded indexed value, followed by the row's encoded ``key``."""
         return self._position(self._value_of(row)) + _shortened(key)
 
     def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
@@ -510,7 +513,10 @@ class Index(Generic[K, V, _I]):
     def _keys(
         self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
     ) -> Iterator[bytes]:
-        """Iterate over the encoded row keys of a range of entries."""
+        """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds.
+
+        While a migration is still building the index, this reads the whole table instead.
+        """
         if frame.layout.is_complete(self, frame):
             return (key for _, key in frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
         table = frame.layout.tables[self._table.name]
@@ -522,7 +528,10 @@ class Index(Generic[K, V, _I]):
         return (key for _, key in sorted(wanted, reverse=reverse))
 
     def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
-        """Return the writes that replace the entry of a row. ``old`` and ``new`` each hold one row or none."""
+        """Return the writes that update this index when a row changes. Raise ``Duplicate`` on a unique violation.
+
+        ``old`` is empty for an insert and ``new`` is empty for a deletion. Otherwise each holds one row.
+        """
         before, after = [self._entry(key, row) for row in old], [self._entry(key, row) for row in new]
         if before == after:
             return []

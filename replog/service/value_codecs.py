@@ -31,7 +31,7 @@ _CONVERTER: Final = cattrs.Converter(detailed_validation=False)
 
 
 def pack(plain: object) -> bytes:
-    """Encode plain data as MessagePack."""
+    """Encode plain data (None, numbers, strings, bytes, and lists and dicts of them) as MessagePack."""
     buffer = bytearray()
     _encode_into(plain, buffer)  # unlike ``encode``, this raises MemoryError when memory runs out
     return bytes(buffer)
@@ -56,7 +56,9 @@ class Mismatch(TypeError):
 
 
 class Shape(ABC):
-    """The values that one annotation allows.
+    """The codec for one type annotation. It validates values and converts them to and from plain data.
+
+    Plain data consists of the built-in types that MessagePack can encode.
 
     Attributes:
         name: The annotation as text, for messages. It also tags the members of a union.
@@ -79,7 +81,7 @@ class Shape(ABC):
         """Convert plain data to a value, or raise if it is malformed. cattrs passes the second argument."""
 
     def walk(self) -> list[Shape]:
-        """Return this shape and every shape nested in it, once each."""
+        """Return this codec and the codecs of all types nested in its type, once each."""
         found = [self]
         for shape in found:
             found += [part for part in dict.fromkeys(shape.parts) if part not in found]
@@ -87,7 +89,7 @@ class Shape(ABC):
 
 
 class Exact(Shape):
-    """A type that is plain data itself: ``None``, ``bool``, ``str`` or ``bytes``."""
+    """The codec for ``None``, ``bool``, ``str`` or ``bytes``, which MessagePack stores without conversion."""
 
     def __init__(self, cls: type) -> None:
         self.name, self.classes, self.plain_class = "None" if cls is type(None) else cls.__name__, (cls,), cls
@@ -138,7 +140,7 @@ class Float(Shape):
 
 
 class Converted(Shape):
-    """A standard class that is stored as a simpler one, such as a ``date`` as text."""
+    """The codec for a standard class that is stored as a simpler one, such as a ``date`` as text."""
 
     def __init__(self, cls: type, stored: Shape, store: Callable[[Any], Any], load: Callable[[Any], Any]) -> None:
         self.name, self.classes = cls.__name__, (cls,)
@@ -225,7 +227,7 @@ def _as_list(plain: Any, name: str, length: int | None = None) -> list[Any]:
 
 
 class Items(Shape):
-    """A list, set or tuple of any length. ``accepted`` are the classes that a caller may pass."""
+    """The codec for a list, set or tuple of any length. ``accepted`` are the classes that a caller may pass."""
 
     def __init__(self, cls: type, item: Shape, accepted: type | tuple[type, ...]) -> None:
         self.name = f"{cls.__name__}[{item.name}{', ...' if cls is tuple else ''}]"
@@ -250,7 +252,7 @@ class Items(Shape):
 
 
 class Fixed(Shape):
-    """A tuple with one type for each position."""
+    """The codec for a tuple with one type for each position, such as ``tuple[str, int]``."""
 
     classes = (tuple,)
 
@@ -274,7 +276,7 @@ class Fixed(Shape):
 
 
 class Pairs(Shape):
-    """A mapping, stored as a list of pairs that is sorted by key."""
+    """The codec for a mapping, which is stored as a list of pairs that is sorted by key."""
 
     classes = (dict,)
 
@@ -300,7 +302,7 @@ class Pairs(Shape):
 
 
 class Nullable(Shape):
-    """A value or None."""
+    """The codec for an optional type, such as ``int | None``."""
 
     def __init__(self, inner: Shape) -> None:
         self.name, self.parts, self._inner = f"{inner.name} | None", (inner,), inner
@@ -402,7 +404,10 @@ class Record(Shape):
         return plain
 
     def _locate(self, value: Any) -> str:
-        """Return the path of the field that does not fit. The generated code does not report it."""
+        """Return the name of the first field of ``value`` that has the wrong type, as ``.name``, or "" if none has.
+
+        The conversion code that cattrs generates does not report the field.
+        """
         for field in sorted(self.fields, key=itemgetter(0)):
             try:
                 field.shape.unstructure(getattr(value, field.name))
@@ -417,14 +422,14 @@ class Record(Shape):
         if type(plain) is not dict:
             raise Mismatch(self.name, plain)
         if not self._required <= plain.keys():
-            raise TypeError(f"{self.name} needs the field {min(self._required - plain.keys())}")
+            raise TypeError(f"the data for {self.name} lacks the required field {min(self._required - plain.keys())}")
         if self._allowed is not None and not plain.keys() <= self._allowed:
             raise TypeError(f"{self.name} has no field {min(map(str, plain.keys() - self._allowed)):.60}")
         return plain
 
 
 class Keyed(Record):
-    """A ``TypedDict``."""
+    """The codec for a ``TypedDict``, which is stored as a map from field names to values."""
 
     def __init__(self, name: str) -> None:
         self.name, self.classes, self.is_frozen = name, (dict,), False

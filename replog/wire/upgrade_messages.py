@@ -27,7 +27,7 @@ class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class UpgradeState(enum.StrEnum):
-    """How far an ``UpgradeRequest`` has come."""
+    """The progress of a request to activate a cluster or state machine version, as the leader reports it."""
 
     WAITING = "waiting"
     """The leader cannot check the request yet, and has proposed nothing."""

@@ -68,7 +68,7 @@ class WatchChanges(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6
 
 
 class WatchProgress(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=66):
-    """Reports that a watch has no changes up to a position. The client's request for changes stays open.
+    """Tells a client that no watched key has changed up to a log slot. The client's request for changes stays open.
 
     It keeps the position of a quiet watch within the history that other nodes retain. An empty ``digest`` means that
     the watch is waiting in line for a snapshot.

@@ -108,7 +108,7 @@ def _print_command(difference: Difference, payload: bytes) -> None:
 
 
 def _pair(old: bytes | None, new: bytes | None, absent: str = "None") -> tuple[str, str]:
-    """Format two values. Long ones are shown from just before their first differing byte."""
+    """Format the old and the new code's value. Long ones are shown from just before their first differing byte."""
     start = 0
     if old and new and max(len(old), len(new)) > _SHOWN_BYTES_MAX:
         pairs = enumerate(zip(old, new, strict=False))

@@ -94,7 +94,7 @@ def _with_founders(config: ReplicaConfig) -> ReplicaConfig:
 
 
 def _is_candidate(config: ReplicaConfig) -> bool:
-    """Return whether the node would start by founding or joining its cluster."""
+    """Return whether the node is in bootstrap mode with an empty directory, and so would found or join a cluster."""
     from contextlib import suppress
 
     from replog.storage.datadir.candidate import is_blank

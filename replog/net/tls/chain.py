@@ -37,14 +37,14 @@ class Chain:
         return self.first_to_expire.valid_until
 
     def lifetime_of(self, link: ChainLink) -> timedelta:
-        """Return the lifetime by which to judge the time that ``link`` has left.
+        """Return the validity period with which expiry warnings compare the time that certificate ``link`` has left.
 
         It is at least the leaf's, because an issuer that expires first cuts the leaf's life short.
         """
         return max(link.lifetime, self.links[0].lifetime)
 
     def overdue_from(self, link: ChainLink) -> datetime:
-        """Return the time by which ``link`` should have been replaced."""
+        """Return the time from which the certificate ``link`` is so near expiry that its renewal is overdue."""
         return link.valid_until - min(WARNING_MAX, self.lifetime_of(link) * WARNING_SHARE)
 
     def overdue(self, now: datetime) -> ChainLink | None:

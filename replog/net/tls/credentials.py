@@ -219,7 +219,7 @@ class Credentials:
         self._test(self._files)
 
     def _test(self, files: _Files) -> None:
-        """Run a handshake in memory: with a node's certificate in both roles, and with a client's in that role."""
+        """Check the TLS files with a handshake in memory. A node's certificate is tested as both server and client."""
         if why := rejection(files.testing, files.serving):
             raise ConfigError(f"[tls] the certificate {self._options.certificate} cannot be used: {why}.")
 
@@ -318,7 +318,7 @@ def certificate_in(path: str) -> Certificate:
     try:
         found = certificates_of(_bytes_of(path))
         if not found:
-            raise ValueError("it is not in PEM format")
+            raise ValueError("the file is not in PEM format")
         return read_certificate(found[0])
     except ValueError as error:
         raise ConfigError(f"[tls] {path} is not a usable certificate: {error}.") from error

@@ -38,7 +38,7 @@ def rejection(dialling: ssl.SSLContext, serving: ssl.SSLContext) -> str:
                 return _describe(error, role)
             if is_complete and verifier is server:  # in TLS 1.3 the server finishes last
                 return ""
-    raise AssertionError("a TLS 1.3 handshake takes at most three round trips")
+    raise AssertionError("the in-memory TLS 1.3 handshake did not finish within three round trips")
 
 
 def _describe(error: TlsError, role: str) -> str:

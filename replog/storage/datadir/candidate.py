@@ -40,13 +40,19 @@ _FORMATTING_FILES: Final = (
 
 
 def is_blank(path: Path) -> bool:
-    """Return whether no node has run from ``path``, and it holds nothing else. Raises ``OSError``."""
+    """Return whether bootstrap mode may format ``path``: no node has run from it, and it has no unrelated files.
+
+    Raises ``OSError``.
+    """
     names = set(entries_of(path)) - _HARMLESS if path.exists() else set()
     return not names or (CANDIDATE_FILE in names and names <= {CANDIDATE_FILE, LOG_FOLDER, *_FORMATTING_FILES})
 
 
 def remove_candidate_file(path: Path) -> None:
-    """Durably remove the ``candidate`` file of a formatted directory, before its node runs. Raises ``OSError``."""
+    """Durably remove the ``candidate`` file, which marks a data directory as never used, before its node first runs.
+
+    Raises ``OSError``.
+    """
     if (path / CANDIDATE_FILE).exists():
         (path / CANDIDATE_FILE).unlink(missing_ok=True)
         fsync_directory(path)
@@ -54,7 +60,10 @@ def remove_candidate_file(path: Path) -> None:
 
 @contextmanager
 def open_candidate(path: Path, label: str) -> Iterator[CandidateDirectory]:
-    """Create and lock a blank directory.
+    """Lock the unformatted data directory of a node in bootstrap mode, creating the directory if it is absent.
+
+    The directory gets the id that the node announces while it waits to found or join a cluster. ``label``, the node's
+    stable name such as ``web-0``, is part of that id.
 
     Raises:
         Refused: The directory is locked, is not blank, or cannot be written.
@@ -76,7 +85,7 @@ def open_candidate(path: Path, label: str) -> Iterator[CandidateDirectory]:
 
 
 class CandidateDirectory:
-    """A locked, blank data directory.
+    """The locked, unformatted data directory of a node that waits to found or join a cluster in bootstrap mode.
 
     Attributes:
         incarnation: The id that the directory will have once it is formatted.
@@ -91,7 +100,7 @@ class CandidateDirectory:
         self._write()
 
     def note_cluster(self) -> None:
-        """Durably record that the cluster holds data."""
+        """Durably record that this node has seen the cluster hold data, so that it never founds a new one."""
         self.has_seen_cluster = True
         with formatting(self._path):
             self._write()

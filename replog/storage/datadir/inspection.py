@@ -137,7 +137,7 @@ def inspect(path: Path, slots: range | None = None) -> DirectoryReport:
 
 
 def is_sound(path: Path) -> bool:
-    """Return whether a node could start from ``path`` and vote. Unlike ``verify``, this does not read every record."""
+    """Return whether a node could start from the data directory ``path`` and vote. This does not read every record."""
     if not (path / IDENTITY_FILE).is_file() or (path / REJOIN_FILE).exists():
         return False
     try:

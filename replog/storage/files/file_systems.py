@@ -21,7 +21,7 @@ _REMOTE: Final = ("nfs", "cifs", "smb", "9p", "ceph", "fuse", "virtiofs", "vboxs
 
 
 def entries_of(path: Path) -> list[str]:
-    """Return the sorted names in a directory, without those of the file system itself. Raises ``OSError``."""
+    """Return the sorted names in a directory, omitting entries such as ``lost+found``. Raises ``OSError``."""
     return sorted(set(os.listdir(path)) - VOLUME_ENTRIES)
 
 

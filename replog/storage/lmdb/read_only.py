@@ -132,7 +132,7 @@ def _pin_and_check(
 def _pin(
     path: Path, stack: contextlib.ExitStack, *, buffers: bool
 ) -> tuple[lmdb.Transaction[Any], lmdb.Environment, Read, int]:
-    """Begin a read transaction, and return it with a function that reads the file as that transaction sees it."""
+    """Begin an LMDB read transaction, and return it with a function that reads the file's bytes as it sees them."""
     for _try in range(_TRIES):
         with locked_directory(path, is_shared=True), contextlib.ExitStack() as attempt:
             descriptor = os.open(path / DATA_FILE, os.O_RDONLY | os.O_CLOEXEC)

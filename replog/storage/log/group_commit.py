@@ -210,7 +210,10 @@ class GroupCommit:
             return None
 
     def begin(self, job: Job) -> Work:
-        """Return the work for a dequeued job. A write is batched with the writes behind it (group commit)."""
+        """Return the log writer's next work: ``job`` itself, or if it is a write, a batch of all queued writes.
+
+        The batch ends at the size limit or at a job of another kind (group commit).
+        """
         return self._gather(job) if isinstance(job, Submitted) else job
 
     def _gather(self, first: Submitted) -> Group:

@@ -419,8 +419,9 @@ class LmdbLogStore:
             return False
         if live_bytes > COPY_BYTES_MAX:
             raise Refused(
-                f"{data_path} is not compacted, because it must keep {format_mib(live_bytes)} of slots that the state, "
-                "the archive or a member has not stored yet. Compact again when `replog status` shows that they have."
+                f"{data_path} is not compacted, because it must keep {format_mib(live_bytes)} of slots, too much to "
+                "copy. The state, the archive or a lagging member still needs these slots. Compact again when "
+                "`replog status` shows that they have caught up."
             )
         try:
             copy_path = write_copy(self.path, self._env, self._slots, self.position)

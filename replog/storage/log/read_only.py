@@ -84,7 +84,7 @@ class PinnedLog:
 
     @property
     def is_sure(self) -> bool:
-        """Whether the journal was read reliably: no corruption found is an artefact of a concurrent write."""
+        """Whether the journal was read reliably. If not, a concurrent write may have made it look corrupt."""
         return self._is_sure
 
     def _read_journal(self, path: Path) -> JournalReport:

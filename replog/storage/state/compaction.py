@@ -40,7 +40,10 @@ _NODE_BYTES: Final = 10
 
 
 def discard_copy(environment: StateEnvironment) -> None:
-    """Delete the copy of an unfinished compaction, and fill the holes that it left. Raises ``OSError``."""
+    """Delete the new state file of an unfinished compaction, and reallocate the old file's blocks that it had freed.
+
+    Raises ``OSError``.
+    """
     folder = environment.path / COMPACTING_FOLDER
     if folder.exists():
         remove_directory(folder / _COPY_FOLDER)
@@ -49,7 +52,7 @@ def discard_copy(environment: StateEnvironment) -> None:
 
 
 def is_copy_tight(environment: StateEnvironment) -> bool:
-    """Return whether a copy may not fit, even with the disk blocks of the free pages."""
+    """Return whether a compacted copy of the state may not fit on disk, even with the file's free pages released."""
     space = environment.space
     return space.disk_bytes() + space.spare_bytes - space.floor_bytes // 2 < space.copy_bytes()[1]
 
@@ -73,7 +76,9 @@ class Repacking:
         """The size of the rows so far, with LMDB's overhead. A copy takes at least this much."""
 
     def step(self, applied_through: Slot) -> None:
-        """Repack the next rows. ``applied_through`` is the slot of the last flush.
+        """Delete and store again the next rows of sparse pages, so that they take fewer pages.
+
+        ``applied_through`` is the slot of the last flush. Raises ``Damaged`` for a corrupt row.
 
         Raises ``Damaged`` for a bad row. After any other exception, the outcome is unknown.
         """
@@ -99,7 +104,9 @@ class Repacking:
 
 
 class StateCompaction:
-    """One compaction in progress. Only the flushing thread may use it. After any error, call ``discard_copy``.
+    """Copies the state's live rows into a new, smaller LMDB file, step by step.
+
+    Only the flushing thread may use it. After any error, call ``discard_copy``.
 
     Args:
         row_bytes: The size of the rows, if repacking has measured it; otherwise 0.
@@ -141,7 +148,7 @@ class StateCompaction:
         return self._tree == len(TREE_NAMES)
 
     def no_space(self) -> StorageFull:
-        """Return the error for a copy that does not fit."""
+        """Return the error that reports too little disk space for the compacted copy of the state."""
         available_bytes = max(0, self._available_bytes)
         missing_bytes = max(self._most_bytes - available_bytes, STEP_BYTES)
         return StorageFull(
@@ -166,7 +173,7 @@ class StateCompaction:
         self._tree, self._start = (tree, rows[-1][0] + b"\0") if has_more else (tree + 1, b"")
 
     def mirror(self, changes: tuple[Changes, Changes], applied_through: Slot) -> None:
-        """Write the changes of a completed flush to the rows that are already copied."""
+        """Apply the changes of a completed flush to the new file too, for the rows that were already copied into it."""
         data, records = (
             {key: value for key, value in pairs.items() if (tree, key) < (self._tree, self._start)}
             for tree, pairs in enumerate(changes)
@@ -174,13 +181,13 @@ class StateCompaction:
         write_changes(self._copy, (data, records), applied_through, self._source.position.installed_through)
 
     def finish(self) -> Path:
-        """Close the complete copy, without its preallocated space, and return its file."""
+        """Close the finished compacted copy of the state, without its preallocated space, and return its path."""
         self._copy.space.trim()
         self.close()
         return self._copy.data_path
 
     def close(self) -> None:
-        """Close the copy. Idempotent."""
+        """Close the new file that the compaction writes. Idempotent."""
         if self._is_open:
             self._is_open = False
             self._copy.close()

@@ -260,7 +260,10 @@ class StateEnvironment(StateFile):
         count: int,
         covered: Container[bytes],
     ) -> tuple[list[Row], bytes | None]:
-        """Return the first rows of the state machine's data like ``rows``, as a snapshot's transaction sees them."""
+        """Return the first ``count`` rows of a key range of application data, in a snapshot's ``transaction``.
+
+        The result and ``covered`` are as for ``rows``.
+        """
         try:
             cursor = transaction.cursor(self.trees[DATA])
             rows, is_more, damaged = _first_rows(cursor, SEEDS[DATA], start, stop, count, covered, is_reverse=False)
@@ -473,7 +476,7 @@ class StateEnvironment(StateFile):
             self._replace(data_path, before_reading)
 
     def replace_unless_read(self, finish: Callable[[], Path]) -> bool:
-        """Replace the file like ``replace``, with the equal copy that ``finish`` closes and returns.
+        """Atomically replace the state file with its compacted copy, which ``finish`` closes and returns.
 
         Returns False, without calling ``finish``, while a snapshot is open.
         """

@@ -137,7 +137,7 @@ class StateStore(Protocol):
         """
 
     def merge_refused_flush(self) -> None:
-        """Put the changes of a flush that raised ``StorageFull`` back under the newer ones, for a new ``begin_flush``.
+        """Return the changes of a flush that raised ``StorageFull`` to the write buffer. Newer changes win.
 
         The merged flush is smaller if the newer changes delete the rows that did not fit.
         """
@@ -238,7 +238,10 @@ class StateStore(Protocol):
 
     @property
     def is_bloated_by_reader(self) -> bool:
-        """Whether another process's reader has grown the file so much that a compaction should detach it."""
+        """Whether another process's long read transaction has grown the file so much that it should be compacted.
+
+        The reader then keeps the old file, and no longer stops LMDB from reusing pages.
+        """
 
     def close(self) -> None:
         """Close the store's files. Unflushed changes are lost."""

@@ -209,7 +209,7 @@ class LmdbStateStore:
                 self._compaction_error = self._give_up_compaction(error)
 
     def merge_refused_flush(self) -> None:
-        """Put the changes of a refused flush back under the newer ones, for a new ``begin_flush``."""
+        """Return the changes of a flush that found the disk full to the write buffer. Newer changes win."""
         assert self._flushing_through is not None, "no flush was begun"
         assert not self._is_flushed, "the flush was not refused"
         data, records = self._data_flushing.pairs, self._records_flushing.whole() | self._records.pairs
@@ -303,7 +303,10 @@ class LmdbStateStore:
         return CompactionProgress(compaction.copied_bytes, is_done=True)
 
     def _make_space_for_copy(self) -> int:
-        """Do one step of freeing pages before a compaction. Return the size of the rows that it has seen."""
+        """If the disk is too full for a compacted copy of the state, repack some sparse pages to free space for it.
+
+        Returns the total size of the rows that repacking has read so far, or 0 if no repacking is needed.
+        """
         environment = self._environment
         try:
             repacking = self._repacking or (Repacking(environment) if is_copy_tight(environment) else None)

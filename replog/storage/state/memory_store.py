@@ -215,7 +215,7 @@ class MemoryStateStore:
         self._is_flushed = True
 
     def merge_refused_flush(self) -> None:
-        """Put the frozen changes back under the newer ones, for a new ``begin_flush``."""
+        """Return the changes of a refused flush to the write buffer, where newer changes override them."""
         assert not self._is_flushed, "the flush was not refused"
         self._dirty_data, self._flushing_data = self._flushing_data | self._dirty_data, {}
         self._dirty_records, self._flushing_records = self._flushing_records | self._dirty_records, {}

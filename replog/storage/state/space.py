@@ -80,7 +80,7 @@ class StateSpace:
     # --- available space ---
 
     def measure(self) -> None:
-        """Update ``spare_bytes``, ``live_bytes`` and the long reader. Raises ``lmdb.Error``."""
+        """Measure the file's used and reusable space, and check for a long read transaction. Raises ``lmdb.Error``."""
         used_bytes = self._used_bytes()
         self.readers.update(self._env, used_bytes)
         self.live_bytes = self._live_bytes()
@@ -161,7 +161,10 @@ class StateSpace:
     # --- compaction ---
 
     def copy_bytes(self) -> tuple[int, int]:
-        """Return the least and the most that a dense copy takes. LMDB keeps a leaf page at least a quarter full."""
+        """Return a lower and an upper bound for the size of the state file after a compaction, in bytes.
+
+        The lower bound holds because LMDB keeps a leaf page at least a quarter full.
+        """
         stats = self._stats()
         overflow, leaves = (sum(stat[name] for stat in stats) for name in ("overflow_pages", "leaf_pages"))
         return (overflow + leaves // 4) * self._page_size + PATH_BYTES, self._live_bytes() + PATH_BYTES
@@ -251,13 +254,16 @@ class StateSpace:
         return (int(pages) + 2) * self._page_size
 
     def _allocate(self, missing_bytes: int) -> bool:
-        """Preallocate at least ``missing_bytes``. Return False if the disk is full, apart from ``floor_bytes``."""
+        """Preallocate at least ``missing_bytes``. Return False if that would take the space kept for the log."""
         spared_bytes = self.disk_bytes() - self.floor_bytes
         step = min(max(self._file_bytes // 8, _ALLOCATION_MIN), _ALLOCATION_MAX, spared_bytes // 8)
         return missing_bytes <= spared_bytes and (self._extend(max(step, missing_bytes)) or self._extend(missing_bytes))
 
     def _extend(self, count: int) -> bool:
-        """Preallocate ``count`` bytes. They count as spare first, so ``available_bytes`` never drops meanwhile."""
+        """Preallocate ``count`` more bytes for the state file.
+
+        They are added to the file's spare space beforehand, so that other threads never see the available space drop.
+        """
         spare_bytes = self.spare_bytes
         self.spare_bytes += 0 if self._is_copy_on_write else count
         if not allocate_blocks(self._descriptor, self._file_bytes, count, is_written=False):

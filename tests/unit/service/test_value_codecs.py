@@ -152,7 +152,7 @@ def test_a_default_that_varies_is_always_stored_and_never_computed_by_a_replica(
         day: date = attrs.Factory(date.today)
 
     assert unpack(encode(Event, Event())).keys() == {"id", "day"}
-    with pytest.raises(TypeError, match="needs the field day"):
+    with pytest.raises(TypeError, match="lacks the required field day"):
         decode(Event, pack({}))
 
 

@@ -111,7 +111,7 @@ def _read(descriptor: int, offset: int, length: int) -> bytes:
 def _write_whole(descriptor: int, data: bytes, offset: int) -> None:
     written = os.pwrite(descriptor, data, offset)
     if written != len(data):
-        raise OSError(errno.EIO, f"{written} of {len(data)} bytes were written")
+        raise OSError(errno.EIO, f"short write to the journal: only {written} of {len(data)} bytes were written")
 
 
 class DiskJournalFile:

@@ -200,7 +200,7 @@ def decode_header(block: bytes, owner: Identity | None) -> Ring:
         StorageError: The journal has another version, or belongs to another data directory.
     """
     if len(block) < BLOCK_BYTES or not block.startswith(_MAGIC):
-        raise Damaged("the file's first block is not a journal header")
+        raise Damaged("the journal file's first block is not a journal header")
     fields = block[: _HEADER.size]
     if _CRC.unpack_from(block, _HEADER.size)[0] != crc32c(fields):
         raise Damaged("the journal's first block (its header) fails its checksum")

@@ -376,7 +376,7 @@ def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path
     assert "is not the private key of" in problem_with(evolve(good, key=str(garbage)))
     assert "can't be read: No such file" in problem_with(evolve(good, ca=str(tmp_path / "none")))
     assert "contains no CA certificates" in problem_with(evolve(good, ca=str(garbage)))
-    assert "it is not in PEM format" in problem_with(evolve(good, certificate=str(garbage)))
+    assert "the file is not in PEM format" in problem_with(evolve(good, certificate=str(garbage)))
     assert "renew it (`replog cert renew`)" in problem_with(TlsOptions.in_folder(late))
 
 

@@ -140,7 +140,10 @@ class Malformed(Refusal, frozen=True, tag=20):
 
 
 class NeedsUpgrade(Refusal, frozen=True, tag=47):
-    """The command needs a state machine version that is not in force. Clients derive this with ``explained``."""
+    """A refusal: the command needs ``version`` of the shop's state machine, which the cluster has not activated yet.
+
+    Replicas reply ``Malformed`` to such a command, and the client converts that reply to this result.
+    """
 
     version: int
 

@@ -110,7 +110,11 @@ class Shop(StateMachine, version=2, min_version=1):
         return encode_result(result)
 
     def migrate_step(self, state: State, migration: Migration) -> bytes | None:
-        """Upgrade to version 2: start the timer for the unpaid orders, and index the logins by their folded names."""
+        """Run one step of the migration to version 2. Return the key to continue after, or None when it is finished.
+
+        The migration schedules the timer that expires unpaid orders, and builds a case-insensitive index of login
+        names.
+        """
         set_timer(cast("TimerState", state), load_context(state, migration.time_ms).next_due)
         return accounts.index_logins(state, migration.cursor)
 

@@ -142,7 +142,10 @@ def on_the_web(random: random_module.Random, client: int, number: int, older: Pl
 
 
 def of_version_2(random: random_module.Random, client: int, number: int, older: PlaceOrder) -> list[SingleCommand]:
-    """Return commands that version 2 adds or changes. Until it is activated, the shop refuses the whole batch."""
+    """Return random simulator commands that exercise the features of version 2 of the shop, such as imports.
+
+    Until version 2 is activated, the shop refuses the whole batch.
+    """
     name, customer = f"#{client}-{number}", customer_of(client)
     lines = [ImportedLine("tea", 2, 199), ImportedLine("OLD 1/2", 1, 50)]
     imported = ImportOrder(

@@ -33,7 +33,7 @@ _DEADLINE_S = 60.0
 
 @attrs.frozen(kw_only=True)
 class _Sample:
-    """The counts of all processes under one load, and the work that the cluster did meanwhile."""
+    """The call counts of all processes under one workload, and the log slots, client frames and commands they cover."""
 
     plan: LoadPlan
     counts: Counts
@@ -123,7 +123,9 @@ async def _measure(
                 for counter in ("records", "submissions", "commands_applied")
             )
             if not commands:
-                raise ChildFailed(f"no command of {plan.outstanding} callers was applied; give more --seconds.")
+                raise ChildFailed(
+                    f"no command completed in the measurement with {plan.outstanding} callers; increase --seconds."
+                )
             samples.append(_Sample(plan=plan, counts=counts, slots=slots, frames=frames, commands=commands))
     return samples
 
@@ -139,7 +141,11 @@ def _load_row(sample: _Sample) -> dict[str, Any]:
 
 
 def _divide(samples: Sequence[_Sample], totals: Sequence[int], parts: Sequence[Sequence[int]]) -> list[list[float]]:
-    """Divide each part of the samples' totals among slots, frames and commands."""
+    """Estimate how many calls one log slot, one client frame and one command cost, by a least-squares fit.
+
+    ``totals`` has each sample's total call count. Each item of ``parts`` has one share of these counts, such as the
+    calls of one function, and gets its own estimate.
+    """
     loads = [
         Load(slots=each.slots / each.commands, frames=each.frames / each.commands, cost=total / each.commands)
         for each, total in zip(samples, totals, strict=True)

@@ -132,7 +132,10 @@ def compare_with_last(
 def _groups(
     systems_for: Callable[[str], Sequence[System]], loads: Sequence[str], options: RunOptions
 ) -> list[list[Cell]]:
-    """Return the cells of each workload. Workloads that need the same state machine share their clusters."""
+    """Return, for each named workload, the (workload, cluster) pairs to measure: one for each system.
+
+    Workloads that need the same state machine share their clusters.
+    """
     if unknown := [load for load in loads if load not in _LOADS]:
         raise BenchError(f"{', '.join(unknown)}: no such load; choose from {', '.join(_LOADS)}.")
     setups_for = functools.cache(lambda machine: [Setup(system) for system in systems_for(machine)])
@@ -146,7 +149,7 @@ def _groups(
 
 
 def _pairs(outcome: Interleaved, baseline: str) -> dict[tuple[str, str], list[Pair]]:
-    """Pair the slices of each other system with those of ``baseline``, by load and system."""
+    """Pair each system's measurements with those of ``baseline`` in the same round, by (workload, system)."""
     theirs = {each.label: each.rounds for each in outcome.series if each.system == baseline}
     return {
         (each.label, each.system): pairs

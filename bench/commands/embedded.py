@@ -61,7 +61,7 @@ def embedded(
 
 @asynccontextmanager
 async def _open_clients(folder: Path) -> AsyncIterator[dict[str, replog.Client]]:
-    """Start two one-node clusters with the same state, and yield a client for each of ``PATHS``."""
+    """Yield three clients to compare, by name: an embedded replica, TCP to that replica, and TCP to another process."""
     members = {"n1": f"127.0.0.1:{free_ports(1)[0]}"}
     replog.format_directory(folder / "embedded", node="n1", members=members, cluster="embedded")
     config = replog.ReplicaConfig(data_dir=folder / "embedded", members=members)
@@ -102,7 +102,7 @@ async def _read_for(client: replog.Client, callers: int, seconds: float) -> dict
         key, now_s = key_of(0), time.perf_counter()
         while not latencies_s or now_s < began_s + seconds:
             if read_count(await client.query(key, consistency="stale")) != 1:
-                raise BenchError("a stale read returned a wrong count.")
+                raise BenchError("the benchmark set a counter to 1, but a stale read returned another value.")
             before_s, now_s = now_s, time.perf_counter()
             latencies_s.append(now_s - before_s)
 

@@ -42,7 +42,10 @@ class _DifferentCode(Replog):
                     while not (await client.upgrade_status()).is_guarded:  # noqa: ASYNC110 - another process
                         await trio.sleep(0.05)
             if waiting.cancelled_caught:
-                raise ChildFailed(f"replies were not guarded {_GUARD_S_MAX:.0f} s after {follower} got other code")
+                raise ChildFailed(
+                    f"cannot measure a rolling deploy: {_GUARD_S_MAX:.0f} s after {follower} restarted with different "
+                    "code, the cluster had not begun to verify results with a quorum before replying"
+                )
             yield ReplogCluster(
                 {name: local.endpoint(name) for name in local.nodes}, lambda: local.pids, folder, self.name
             )

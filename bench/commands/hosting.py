@@ -16,7 +16,10 @@ from .compare_versions import compare_with_last
 
 
 class _Hosted(Replog):
-    """A cluster whose replicas each run ``command``, followed by the path of a configuration file."""
+    """A system under test whose replicas are started with ``command``, such as a program that embeds replog.
+
+    The path of the replica's configuration file is appended to the command.
+    """
 
     def __init__(self, name: str, command: Sequence[str], state_machine: str) -> None:
         super().__init__(state_machine)

@@ -98,7 +98,10 @@ class SliceRunner:
         )
 
     async def read_until_ready(self, expected_s: float) -> dict[str, dict[str, Any]]:
-        """Read the generator's JSON events until ``ready`` and return them by name. Raises ``ChildFailed``."""
+        """Wait until the load generator reports that it is ready for a burst, and return its JSON events by name.
+
+        Raises ``ChildFailed`` if the generator exits, or stays silent well beyond ``expected_s`` seconds.
+        """
         events = {}
         while "ready" not in events:
             event = json.loads(await self._child.read_line(expected_s + STARTING_S_MAX))

@@ -41,7 +41,7 @@ def read_command_line(description: str | None) -> tuple[list[str], LoadPlan, boo
 
 
 async def serve_slices(calls: Sequence[Call], plan: LoadPlan, failure: type[Exception]) -> None:
-    """Run one ``Slice`` for each request line on stdin."""
+    """Run one short burst of load for each line on stdin, which gives the ramp-up and measurement times in seconds."""
     gc.freeze()
     emit({"event": "ready"})
     while line := await anyio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):

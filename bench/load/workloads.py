@@ -131,7 +131,10 @@ def _drawn_names(plan: LoadPlan) -> Iterator[str]:
 
 
 def _typed_put(client: replog.Client, plan: LoadPlan) -> Call:
-    """Return a function that encodes and submits one put. The puts in bytes are encoded in advance."""
+    """Return a function that performs one put through the typed ``Service`` API.
+
+    Each call includes the cost of encoding, whereas the raw-bytes workload encodes its puts in advance.
+    """
     call, put = client.with_options(timeout=plan.deadline_s).call, _typed_machine().put
     names, value = _drawn_names(plan), b"v" * plan.value_bytes
     return lambda: call(put, next(names), value)

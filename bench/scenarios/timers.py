@@ -33,7 +33,7 @@ _SLOTS_PER_SLICE, _COMMANDS_PER_SLOT = 16, 128
 
 
 def _pending(count: int, now_ms: int, rng: random.Random) -> Iterator[bytes]:
-    """Yield commands that schedule ``count`` timers at random times of the next day but one."""
+    """Yield commands that schedule ``count`` timers at random times so far ahead that none fires in the benchmark."""
     for first in range(0, count, _TIMERS_PER_COMMAND):
         numbers = range(first, min(count, first + _TIMERS_PER_COMMAND))
         yield encode_timers((b"pending-%08d" % number, _later(now_ms, rng)) for number in numbers)
@@ -65,7 +65,7 @@ async def measure_lateness_ms(folder: Path, pending: int, samples: int) -> list[
 
 
 class _LocalState:
-    """An applier on LMDB with a constant number of pending timers, and one client session."""
+    """A timer state machine on a local LMDB store, without a cluster, for timing commands while many timers are set."""
 
     def __init__(self, store: LmdbStateStore, pending: int) -> None:
         machine = TimerMachine()

@@ -30,7 +30,7 @@ _IDLE_S = 0.005
 
 
 class Watched(Replog):
-    """replog with a process of watchers. See ``bench.load.watchers`` for ``count`` and ``connections``."""
+    """A system under test: replog, plus a process that keeps ``count`` watches open over ``connections`` clients."""
 
     def __init__(self, name: str, count: int, connections: int) -> None:
         super().__init__()
@@ -46,18 +46,23 @@ class Watched(Replog):
                 await child.read_line(_START_S_MAX)
                 yield cluster
                 if not child.is_running:
-                    raise ChildFailed(f"the watchers of {self.name!r} ended before the measurement did")
+                    raise ChildFailed(
+                        f"the watch clients of {self.name!r} exited during the measurement; see watchers.log"
+                    )
 
 
 class EventDelay(NamedTuple):
-    """When the event of one write arrived, in seconds. It is negative if the event came before the reply."""
+    """The seconds until a watcher saw one write, counted from the write's reply and from its request.
+
+    ``after_reply_s`` is negative if the watcher saw the write before the writer got its reply.
+    """
 
     after_reply_s: float
     after_request_s: float
 
 
 class _Probe(NamedTuple):
-    """One system's client: a function that writes the key, and one that waits for the next event."""
+    """The two calls that measure a system's watch latency: one writes a key, the other waits for the watch event."""
 
     write: Callable[[], Awaitable[object]]
     next_event: Callable[[], Awaitable[object]]
@@ -106,7 +111,10 @@ async def _replog_probe(folder: Path) -> AsyncIterator[_Probe]:
 
 @asynccontextmanager
 async def _etcd_probe(folder: Path) -> AsyncIterator[_Probe]:
-    """Use the JSON gateway of etcd's leader. The reply and the event both pass through it."""
+    """Start an etcd cluster, and yield functions that write a key and wait for its watch event, to measure the delay.
+
+    Both use the leader's JSON gateway, so its overhead affects the reply and the event alike.
+    """
     key, value = (base64.b64encode(data).decode() for data in (_KEY, _VALUE))
     async with Etcd().running(folder, [LOOPBACK] * 3) as cluster:
         host, _, port = cluster.endpoint(await cluster.leader()).rpartition(":")

@@ -135,10 +135,11 @@ class Call(Parked):
 
 
 class CallGroup(ParkedGroup):
-    """Consecutive ``submit`` calls that are numbered, sent and answered as one. Each list has one item per caller.
+    """Concurrent ``submit`` calls that the client batches into one object, to save per-call overhead.
 
-    A group handles only the case in which all its commands succeed in one reply. A retry, a cancellation, a timeout or
-    a failed command first calls ``split``, so the rules for those cases exist only for ``Call``.
+    Each list has one item per caller. A group covers only the case in which all its commands succeed in one reply. A
+    retry, a cancellation, a timeout or a failed command first splits the group into individual ``Call`` objects, so the
+    rules for those cases exist only for ``Call``.
     """
 
     __slots__ = ("calls", "deadlines_s", "first_sequence", "payloads", "receipts")
@@ -154,7 +155,10 @@ class CallGroup(ParkedGroup):
         """Empty until the group is split. They then hold the state, and the queues replace the group by them."""
 
     def split(self) -> Sequence[Call]:
-        """Return one ``Call`` per caller, in the state that the group has reached. Later calls return the same ones."""
+        """Split this batch of ``submit`` calls into one ``Call`` per caller, each with the batch's progress so far.
+
+        Repeating this returns the same objects.
+        """
         if not self.calls:
             self.calls = [self._new_call(index) for index in range(len(self.payloads))]
         return self.calls
@@ -171,5 +175,5 @@ class CallGroup(ParkedGroup):
         return call
 
     def leave(self, index: int, raise_cancel: object = None) -> Any:
-        """Handle the cancellation of caller ``index``. See ``Call.leave``."""
+        """Abandon the call of caller ``index``, whose task was cancelled, so that an unsent command is not sent."""
         return self.split()[index].leave(raise_cancel)

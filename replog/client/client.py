@@ -525,7 +525,10 @@ class Client(AsyncCalls):
         return self._loop.now_s() + (self._options.timeout_s if timeout is None else timeout_checked(timeout))
 
     def _run_read(self, read: Read) -> Awaitable[None]:
-        """Give ``read`` its answer or its error. An embedded replica overrides this to answer in-process."""
+        """Send a query to the cluster, and wait until its answer or error is stored in ``read``.
+
+        An embedded replica overrides this to answer in-process.
+        """
         return self._io_loop.read(read)
 
     async def _ask(self, question: AdminRequest, reply_type: type[_Reply]) -> _Reply:

@@ -51,7 +51,9 @@ class NodeUnresponsive(Exception):
 
 
 class Follower:
-    """Reads the log from any reachable node, and fails over to another node when the connection is lost.
+    """A client-side reader that tails the committed log, like ``tail -f``. It is not a replica in the follower role.
+
+    It reads from any reachable node, and fails over to another node when the connection is lost.
 
     Args:
         first: The first slot to read.

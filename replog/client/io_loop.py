@@ -89,9 +89,9 @@ class IoLoop:
     # --- requests from callers ---
 
     def on_queued(self) -> None:
-        """Send the call that was just queued in ``session``, together with those of the other tasks that are ready.
+        """Send a newly queued command now, or schedule it to be batched with those of other runnable tasks.
 
-        A caller that has been alone does not wait for others.
+        It is sent now if the batch is full, or if the client has had only one caller and nothing is in flight.
         """
         self._unflushed_calls += 1
         if self._unflushed_calls >= GROUP_CALLS or (self._was_alone and self.session.is_ready):
@@ -118,7 +118,7 @@ class IoLoop:
         self._notify()
 
     def want(self, watch: WatchState, timeout_s: float) -> None:
-        """Ask for a watch's next batch, unless it has one."""
+        """Request a watch's next batch of changes from the leader, unless a received batch is still unread."""
         self.watches.want(watch, timeout_s)
         if self.watches.has_unsent:
             self._notify()

@@ -78,7 +78,10 @@ class Loop(Protocol):
         """
 
     def park_in(self, group: ParkedGroup, index: int) -> Awaitable[None]:
-        """Suspend the current task as caller ``index`` of a group, until the group or the task's own call is woken."""
+        """Suspend the current task until its command has a result. The task is caller ``index`` of a batch of calls.
+
+        It resumes when the whole batch is woken or, after the batch was split, when its own call is woken.
+        """
 
     def wake(self, parked: Parked | ParkedGroup) -> None:
         """Resume the tasks that are waiting on ``parked``, if there are any."""

@@ -80,7 +80,7 @@ class Watchable(Protocol[K_co, V_co]):
 
 
 def encode_cursor(prefix: bytes, slot: int, digest: bytes) -> str:
-    """Return the cursor of a position in the changes under ``prefix``."""
+    """Encode a watch's position as the string from which a caller can resume watching the key prefix ``prefix``."""
     return f"{slot}-{digest.hex()}-{crc32c(prefix):08x}" if digest else SNAPSHOT_CURSOR
 
 
@@ -92,7 +92,7 @@ def decode_cursor(prefix: bytes, cursor: str | None) -> tuple[int, bytes]:
         ValueError: The string is not a cursor, or is the cursor of another prefix.
     """
     if not isinstance(cursor, str | None):
-        raise TypeError(f"after must be the cursor of a batch, which is a str, not {type(cursor).__name__}")
+        raise TypeError(f"the argument `after` must be a str from WatchBatch.cursor, not {type(cursor).__name__}")
     if not cursor or cursor == SNAPSHOT_CURSOR:
         return 0, b""
     found = _CURSOR.fullmatch(cursor)
@@ -100,8 +100,8 @@ def decode_cursor(prefix: bytes, cursor: str | None) -> tuple[int, bytes]:
         raise ValueError(f"after={cursor!r:.100} is not a cursor; pass batch.cursor unchanged, or omit it")
     if int(found[3], 16) != crc32c(prefix):
         raise ValueError(
-            f"the cursor {cursor!r} is from a watch of another prefix than {prefix!r:.100}; omit it to start with a "
-            "snapshot"
+            f"cannot resume watching {prefix!r:.100}: the cursor {cursor!r} is from a watch of another prefix; "
+            "omit it to start with a snapshot"
         )
     return int(found[1]), bytes.fromhex(found[2])
 

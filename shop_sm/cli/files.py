@@ -160,7 +160,10 @@ def read_cdnow(file: Path, options: Options, spool: OrderSpool) -> tuple[str, li
 def options_of(
     own: Format, currency: str, columns: list[str] | None, decimal_mark: str | None, date_order: str | None
 ) -> Options:
-    """Check the options of an import. Raises ``ConfigError``."""
+    """Validate the command-line options of a CSV import and return them as ``Options``. Raises ``ConfigError``.
+
+    ``own`` is the shop's own file format, which lists the fields that ``--column`` may name.
+    """
     if currency and currency.upper() not in DECIMALS:
         raise ConfigError(f"--currency must be an ISO 4217 code, like EUR, not {currency!r}")
     mapping: dict[str, str] = {}
@@ -176,7 +179,10 @@ def options_of(
 
 @asynccontextmanager
 async def writing(sender: Sender) -> AsyncIterator[None]:
-    """Check that the shop accepts imports, and tell the user how to go on if the block is interrupted."""
+    """Wrap the writing phase of an import. Raises ``Refused`` first if the shop's version is too old for imports.
+
+    If the block is interrupted, tell the user to run the command again to import the rest.
+    """
     if not await sender.retried(sender.shop.has_version_2):
         raise Refused(f"nothing was imported: {NeedsUpgrade(2)}.")
     with ExitStack() as on_error:

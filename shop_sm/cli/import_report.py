@@ -75,14 +75,14 @@ class ProgressBar:
 
 
 class Summary(NamedTuple):
-    """Sums, as sentences and as JSON fields."""
+    """The totals of imported products or orders, as sentences for the terminal and as fields for ``--json``."""
 
     sentences: list[str]
     fields: dict[str, Any]
 
 
 def product_sums(stocked: Iterable[tuple[ProductAnswer | PutProduct, int]]) -> Summary:
-    """Sum (product, units on hand) pairs."""
+    """Return the number of products, their units in stock and the stock's value, from (product, units) pairs."""
     count = units = 0
     values: Counter[str] = Counter()
     for product, stock in stocked:
@@ -117,11 +117,12 @@ def order_sums(tally: Tally) -> Summary:
 
 @attrs.define
 class Report:
-    """The outcome of an import of products or orders, as ``noun`` says.
+    """The result of importing a CSV file of products or orders, which is printed when the command ends.
 
     Attributes:
-        advice: If differences stop the import, how the user can go on.
-        sums: What the shop holds of the file. In a dry run, what the file holds.
+        noun: What was imported: ``product`` or ``order``.
+        advice: What the user can do if the import stopped because the file conflicts with the shop's data.
+        sums: The totals of the file's records as read back from the shop or, in a dry run, as read from the file.
     """
 
     noun: str

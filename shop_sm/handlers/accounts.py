@@ -39,7 +39,9 @@ def login_name_key(name: str) -> bytes:
 
 
 def index_logins(state: State, after: bytes) -> bytes | None:
-    """Add the next logins of version 1 to the case-insensitive index. Return the last key, or None at the end.
+    """Migrate one batch of logins to version 2 by adding them to the case-insensitive name index.
+
+    The batch starts after the key ``after``. Return its last key, or None if no logins remain.
 
     Of two old logins whose names differ only in case, one gets the entry. Each is still found by its exact name.
     """

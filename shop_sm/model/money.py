@@ -45,5 +45,5 @@ def parse_money(text: str, currency: str) -> int:
         raise ValueError(f"{text!r} is not a valid amount of {currency}; write it like {example}")
     minor = int(whole + fraction.ljust(decimals, "0"))
     if minor > MINOR_MAX:
-        raise ValueError(f"the amount {text!r} is too large; write it like 24.99")
+        raise ValueError(f"the amount {text!r} is too large; the maximum is {format_amount(MINOR_MAX, currency)}")
     return minor

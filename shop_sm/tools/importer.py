@@ -96,7 +96,7 @@ class Loader:
         return progress
 
     async def mark_delivered(self) -> None:
-        """Turn a load of placed and paid orders into history: deliver the orders and withdraw their products."""
+        """Mark the file's paid orders as delivered, and withdraw the products created for them."""
         steps: list[SingleCommand] = []
         skus: dict[str, None] = {}
 
@@ -110,7 +110,7 @@ class Loader:
             await self._sender.run(batch)  # a step is refused only if it was repeated, or the order has just changed
 
     async def read_back(self) -> Tally:
-        """Add up what the shop holds of this file."""
+        """Read this file's orders back from the shop, and return their totals."""
         tally = Tally()
         await self._visit(lambda _line, order: tally.add(order))
         return tally
@@ -146,7 +146,10 @@ class Loader:
             commands = [one for one in more if one is not None]
 
     async def _run_all(self, what: str, commands: Iterable[SingleCommand]) -> list[AdjustmentDiffers]:
-        """Submit commands in batches, and return the stock adjustments that an earlier run booked differently."""
+        """Submit commands in batches and report refusals.
+
+        Return the refusals of stock adjustments whose reference an earlier load already used with different content.
+        """
         booked: list[AdjustmentDiffers] = []
 
         async def run(batch: list[SingleCommand]) -> None:

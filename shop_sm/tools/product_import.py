@@ -41,7 +41,7 @@ class ProductImport:
         self.differences, self.refusals = LineMessages(), LineMessages()
 
     async def read_back(self) -> dict[str, ProductAnswer]:
-        """Return what the shop holds under the file's SKUs."""
+        """Read the products with the file's SKUs back from the shop, and return them."""
         skus = {one.product.sku for one in self._products}
 
         async def read() -> dict[str, ProductAnswer]:
@@ -72,7 +72,10 @@ class ProductImport:
         await for_each(self._products, compare_product, QUERIES_IN_FLIGHT)
 
     async def _imported_stock(self, sku: str) -> int | None:
-        """Return the stock figure of the last import. Sales since then do not make the same file differ."""
+        """Return the stock level that the last import set for a product, or None if no import set one.
+
+        The file is compared with this level instead of the current stock, so that later sales do not count as a change.
+        """
         answer = await self._sender.retried(lambda: self._sender.shop.ask(AdjustmentsQuery(sku, "", PAGE_MAX)))
         ledger = page(answer, AdjustmentsPage).adjustments
         return next((one.on_hand for one in reversed(ledger) if one.reference.startswith(IMPORTED_STOCK)), None)

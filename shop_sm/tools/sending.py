@@ -40,7 +40,10 @@ class Sender:
         return await self.retried(lambda: self.shop.orders_by_id(names))
 
     async def retried(self, call: Callable[[], Awaitable[Item]]) -> Item:
-        """Await ``call()``. A wrong endpoint fails at once, because nothing is retried before the first success."""
+        """Await ``call()``, and retry it on temporary cluster errors for up to ``RETRY_TIMEOUT_S`` seconds.
+
+        Nothing is retried until some call has succeeded, so that a wrong endpoint fails at once.
+        """
         give_up_at = anyio.current_time() + RETRY_TIMEOUT_S
         while True:
             try:

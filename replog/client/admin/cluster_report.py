@@ -321,12 +321,12 @@ def _problems(standing: QuorumAnalysis) -> list[str]:
 
 
 def _outvoted(members: Sequence[MemberReport]) -> list[MemberReport]:
-    """Return the members whose code has lost a comparison of results."""
+    """Return the members whose state machine code computed command results that differ from those of a quorum."""
     return [member for member in members if member.versions is not None and member.versions.code_problem]
 
 
 def code_advice(members: Sequence[MemberReport]) -> list[str]:
-    """Return what to do about members whose code has lost a comparison of results."""
+    """Return operator advice for members whose state machine code computed results that differ from a quorum's."""
     outvoted = _outvoted(members)
     if not outvoted:
         return []
@@ -540,7 +540,7 @@ def _endpoint_steps(standing: QuorumAnalysis) -> Iterator[str]:
 
 
 def _space_steps(members: Sequence[MemberReport]) -> Iterator[str]:
-    """Yield the ways out of a full disk that need no larger one, and how much space an incoming snapshot lacks."""
+    """Yield advice for nodes with a full disk: delete data, compact, or free enough space for an incoming snapshot."""
     full = [member for member in members if member.is_storage_full]
     snapshot_bytes = max(member.live_state_bytes for member in members)
     for member in full:

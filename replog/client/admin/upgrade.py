@@ -173,7 +173,11 @@ def describe_machines(status: UpgradeStatus) -> str:
 
 
 def describe_code(status: UpgradeStatus) -> str:
-    """Describe the members' code fingerprints, the one in force and the guard; empty if no member reports one."""
+    """Describe which state machine code (by fingerprint) each member runs, and which code the cluster has adopted.
+
+    The text also says if replies currently wait until a quorum has computed the same result. It is empty if no member
+    reports a fingerprint.
+    """
     groups: dict[str, list[str]] = {}
     for member in status.members:
         if member.versions is not None and member.versions.code:
@@ -278,7 +282,10 @@ class _LeaderFinder:
         """Whether a node may have received a request without answering it."""
 
     async def ask(self, request: UpgradeRequest, deadline_s: float) -> UpgradeAnswer | None:
-        """Return the leader's answer, or None if no address led to it. Raises ``NotAllowed``."""
+        """Send ``request`` to each known address until the leader answers. Return its answer, or None if none did.
+
+        Raises ``NotAllowed`` if the client lacks the admin role.
+        """
         self.old_release = ""
         for address in tuple(self._addresses):
             timeout_s = min(_ANSWER_TIMEOUT_S, max(deadline_s - anyio.current_time(), _POLL_INTERVAL_S))

@@ -187,7 +187,7 @@ class Backlog:
             yield from call.split() if isinstance(call, CallGroup) else (call,)
 
     def join(self, payload: bytes, deadline_s: float) -> CallGroup:
-        """Queue one command as the last caller of the last group, and return that group."""
+        """Append one command to the newest queued batch of ``submit`` calls, or to a new one. Return the batch."""
         group = self.calls[-1] if self.calls else None
         if not isinstance(group, CallGroup) or group.calls:
             group = CallGroup()

@@ -130,7 +130,10 @@ class ClientSession:
         self._backlog.add(call)
 
     def join(self, payload: bytes, deadline_s: float) -> CallGroup:
-        """Queue a call of one command, like ``add``. Return the group of which it is now the last caller."""
+        """Queue the command of one ``submit`` call, and return the batch of calls that it was appended to.
+
+        Raises ``Overloaded`` if the send queue is full.
+        """
         self._admit(deadline_s)
         return self._backlog.join(payload, deadline_s)
 

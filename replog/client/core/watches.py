@@ -118,7 +118,7 @@ class Watches:
             self._unsent[watch] = None
 
     def close(self, watch: WatchState) -> None:
-        """Stop a watch. Its position is kept, so that ``want`` can start it again."""
+        """Cancel a watch on the node. Its position in the log is kept, so that it can be resumed later."""
         self._wanting.pop(watch, None)
         self._unsent.pop(watch, None)
         watch.deadline_s = math.inf
@@ -127,7 +127,7 @@ class Watches:
             self._unregister(watch)
 
     def drop(self, watch: WatchState) -> None:
-        """Close a watch at the next ``end_overdue``. Any thread may call this at any time, as a finalizer does."""
+        """Schedule a watch to be closed at the next periodic timeout check. Any thread or finalizer may call it."""
         self._dropped.append(watch)
 
     # --- sending ---
@@ -168,9 +168,10 @@ class Watches:
         self._probe = 0
 
     def doubts_node(self, bytes_received: int, now_s: float) -> bool:
-        """Return whether the failure detector should run for the watches' sake. Call this periodically.
+        """Return whether waiting watches require a check that the connected node is alive. Call this periodically.
 
-        Silence is normal for a watch. Pinging as often as for a late reply would let idle watchers load the leader.
+        They are if the node has not confirmed a watch yet, or has sent nothing for ``QUIET_S_MAX`` seconds. Shorter
+        silence is normal for a watch, and pinging sooner would let idle watchers load the leader.
         """
         if bytes_received != self._received:
             self._received, self._heard_at_s = bytes_received, now_s
@@ -207,7 +208,7 @@ class Watches:
         return watch
 
     def on_refused(self, message: RequestRefused, now_s: float) -> None:
-        """Start a watch that the node has ended again, or fail it if that is pointless."""
+        """Restart a watch that the node refused or ended for a temporary reason. Otherwise fail it with an error."""
         watch = self._started.get(message.request)
         if watch is None:
             return
@@ -225,7 +226,11 @@ class Watches:
             self._fail(watch, refused(message))
 
     def on_probe_answered(self, first_id: int) -> None:
-        """Fail the watches if a node that does not support them has answered the probe, and so is the leader."""
+        """Fail all waiting watches once it is confirmed that the leader's release is too old to support them.
+
+        The client sends such a node a test read (the probe) that only a leader answers. ``first_id`` is the request id
+        of a read that was just answered.
+        """
         if first_id == self._probe:
             self._probe = 0
             self.end_all(
@@ -247,7 +252,7 @@ class Watches:
     # --- failing watches ---
 
     def end_overdue(self, now_s: float, situation: Callable[[], str]) -> None:
-        """Close the dropped watches, and fail those that no node has served for their timeout."""
+        """Close the watches that their callers discarded, and fail those that no leader confirmed in time."""
         while self._dropped:
             self.close(self._dropped.popleft())
         for watch in [watch for watch in self._wanting if not watch.is_served]:

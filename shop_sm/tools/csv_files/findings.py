@@ -18,7 +18,7 @@ class FileError(ConfigError):
 
 
 class LineMessages:
-    """Counts messages about lines, and keeps the ``kept_max`` with the lowest line numbers."""
+    """Collects messages about lines of an imported file. It counts all, but keeps only the first ``kept_max``."""
 
     def __init__(self, kept_max: int = 1_000) -> None:
         self.count = 0
@@ -43,7 +43,7 @@ class Findings:
         self._notes: dict[str, tuple[int, list[int]]] = {}
 
     def note(self, text: str, line: int = 0) -> None:
-        """Record a note about the file, or about a line. Notes with the same text are reported together."""
+        """Record a warning about the imported file, or about one line. Equal warnings are reported once."""
         count, lines = self._notes.get(text, (0, []))
         if line and len(lines) < LINES_NAMED_MAX:
             bisect.insort(lines, line)

@@ -21,7 +21,7 @@ from .table import Row
 
 
 class FileOrder(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """An order of a file. ``lines`` has the number of the file's line for each line of the order."""
+    """An order parsed from a CSV file. ``lines`` holds the file's line number for each item of the order."""
 
     order: ImportOrder
     lines: list[int]
@@ -33,7 +33,7 @@ _decode_order = msgspec.msgpack.Decoder(FileOrder).decode
 
 
 class OrderSpool:
-    """A file's rows, and the orders made from them. Iterating yields the orders."""
+    """Temporary SQLite storage for a CSV file's rows and the orders parsed from them. Iterating yields the orders."""
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database

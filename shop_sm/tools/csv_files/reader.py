@@ -24,10 +24,10 @@ Watch = Callable[[str, int], None]
 
 @attrs.frozen
 class Options:
-    """How to read a file. An empty value means that the file decides.
+    """The user's options for reading a CSV file. An empty value is detected from the file's content.
 
     Attributes:
-        columns: The header of each field that the user mapped. An empty header ignores the field.
+        columns: The column header to read each field from (``--column``). An empty header ignores the field.
     """
 
     currency: str = ""
@@ -60,7 +60,7 @@ class Reader:
         self.findings.note(text, self.line)
 
     def note_columns(self, table: Table) -> None:
-        """Tell the user which columns of a generic table are used, unless they are exactly the shop's own."""
+        """Tell the user which CSV columns are read as a field of another name, and which columns are ignored."""
         renamed = [f"{field} from {header!r}" for field, header in table.headers.items() if header.lower() != field]
         if renamed:
             self.findings.note(f"reading {', '.join(renamed)}")

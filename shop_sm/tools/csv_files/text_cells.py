@@ -68,7 +68,10 @@ def shortened(text: str, bytes_max: int) -> str:
 
 
 def derived_id(text: str) -> str:
-    """Make an ID from a name: ``Linen apron - S`` gives ``linen-apron-s``. A digest stands in for what is left out."""
+    """Derive an ID from a name: ``Linen apron - S`` gives ``linen-apron-s``.
+
+    If that drops non-ASCII letters or gives an invalid ID, a hash of the name is appended to keep IDs distinct.
+    """
     letters = "".join(one for one in unicodedata.normalize("NFKD", text.casefold()) if not unicodedata.combining(one))
     slug = "-".join(re.findall("[a-z0-9]+", letters))
     is_complete = all(one.isascii() for one in letters if one.isalnum())

@@ -77,7 +77,10 @@ async def desk(view: View, status: int = 200, trouble: str = "") -> Response:
 
 
 def main_currency(totals: answers.Totals) -> str:
-    """Return the currency with the most orders. One with settings comes first: others may be only imported history."""
+    """Return the dashboard's default currency: the one with the most orders.
+
+    Currencies with tax and shipping settings are preferred, because the others may occur only in imported orders.
+    """
     orders = {one.currency: one.orders for one in totals.currencies}
     candidates = [one.currency for one in totals.terms] or orders
     return max(candidates, key=lambda currency: orders.get(currency, 0), default="EUR")

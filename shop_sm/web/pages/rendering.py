@@ -284,7 +284,7 @@ def page_endpoint(act: Act, service: Service, who: Role, *, is_https: bool) -> C
 
 
 def page_after_login(view: View) -> str:
-    """Return the requested page or, for a form, a page that leads back to it."""
+    """Return the URL to redirect to after login: the requested page or, for a POST, the site section with its form."""
     if view.request.method != "POST":
         return f"{view.path}?{view.request.scope['query_string'].decode('latin-1')}".removesuffix("?")
     section = "/" + view.path.split("/")[1]

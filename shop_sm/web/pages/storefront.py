@@ -353,7 +353,7 @@ def is_at_desk(view: View, order: answers.OrderAnswer) -> bool:
 
 
 def order_path(view: View) -> str:
-    """Return the path of the order's page in the part of the site that the request is for."""
+    """Return the URL path of the requested order: under ``/desk`` in the merchant's pages, otherwise the customer's."""
     return f"{'/desk' * view.path.startswith('/desk/')}/orders/{segment(view.parameter('order'))}"
 
 

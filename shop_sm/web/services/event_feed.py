@@ -154,7 +154,10 @@ class Feed:
             self._unsettled.setdefault(name, number)
 
     async def _page(self, after: int) -> EventsPage:
-        """Return a page of the events after ``after``. A stale read could miss the event that a watch has announced."""
+        """Read a page of change feed events after number ``after``.
+
+        The read is linearizable, because a stale one could miss an event that a watch has just announced.
+        """
         page = await self._shop.ask(EventsQuery(after, PAGE), within_s=WITHIN_S)
         assert isinstance(page, EventsPage), page
         return page

@@ -23,12 +23,15 @@ WaitForEvents = Callable[[], Awaitable[None]]
 
 
 async def poll() -> None:
-    """Wait for a fixed interval. This is the fallback without a watch."""
+    """Sleep for the polling interval of the shop's change feed. This is the fallback if the feed cannot be watched."""
     await anyio.sleep(POLL_INTERVAL_S)
 
 
 def watch_events(log: Client) -> WaitForEvents:
-    """Return a function that waits for a write to the event counter. The watch ends with the client."""
+    """Return an async function that waits until the shop may have new events, by watching the event counter's key.
+
+    The watch ends when the client ``log`` is closed.
+    """
     watch = log.watch(keys.MOMENT)
 
     async def wait() -> None:

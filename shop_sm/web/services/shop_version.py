@@ -24,12 +24,15 @@ CHECK_INTERVAL_S = 5.0
 
 @attrs.define
 class ShopVersion:
-    """The version in force, as last seen. The pages offer only the commands that it has."""
+    """Tracks the shop's active state machine version, so that the web pages offer only its features."""
 
     active: int = 1
 
     async def follow(self, log: Client, shop: RetryingShop) -> None:
-        """Expire overdue orders until version 2 is in force. From then on, the shop's timer does that."""
+        """Poll the shop's active version until it is 2 or newer, and expire overdue unpaid orders meanwhile.
+
+        From version 2 on, a timer in the state machine expires them.
+        """
         while True:
             with suppress(ReplogError):
                 self.active = await active_version(log)

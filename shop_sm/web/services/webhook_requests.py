@@ -37,7 +37,10 @@ EVENT_TYPES = (
 
 
 class EventData(msgspec.Struct, frozen=True):
-    """``subject`` is the order, SKU or customer that changed. ``customer`` is empty if no customer is involved."""
+    """The ``data`` object of a webhook. ``subject`` is the ID of the order, product or customer that changed.
+
+    ``customer`` is empty if no customer is involved.
+    """
 
     subject: str
     customer: str
@@ -92,7 +95,8 @@ def signing_keys(secrets: str) -> list[bytes]:
             found.append(secret.encode())
         elif len(key) < KEY_BYTES_MIN:
             raise ConfigError(
-                f"{KEY_PREFIX} must be followed by at least {KEY_BYTES_MIN} bytes in base64; generate a secret with "
+                f"invalid webhook secret: {KEY_PREFIX} must be followed by at least {KEY_BYTES_MIN} bytes in base64; "
+                "generate a secret with "
                 f'`echo "{KEY_PREFIX}$(head -c 32 /dev/urandom | base64)"`'
             )
         if len(key) >= KEY_BYTES_MIN:

@@ -237,7 +237,7 @@ class WebhookSender:
         return delivered, failed
 
     async def failed_events(self) -> AsyncGenerator[EventAnswer, None]:
-        """Yield the events in the dead-letter file, except those that a later line without a problem has cleared."""
+        """Yield the undelivered events in the dead-letter file, except those that a later replay has delivered."""
         problems: dict[EventAnswer, str] = {}
         for line in self.dead_letters.read_bytes().splitlines() if self.dead_letters.exists() else ():
             with suppress(ValueError, TypeError, KeyError):  # a torn line, or a note about a gap
@@ -256,7 +256,7 @@ class WebhookSender:
             last = page.next_event - 1 if last is None else last
             if not page.first <= first <= last < page.next_event:
                 kept = f"events {page.first} to {page.next_event - 1}" if page.next_event > 1 else "no events"
-                raise ConfigError(f"cannot replay these events: the shop holds {kept}")
+                raise ConfigError(f"cannot replay the events: --replay is out of range, because the shop holds {kept}")
             for event in page.events[: last - first + 1]:
                 yield event
             first += len(page.events)

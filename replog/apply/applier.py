@@ -185,10 +185,10 @@ class Applier:
             check_state(machine, store, is_new=not self.log_time_ms)
 
     def _check_versions(self) -> None:
-        """Stop applying if the state machine lacks the version in force.
+        """Stop applying if this node's state machine code does not support the version that the state needs.
 
-        Code that is too new may still continue from a peer's snapshot, so a node gives up its state as if it were
-        refuted. ``node.driver.upgrades`` stops the node if no peer has such a snapshot.
+        If the code is too new for the state, a peer's newer snapshot may still work. The node then discards its state,
+        as it does after a digest mismatch. ``node.driver.upgrades`` stops the node if no peer has such a snapshot.
         """
         if self.is_bare:
             return
@@ -200,7 +200,7 @@ class Applier:
             self.refutation = Refutation(slot, slot, b"", b"", "", is_explained=True, is_outdated=True)
 
     def _follow_gate(self) -> None:
-        """Copy the versions from the gate. They are attributes here, because every driver iteration reads them."""
+        """Copy the current cluster and state machine versions into attributes, which every driver iteration reads."""
         self.versions, self.local_versions = self._gate.versions, self._gate.local
         self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
 
@@ -372,7 +372,7 @@ class Applier:
         return time_ms
 
     def _end_slot(self, run: SlotRun, is_first: bool) -> None:
-        """Advance the applied and the verified position over a slot whose digest is closed."""
+        """Record a finished slot as applied, and advance the last slot whose results may be sent to clients."""
         slot, ledger, digest = run.slot, self._ledger, self._digest
         if self.is_bare or (ledger.state is None and self.versions.cluster < CLUSTER_VERSION_10):
             self.verified_through = slot
@@ -391,7 +391,11 @@ class Applier:
             self._check_versions()
 
     def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
-        """Apply a control entry, as a generator like ``_steps``. ``is_first`` marks the first batch of the log."""
+        """Apply a log entry that is not a client's: a version change, a digest verification entry or a timer tick.
+
+        This generator yields False when a migration step needs a fresh interpreter context. ``is_first`` marks the
+        first batch of the log.
+        """
         if self.versions.cluster < CLUSTER_VERSION_10 and not isinstance(entry, VersionEntry):
             self.submissions_malformed += 1  # as release 0.1 does
             return
@@ -537,11 +541,14 @@ class Applier:
 
     @property
     def is_refuted(self) -> bool:
-        """Whether this state contradicts a certificate, so that none of its results may be revealed."""
+        """Whether this state's digest differs from the one that the leader logged, so no result may reach a client."""
         return self.refutation is not None
 
     def digest_chain(self, slots: Iterable[Slot]) -> DigestChain:
-        """Return the uncertified digests for a comparison, including those after ``slots`` if they are known."""
+        """Return this node's state digests that the log has not confirmed yet, for the leader to compare.
+
+        The result includes the digest after each of ``slots``, if it is known.
+        """
         return self._ledger.chain(slots)
 
     def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:

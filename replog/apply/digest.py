@@ -91,7 +91,7 @@ class RunningDigest:
         self._outcomes.append(entry)
 
     def note(self, tag: int | str | None, *values: int | bytes) -> None:
-        """Add the effect of a control entry to the current slot."""
+        """Add an effect that has no client, such as a fired timer or a version change, to the current slot's digest."""
         self._outcomes.append((5, tag, *values))
 
     def fold(self) -> int:

@@ -252,7 +252,7 @@ class CommandLoop:
     def run_without_session(
         self, function: Callable[[State, Command], bytes], payload: bytes, run: SlotRun, time_ms: int
     ) -> Generator[bool, None, tuple[bytes, bool]]:
-        """Run ``function`` like a command of session 0. It takes an offset in the slot, and no client gets its reply.
+        """Run ``function`` like a command that has no client, such as a migration step. It takes an offset in the slot.
 
         This generator yields False when it needs a fresh interpreter context. The writes enter the digest, and the
         reply does not.

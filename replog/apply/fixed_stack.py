@@ -197,7 +197,7 @@ def call_in_thread(call: Callable[..., _T], *arguments: Any, context: Context | 
 
 
 class _Place(threading.local):
-    """Where the current thread's commands run."""
+    """The per-thread choice of where state machine commands run: on the caller's stack, or on the apply thread."""
 
     run: Callable[[Callable[[], Any]], Any] | None = staticmethod(in_thread) if NEEDS_THREAD else None
     """Runs a function elsewhere and returns its result. None if commands run on the caller's own stack."""
@@ -208,13 +208,19 @@ _place = _Place()
 
 
 def in_place(work: Callable[[], _T]) -> _T:
-    """Run ``work`` on the stack that applies commands. Group many calls in one, since this may switch threads."""
+    """Run ``work`` where this thread's state machine commands run: on its own stack, or on the apply thread.
+
+    Group many commands in one call, because each call may switch threads.
+    """
     run = _place.run
     return work() if run is None else run(work)
 
 
 def share_process() -> None:
-    """Keep this thread's commands away from a host program's signal handlers. Call this when a replica starts."""
+    """Move this thread's commands to the apply thread if the replica is embedded in another program.
+
+    That program's signal handlers then cannot interrupt a command. Call this when a replica starts.
+    """
     if not (is_process_dedicated() or _place.is_loop_thread):
         _place.run = in_thread
 

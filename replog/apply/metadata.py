@@ -34,7 +34,7 @@ _SETTINGS_KEY: Final = b"settings"
 
 
 class Meta(msgspec.Struct, array_like=True):
-    """The state's position, and the cluster version that a release must have to open the state."""
+    """The state's metadata record: how far the log is applied, and the cluster version needed to open the state."""
 
     applied_through: Slot = BEFORE_LOG
     log_time_ms: int = 0

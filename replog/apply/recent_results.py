@@ -40,7 +40,10 @@ class CommandHistory:
         self._size_bytes = 0
 
     def add(self, run: SlotRun, writes: dict[int, Writes]) -> None:
-        """Keep the results of a finished slot. Call this before the slot's digest is closed."""
+        """Keep the replies and writes of a finished slot, dropping the oldest slots at the memory limit.
+
+        Call this before ``RunningDigest.close`` for the slot.
+        """
         if not (run.offset or writes):
             return
         values_bytes = run.replies_bytes + run.written_bytes + run.digest.large_bytes

@@ -55,7 +55,7 @@ class _ClosedStore:
     """Replaces a view's store after its query has ended, so that any later use raises an error."""
 
     def _refuse(self, *_: object, **__: object) -> NoReturn:
-        raise RuntimeError("a view works inside the query that it was given to, and nowhere else")
+        raise RuntimeError("the state view was used after its query returned; do not keep it between calls")
 
     get = get_record = window = _refuse
 
@@ -177,7 +177,7 @@ class _Closed(dict[bytes, bytes | None]):
     """Replaces the write buffer while no command runs, so that any use of a leaked state object raises an error."""
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise RuntimeError("a state works inside the apply that it was given to, and nowhere else")
+        raise RuntimeError("the state object was used after its apply call returned; do not keep it between calls")
 
     __contains__ = __setitem__ = __len__ = _refuse
 

@@ -15,7 +15,9 @@ DESCRIPTION_KEY: Final = b"machine description"
 
 
 def check_state(machine: StateMachine, store: StateStore, *, is_new: bool) -> None:
-    """Run the check, and store the new description. It becomes durable together with the next applied slot.
+    """Let the state machine check that its code can use the stored state, and store its description of that state.
+
+    The next check receives that description. It becomes durable together with the next applied slot.
 
     Args:
         is_new: Whether no batch has been applied yet, so that any code fits.

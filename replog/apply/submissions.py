@@ -124,13 +124,13 @@ class FoundCluster(ControlEntry, frozen=True, tag=4):
 
 
 class PrepareCluster(ControlEntry, frozen=True, tag=5):
-    """Makes every node mark its state, so that releases without this cluster version refuse to open it."""
+    """A log entry that prepares an upgrade: each node marks its state so that older releases refuse to open it."""
 
     version: Version
 
 
 class ActivateCluster(ControlEntry, frozen=True, tag=6):
-    """Puts a cluster version in force."""
+    """A log entry that switches all nodes to a newer cluster version (the rules for applying the log)."""
 
     version: Version
 
@@ -154,18 +154,21 @@ Digest = Annotated[bytes, Meta(max_length=64)]
 
 
 class Guard(ControlEntry, frozen=True, tag=12):
-    """Makes results wait for a certificate, from this slot on."""
+    """A log entry that holds back replies from this slot on, until the leader has logged an agreed state digest."""
 
 
 class CodeInForce(ControlEntry, frozen=True, tag=13):
-    """Names the code fingerprint that the following slots are written for, and whether they stay guarded."""
+    """A log entry that names the state machine code, by fingerprint, that the following slots should run on.
+
+    ``is_guarded`` says whether replies must still wait until the leader has logged an agreed state digest.
+    """
 
     code: Code
     is_guarded: bool
 
 
 class Certificate(ControlEntry, frozen=True, tag=14):
-    """Fixes the state digest after an earlier slot, and so all results up to that slot.
+    """A log entry that declares the correct state digest after an earlier slot, and so confirms all results up to it.
 
     Attributes:
         previous_digest: The digest of the certificate that this one extends. It is void unless that is the newest.
@@ -232,7 +235,7 @@ _VERIFICATION_BATCH_BYTES_MAX: Final = 512
 
 
 def holds_only_verification(value: bytes) -> bool:
-    """Return whether a slot's value is a small batch of certificates and guard entries, without any command."""
+    """Return whether a slot's value is a small batch that holds only digest verification entries and no command."""
     try:
         batch = decode_value(value) if len(value) <= _VERIFICATION_BATCH_BYTES_MAX else None
     except MalformedValue:

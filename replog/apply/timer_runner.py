@@ -21,7 +21,10 @@ class TimerRunner:
         """How far log time had passed the time of the last timer that fired."""
 
     def fire_due(self, run: SlotRun, time_ms: int) -> Iterator[bool]:
-        """Fire the timers that log time has reached, as a generator like ``Applier._steps``.
+        """Fire the timers that are due at log time ``time_ms``, up to the limit for one slot.
+
+        This generator yields True when the time slice has ended, and False when the next timer needs a fresh
+        interpreter context.
 
         A timer is removed before it runs. It can therefore schedule its own name again, and it is gone if it fails.
         """

@@ -38,7 +38,7 @@ REPORTED_DIGESTS: Final = 16
 
 
 class Basis(enum.IntEnum):
-    """The kind of agreement from which the leader made a certificate."""
+    """How many nodes agreed on a state digest that the leader logged as correct (a certificate)."""
 
     QUORUM = 0
     """A quorum of voters computed the digest."""
@@ -49,7 +49,7 @@ class Basis(enum.IntEnum):
 
 
 class CodeState(msgspec.Struct, array_like=True, frozen=True):
-    """What the log says about code, after some slot. It is the same on all nodes.
+    """The replicated record of which state machine code should run, and of the newest digest logged as correct.
 
     Attributes:
         in_force: The fingerprint of the code in force. It is empty until the first leader names one.
@@ -65,7 +65,7 @@ class CodeState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Refutation(msgspec.Struct, array_like=True, frozen=True):
-    """A certificate that this node's state contradicts.
+    """A mismatch between this node's state digest and the one that the leader logged as correct (a certificate).
 
     Attributes:
         first_slot, last_slot: The results first differ in one of these slots.
@@ -92,7 +92,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Stored(msgspec.Struct, array_like=True, frozen=True):
-    """The ledger's record in the state: the log's rules, and the last effective slot with its digest."""
+    """The stored form of a ``Ledger``: its ``CodeState``, and the last slot that had an effect, with its digest."""
 
     state: CodeState
     slot: Slot
@@ -105,7 +105,7 @@ def _read(records: Records) -> _Stored | None:
 
 
 class Ledger:
-    """Follows the log's verification entries, and compares each certificate with this node's own digests.
+    """Tracks which of this node's results are verified, by comparing its digests with those that the leader logs.
 
     Args:
         code: This node's code fingerprint. Without one, as in an offline replay, every result counts as verified.
@@ -138,7 +138,7 @@ class Ledger:
         return bool(self._code) and state is not None and (state.is_guarded or state.in_force != self._code)
 
     def end_slot(self, slot: Slot, digest: bytes, *, is_effective: bool, is_first: bool) -> Slot:
-        """Record an applied slot of cluster version 10 or later. Return the last slot whose results are verified.
+        """Record an applied slot of cluster version 10 or later. Return the last slot whose results may reach clients.
 
         Args:
             is_first: Whether the slot holds the first batch of the log.
@@ -212,7 +212,10 @@ class Ledger:
             self._foreign.popleft()
 
     def _forget_oldest(self) -> None:
-        """Drop the older half of the digests. A state that still needs one of them can no longer be verified."""
+        """Drop the older half of the remembered state digests, to bound memory.
+
+        If a dropped digest was not verified yet, the state is marked as refuted and must be replaced by a snapshot.
+        """
         self._digests = dict(islice(self._digests.items(), DIGESTS_MAX // 2, None))
         self._known_from = next(iter(self._digests))
         if self._unverified and self._unverified[0] <= self._known_from:
@@ -221,7 +224,10 @@ class Ledger:
             self._foreign.clear()
 
     def chain(self, slots: Iterable[Slot] = ()) -> DigestChain:
-        """Return this node's uncertified digests for a comparison: the oldest, the newest and those after ``slots``."""
+        """Return this node's state digests that the log has not confirmed yet, for the leader to compare.
+
+        If there are many, only the oldest, the newest and those after each of ``slots`` are included.
+        """
         digests = self._digests
         trusted_through = self._foreign[0][1] if self._foreign else self.last_effective
         if len(digests) > 2 * REPORTED_DIGESTS:
@@ -232,7 +238,7 @@ class Ledger:
         return DigestChain(base, trusted_through, self._last_unguarded, dict(digests))
 
     def write(self, store: StateStore) -> None:
-        """Store the ledger with the next flush."""
+        """Write the verification record to ``store``. It becomes durable with the next flush."""
         if self.state is not None:
             stored = _Stored(self.state, self.last_effective, self._digests.get(self.last_effective, b""))
             store.put_record(LEDGER_KEY, msgspec.msgpack.encode(stored))

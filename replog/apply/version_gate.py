@@ -86,7 +86,7 @@ class VersionGate:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the state needs a machine version that the code has dropped."""
+        """Whether the stored state needs an old state machine version that this node's code no longer supports."""
         return self.versions.oldest_machine < self.local.machine_min
 
     # --- entries ---
@@ -94,7 +94,9 @@ class VersionGate:
     def apply(
         self, entry: VersionEntry, run: SlotRun, time_ms: int, *, membership_version: int, is_first: bool
     ) -> Iterator[bool]:
-        """Apply one entry, as a generator like ``Applier._steps``.
+        """Apply a log entry that sets or prepares a cluster or state machine version, or runs a data migration step.
+
+        This generator yields False when a migration step needs a fresh interpreter context.
 
         Args:
             membership_version: The version of the membership at this slot.
@@ -132,7 +134,7 @@ class VersionGate:
             run.digest.note(FoundCluster.__struct_config__.tag, after.cluster, after.machine, *position)
 
     def apply_as_witness(self, slot: Slot, submissions: list[bytes]) -> None:
-        """Follow the cluster version through a batch that a witness otherwise skips."""
+        """Apply only a batch's cluster version changes, on a witness (a member that stores the log but no state)."""
         for data in submissions:
             if not data.startswith(_CLUSTER_ENTRY_STARTS):
                 continue
@@ -151,7 +153,11 @@ class VersionGate:
             self.local = replace(self.local, prepared=version)
 
     def _activated(self, version: int) -> Versions:
-        """Return the versions after a request to activate machine version ``version``."""
+        """Return the versions that are in force after a request to switch the state machine to ``version``.
+
+        A newer version starts a data migration. During a migration, a request for the same version resumes it after a
+        failure. Any other request changes nothing.
+        """
         versions, progress = self.versions, self.versions.migration
         if progress is not None:
             return replace(versions, migration=replace(progress, error="")) if version == versions.machine else versions

@@ -51,7 +51,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Versions(msgspec.Struct, array_like=True, frozen=True):
-    """The versions in force. They are part of the replicated state, and never decrease."""
+    """The cluster and state machine versions in force. They are part of the replicated state, and never decrease."""
 
     cluster: int = BASE_CLUSTER_VERSION
     machine: int = 1

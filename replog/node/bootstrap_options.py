@@ -71,7 +71,7 @@ class BootstrapOptions:
 
     def __attrs_post_init__(self) -> None:
         if self.founding_delay_s > SECONDS_MAX:
-            raise ValueError(f"founding_delay_s is above {SECONDS_MAX:,.0f} seconds")
+            raise ValueError(f"founding_delay_s must be at most {SECONDS_MAX:,.0f} seconds")
         if not (self.cluster or self.founders or self.label or self.address):
             return
         if not self.cluster.strip():
@@ -86,14 +86,20 @@ class BootstrapOptions:
         except ValueError as error:
             raise ValueError(f"label {'is invalid' if self.label else 'defaults to the host name'}: {error}") from None
         if not self.own_address:
-            raise ValueError(f"address is missing: {label} is not among the founders; set its host:port, or its label")
+            raise ValueError(
+                f"address is missing: this node's label {label} is not among the founders, so it has no default "
+                "address; set address to its host:port, or set label to that of a founder"
+            )
         try:
             check_member_address(self.own_address)
         except ValueError as error:
             raise ValueError(f"address is invalid: {error}") from None
         for founder, address in self.founder_addresses.items():
             if (founder == label) != (address == self.own_address):
-                raise ValueError(f"address is {self.own_address} for {label}, but founders has {founder}={address}")
+                raise ValueError(
+                    f"address is {self.own_address} for {label}, but founders has {founder}={address}; "
+                    "this node's label and address must both match one founder, or neither may"
+                )
 
     @property
     def is_enabled(self) -> bool:

@@ -268,7 +268,7 @@ class Node:
             self.fail(unwrapped(error))
 
     async def _shut_down(self) -> None:
-        """Certify the last slots, transfer leadership, and flush the state so that a restart replays nothing."""
+        """Shut down gracefully: get the last results confirmed, transfer leadership, and flush the state."""
         driver = self.driver
         self.put(PrepareToStop())
         with trio.move_on_after(self.config.node.stop_timeout_s / 4):
@@ -368,7 +368,7 @@ class Node:
 
     @trio.lowlevel.enable_ki_protection
     def _schedule_turn(self) -> None:
-        """Run a turn once every ready connection, or outside a poll every ready task, has queued its events."""
+        """Schedule one driver iteration, to run after all ready connections or tasks have queued their events."""
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
             self._reactor.call_after_poll(self._take_scheduled_turn)

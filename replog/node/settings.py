@@ -183,7 +183,10 @@ class NodeOptions:
 
 
 def inline_commit_limit_s(options: NodeOptions, *, may_wait: bool) -> float:
-    """Return the commit time below which a log write runs on the event loop. See ``LogPort.write`` for ``may_wait``."""
+    """Return the fsync latency in seconds below which a log write runs on the event loop instead of in a thread.
+
+    ``may_wait`` says that the node has no other work, which allows a higher limit.
+    """
     limit_s = options.wait_for_commit_s_max
     return limit_s if may_wait else min(limit_s, options.leader_wait_for_commit_s_max)
 

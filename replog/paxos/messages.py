@@ -243,7 +243,7 @@ COMPARED_WRITES_MAX: Final = 1024
 
 
 class DigestChain(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Some of a node's state digests, from its newest certificate on.
+    """The state digests that a node reports to the leader: those after the last one that the log declared correct.
 
     Attributes:
         base: The digest of the newest certificate that the node has applied and matched.
@@ -276,7 +276,7 @@ class DigestRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class DigestReport(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=81):
-    """A member's code and digests, in reply to the ``DigestRequest`` with number ``request``.
+    """A member's code fingerprint and state digests, in reply to the leader's ``DigestRequest`` number ``request``.
 
     Attributes:
         wants_guard: Whether the member is configured to guard replies permanently.
@@ -292,7 +292,10 @@ class DigestReport(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8
 
 
 class CompareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=82):
-    """A node whose state is refuted asks which command differs. ``hashes`` has one hash per command of each slot."""
+    """A node whose state digest is wrong asks a peer which command's result differs.
+
+    ``hashes`` has one hash per command of each slot.
+    """
 
     hashes: Annotated[dict[Slot, bytes], msgspec.Meta(max_length=COMPARED_COMMANDS_MAX)]
 
@@ -312,7 +315,10 @@ class CommandResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class CompareReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=83):
-    """The sender's verified result for the first command that differs. A node that finds none sends no reply."""
+    """The reply to a ``CompareRequest``: the sender's result for the first command whose hash differs.
+
+    Only verified results are sent. A node that finds no difference sends no reply.
+    """
 
     code: Code
     result: CommandResult

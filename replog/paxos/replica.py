@@ -553,7 +553,7 @@ class Replica:
             self._resume_election()
 
     def _resume_election(self) -> None:
-        """Take the steps of an election that were waiting for a membership change or for chosen slots."""
+        """Continue an election that waited for chosen slots or a membership change: run, lead or answer a Prepare."""
         self._members.go_on(self._now_s)
         self._lead_if_ready()
         self._handle_local()

@@ -255,12 +255,12 @@ class Simulation:
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
     def _has_fired_timers(self, leader: Host) -> bool:
-        """Return whether the timers that were pending when the faults ended have fired. They wait for a full disk."""
+        """Return whether the timers that were pending when the faults ended have fired, or a full disk excuses them."""
         due_ms = leader.driver.applier.next_timer_ms
         return due_ms is None or due_ms > self._timers_due_ms or leader.driver.replica.is_storage_full
 
     def _are_copies_equal(self, leader: Host) -> bool:
-        """Return whether each watcher's copy equals the leader's state. Large snapshots wait for a full disk."""
+        """Return whether each watching client's copy equals the leader's state, or the leader's disk is full."""
         watchers = (client.watcher for client in self.clients if client.watcher is not None)
         return leader.driver.jobs.is_full or all(watcher.has_copy_of(leader.store) for watcher in watchers)
 

@@ -70,7 +70,7 @@ class ServiceWorkload:
         return self._service()
 
     def command(self, random: Random, client: int, number: int) -> bytes:
-        """Return a call of a random command. It names no versions, and ends with two numbers that make it unique."""
+        """Return an encoded call of a random command. ``client`` and ``number`` are appended to make it unique."""
         return pack((*self._call(random, self._commands), 0, 0, client, number))
 
     def query(self, random: Random, client: int) -> bytes:
@@ -92,7 +92,9 @@ class ServiceWorkload:
             try:
                 return method.name, method.unstructure(given)
             except TypeError as error:
-                raise ConfigError(f"the values of the workload do not fit {self.name}: {error}.") from None
+                raise ConfigError(
+                    f"the values given to ServiceWorkload have the wrong types for {self.name}: {error}."
+                ) from None
         raise ConfigError(
             f"no valid arguments were found for {self.name} ({failure!r}); in its module, define sim_workload() to "
             "return replog.sim.ServiceWorkload(TheService, values={'field': [...]})."

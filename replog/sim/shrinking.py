@@ -54,7 +54,7 @@ _BETWEEN_COMMANDS: Final[list[list[Step]]] = [
 def check_service(
     workload: Workload, random: Random, options: SessionOptions, log: Sequence[bytes], found: Violation | None
 ) -> Violation | None:
-    """Return the violation of a finished simulation, with a short example if the service is at fault.
+    """Check a service's invariants after a simulation. Return the violation, if any, with a minimal failing example.
 
     A simulated cluster spends most of its events on faults, and runs only some dozens of commands. So if it shows
     nothing, more calls from the workload run in a sandbox, where they are cheap.
@@ -146,7 +146,7 @@ class _Shrinker:
         self._steps_run = 0
 
     def shrunk(self, steps: list[Step]) -> tuple[str, str]:
-        """Return what goes wrong in the steps and a short program that shows it, or two empty strings."""
+        """Minimize failing ``steps``. Return the failure and a program that reproduces it, or two empty strings."""
         with _timer_failures_unlogged():
             if not (failure := self._failure(steps)):
                 return "", ""
@@ -214,7 +214,7 @@ class _Shrinker:
 
 
 def _without_one_argument(step: Step) -> list[Step]:
-    """Return variants of a command. Leaving out a required argument makes it fail, so such a variant is not kept."""
+    """Return copies of a command that each omit one argument, as candidates for a smaller failing example."""
     try:
         request = decode_request(step) if isinstance(step, bytes) else None
     except ValueError:

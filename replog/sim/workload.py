@@ -60,7 +60,7 @@ class Register(StateMachine, version=2):
         if command.payload.startswith(b"!"):
             state.put(b"spoiled", command.payload)
             self._failures += 1  # resets at each restart, so error texts differ between replicas
-            raise ValueError("a command that raises leaves nothing behind" + "!" * self._failures)
+            raise ValueError("test failure injected after writing one key" + "!" * self._failures)
         if command.payload.startswith(b"?"):
             return self._exit(state)
         if command.payload.startswith(b"["):
@@ -83,18 +83,21 @@ class Register(StateMachine, version=2):
         state.put(b"migrated", b"%d" % (step + 1))
         if migration.slot % 7 == 0:
             state.put(b"spoiled", b"by a migration step")
-            raise ValueError("a step that raises leaves nothing behind")
+            raise ValueError("test failure injected into migrate_step.")
         return b"%d" % (step + 1) if step < 4 else None
 
     def _set_timer(self, state: TimerState, command: Command) -> bytes:
-        """Run ``@NAME/DELAY_MS/PAYLOAD``, which cancels if it has no delay. The name ``failing`` raises afterwards."""
+        """Run the test command ``@NAME/DELAY_MS/PAYLOAD``: schedule a timer, or cancel it if the delay is empty.
+
+        If the name is ``failing``, the command then raises, to test that its timer change is discarded.
+        """
         name, delay_ms, payload = command.payload[1:].split(b"/", 2)
         if not delay_ms:
             state.cancel(name)
         else:
             state.schedule(name, command.time_ms + int(delay_ms), payload)
         if name == b"failing":
-            raise ValueError("a command that raises leaves no timer behind")
+            raise ValueError("test failure injected after setting a timer.")
         return b"timer set"
 
     def _exit(self, state: State) -> bytes:

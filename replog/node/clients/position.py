@@ -24,7 +24,7 @@ class NodePosition:
 
     @property
     def verified_through(self) -> Slot:
-        """The last slot whose results may leave this node. It is ``BEFORE_LOG`` while the state is refuted."""
+        """The last slot whose results may be sent to clients; ``BEFORE_LOG`` if the state is known to be wrong."""
         applier = self.applier
         return applier.verified_through if applier.refutation is None else BEFORE_LOG
 

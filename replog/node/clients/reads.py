@@ -69,7 +69,7 @@ class _PendingRead:
 
 
 class _UnverifiedAnswers(NamedTuple):
-    """Answers that were computed from a state which is not verified yet."""
+    """Read answers that are held back until the log confirms the digest of the state that they came from."""
 
     link: ClientLink
     message: QueryAnswers
@@ -140,7 +140,7 @@ class ClientReads:
         return max(map(self._free_bytes, self._held)) > 0 if self._held else False
 
     def may_answer_now(self, min_slot: int) -> bool:
-        """Return whether a stale read may run on the current state, without being queued here."""
+        """Return whether a stale read that must see slot ``min_slot`` can be answered at once, without being queued."""
         position = self._position
         if position.applier.is_inside_slot or position.applier.is_refuted:
             return False
@@ -190,7 +190,10 @@ class ClientReads:
         self.overdue_at_s = max(next_s, now_s + WAIT_S_MAX / 10)  # limits how often all reads are scanned
 
     def _refuse_overdue_answers(self, now_s: float, *, is_leading: bool) -> None:
-        """Drop the answers that no certificate has covered in time. This node may be cut off from the leader."""
+        """Refuse the reads whose answers have waited too long for the log to confirm this node's state digest.
+
+        This node may be cut off from the leader, so it also redirects their clients unless it leads.
+        """
         overdue = [answers for answers in self._unverified if answers.overdue_at_s <= now_s]
         self._unverified = deque(answers for answers in self._unverified if answers.overdue_at_s > now_s)
         reason = f"this node's results are verified only up to slot {self._position.verified_through}"
@@ -212,7 +215,7 @@ class ClientReads:
                 self.refuse(read_id, Refusal.NOT_LEADER)
 
     def release_verified(self) -> None:
-        """Send the answers that were waiting for a certificate and now have one."""
+        """Send the read answers that were held back until the log confirmed this node's state digest, if it now has."""
         unverified, verified_through = self._unverified, self._position.verified_through
         while unverified and unverified[0].message.applied_through <= verified_through:
             answers = unverified.popleft()
@@ -220,7 +223,7 @@ class ClientReads:
             self._send(answers.link, answers.message, answers.size_bytes)
 
     def refuse_unverified(self) -> None:
-        """Reject the reads whose answers wait for a certificate, because their state is refuted or replaced."""
+        """Reject the reads whose answers are held for verification, because their state was found wrong or replaced."""
         unverified, self._unverified, self._unverified_bytes = self._unverified, deque(), 0
         for link, message, *_ in unverified:
             self._send_elsewhere(link, message.first_id, len(message.answers))

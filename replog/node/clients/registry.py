@@ -221,7 +221,7 @@ class Clients:
         return self._routes.get(key) is link or len(self._keys.get(link, ())) < SESSIONS_A_LINK_MAX
 
     def on_submit(self, link: ClientLink, message: Submit, submission: Submission, refusal: Refusal | None) -> None:
-        """Record the reply route of a submission that the core accepted, or send the refusal to the client."""
+        """Remember which connection gets the reply to an accepted submission, or send ``refusal`` to the client."""
         if refusal is None:
             routed, keys = self._routes.get(submission.key), self._keys.get(link)
             if keys is not None and (routed is None or routed.number <= link.number):

@@ -65,7 +65,7 @@ class SubmissionQueue:
         """The time since which submissions have been waiting for the core to become free."""
 
     def pause(self, is_paused: bool) -> None:
-        """Hold all submissions back, or stop doing so. The leader pauses while too many results await a certificate."""
+        """Pause or resume passing submissions to the Paxos core. The leader pauses while too many replies are held."""
         self._is_paused = is_paused
         if is_paused:
             self._left = 0

@@ -242,7 +242,10 @@ class Watchers:
             self._confirmation = None
 
     def _confirm(self, through: Slot) -> bool:
-        """Start the watchers whose read index has been reached. Return whether a new read was begun for the others."""
+        """Start the new watches once the leader has confirmed their read index and ``through`` has reached it.
+
+        Watches that arrived later need another linearizable read. Returns whether such a read was begun.
+        """
         unconfirmed, confirmation = self._in_phase[_Phase.UNCONFIRMED], self._confirmation
         if confirmation is not None:
             if confirmation.slot is None or confirmation.slot > through:
@@ -306,7 +309,10 @@ class Watchers:
     # --- changes ---
 
     def _send_changes(self, now_s: float, through: Slot) -> None:
-        """Run a round unless the last one's pause still lasts. The watchers that are furthest ahead go first."""
+        """Send new writes to the watchers that have asked for them, unless the pause between two sends still lasts.
+
+        The watchers that are furthest ahead go first.
+        """
         if now_s >= self._round_at_s:
             wanting = self._in_phase[_Phase.CHANGES_WANTED]
             groups: dict[Position, list[_Watcher]] = {}
@@ -320,7 +326,7 @@ class Watchers:
             self.deadline_s = self._round_at_s
 
     def _run_round(self, groups: dict[Position, list[_Watcher]], through: Slot) -> float:
-        """Serve groups of watchers until the round has done its share of work. Return the pause that must follow."""
+        """Send new writes to groups of watchers, up to a work limit. Return the seconds to pause afterwards."""
         batches_before, items = self.batches_sent, len(self._in_phase[_Phase.CHANGES_WANTED])
         newest = max(groups, key=lambda position: position.slot)
         items += self._serve_group(groups.pop(newest), through)
@@ -367,7 +373,7 @@ class Watchers:
     # --- snapshots ---
 
     def _send_pages(self, now_s: float, through: Slot, is_over: Callable[[], bool], *, may_open: bool) -> bool:
-        """Send snapshot pages until the turn's time or bytes are used up. Return whether that ended the work."""
+        """Send snapshot pages to watchers. Return True if this iteration's time or byte limit left some unsent."""
         held = self._in_phase[_Phase.PAGE_HELD]
         for watcher in [watcher for watcher in held if watcher.position.slot <= through]:
             self._release(watcher)

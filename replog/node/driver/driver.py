@@ -577,7 +577,7 @@ class Driver:
 
 
 def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
-    """Return the handler for each event type. ``Written`` and client events have their own queues instead."""
+    """Return the handler for each event type, except log write completions and client events."""
     replica = driver.replica
     return {
         PeerMessages: driver.peer_handler.on_messages,

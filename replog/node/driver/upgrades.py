@@ -59,7 +59,7 @@ _Plan = tuple[UpgradeState, str, VersionEntry | None]
 
 
 def own_profile(applier: Applier) -> Profile:
-    """Return the profile that a node with this applier sends to its peers and clients."""
+    """Return the release and supported versions that this node announces to its peers and clients."""
     local = applier.local_versions
     return msgspec.structs.replace(
         CLIENT_PROFILE,
@@ -76,7 +76,7 @@ def own_profile(applier: Applier) -> Profile:
 
 
 def _is_empty(applier: Applier) -> bool:
-    """Return whether the applier has applied no batch, so that the log may not have set a version yet."""
+    """Return whether this node has applied no batch of commands yet, so that its cluster version may still be unset."""
     return not applier.log_time_ms and applier.versions.cluster == BASE_CLUSTER_VERSION
 
 
@@ -148,7 +148,11 @@ class Upgrades:
         return False
 
     def _await_snapshot(self, applier: Applier, now_s: float) -> None:
-        """Raise ``UnsupportedVersion`` unless a member has, or may turn out to have, a state that this code can run."""
+        """Wait for a peer's snapshot, because this node's state machine code is too new for its own state.
+
+        Raises ``UnsupportedVersion`` if no member has a state that this code can run, once all members have connected
+        or the wait has timed out.
+        """
         if any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values()):
             self._give_up_at_s = math.inf
             return
@@ -157,7 +161,7 @@ class Upgrades:
             raise _too_new(applier)
 
     def _follow(self, applier: Applier) -> None:
-        """Log a change of version, make it durable soon, and update this node's profile."""
+        """React to a change of the applier's versions: log it, schedule a flush and update what peers are told."""
         before, versions, local = self._versions, applier.versions, applier.local_versions
         is_switched = (before.machine, before.oldest_machine) != (versions.machine, versions.oldest_machine)
         if is_switched or local.prepared > self._local.prepared:
@@ -181,11 +185,11 @@ class Upgrades:
     # --- founding ---
 
     def is_founding(self) -> bool:
-        """Return whether the log must set its versions before this node may propose a client's submission."""
+        """Return whether this is a new cluster whose log must first record its versions, so submissions wait."""
         return _is_empty(self._position.applier) and self._founding_version() > BASE_CLUSTER_VERSION
 
     def _founding_version(self) -> int:
-        """Return the newest cluster version for which this node and all connected voters were formatted."""
+        """Return a new cluster's first version: the newest that this node and all connected voters allow."""
         voters = self._replica.membership.voters
         theirs = (profile.founding_version for peer, profile in self.profiles.items() if peer in voters)
         return min((self._position.applier.local_versions.founding, *theirs))
@@ -299,7 +303,7 @@ def _why_impossible(target: int, versions: Versions) -> str:
 
 
 def _unreached(profiles: dict[str, Profile | None]) -> str:
-    """Return a refusal that names the members whose profile is unknown, or an empty string if there are none."""
+    """Return an error text that names the members whose supported versions are unknown; empty if there are none."""
     names = ", ".join(name for name, profile in profiles.items() if profile is None)
     return names and (
         f"the leader is not connected to {names}, so it cannot tell which versions run there; start every member, "

@@ -38,7 +38,7 @@ class PeerOpened(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=Tru
 
 
 class PeerProfileChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """A connected peer has repeated its handshake with another profile."""
+    """A connected peer has announced a change in the versions that it supports or requires."""
 
     peer: NodeId
     profile: Profile
@@ -222,7 +222,7 @@ class ChangeMembers(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class PrepareToStop(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
-    """The node is about to shut down: the driver should get its applied slots certified and flushed."""
+    """The node is about to shut down: the driver should get the digest of its applied slots confirmed, and flush."""
 
 
 class StopApplying(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):

@@ -72,7 +72,10 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
 
 
 def _unverified(node: NodeView) -> str:
-    """Describe results of other code than was in force that no certificate covers yet, unless the node is a learner.
+    """Return why a voter is not ready if it applied slots with new code and no one has confirmed the results yet.
+
+    The text is empty otherwise. This happens only after a restart with new code. The node must not pass its first
+    readiness probe before its digests are compared with the other replicas'.
 
     A voter has them only after a restart with new code. It must not pass its first probe before they are compared.
     """

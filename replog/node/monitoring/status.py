@@ -239,7 +239,7 @@ def _links(node: NodeView) -> dict[str, str]:
 
 
 def _lacks(node: NodeView) -> list[str]:
-    """Return a description of each resource limit that is too low, and of each reader that makes a file grow."""
+    """Describe each resource limit that is too low, and each long LMDB read transaction that makes a file grow."""
     stored_bytes = node.log_store.file_bytes + node.state_store.file_bytes
     limits = small_limits(stored_bytes, probe_age_s_max=MEMORY_PROBE_INTERVAL_S)
     lacks = [*node.transport.limiter.count.lacks(), *limits, node.log_store.lack]

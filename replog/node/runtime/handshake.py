@@ -112,7 +112,7 @@ class Handshake:
         return peer_refusal(node_name(self._identity.node), self._profile, node_name(peer), theirs)
 
     def _terms_refusal(self, peer: NodeId, hello: Hello) -> str:
-        """Return which compatibility parameter that is not negotiated differs on ``peer``, or an empty string."""
+        """Describe the first setting that must be equal on all nodes but differs on ``peer``; empty if none does."""
         own, theirs = self._profile, hello.profile
         negotiated = [] if theirs == BASE_PROFILE else [CLUSTER_VERSION_LABEL]
         if allows_mixed_python(own, theirs):

@@ -194,7 +194,11 @@ class LogPort:
                 self.compact(BEFORE_LOG)  # drops the retained tail without advancing the compaction limit
 
     def _watch_readers(self) -> None:
-        """Log each reader that makes a file grow, once. Detach another process from the log by replacing the file."""
+        """Warn once about each long LMDB read transaction that prevents page reuse, and so makes a file grow.
+
+        If another process's transaction has made the log grow too much, rewrite the log to a new file. That process
+        keeps the old one.
+        """
         log_reader = self._store.long_reader
         for store, reader in (("log", log_reader), ("state", self._state_reader())):
             if reader is not None and reader.is_reported and self._reported.get(store) != reader[:2]:

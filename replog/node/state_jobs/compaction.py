@@ -16,7 +16,7 @@ READER_PAUSE_S: Final = 0.25
 
 
 class CompactionSchedule:
-    """Whether a compaction is running, when its next step is due, and how the last one ended."""
+    """Tracks state file compaction: whether one runs, when its next step is due, and how the last one ended."""
 
     def __init__(self, log: EventLog) -> None:
         self._log = log
@@ -40,7 +40,10 @@ class CompactionSchedule:
             self.due_s, self.progress, self.problem = 0.0, CompactionProgress(0), ""
 
     def watch_readers(self, *, is_bloated: bool) -> None:
-        """Start one compaction when another process's reader has bloated the file. The reader keeps the old file."""
+        """Start a compaction of the state file when another process's long LMDB read transaction has made it grow.
+
+        The compaction writes a new file, and that process keeps the old one.
+        """
         if is_bloated and not self._was_bloated:
             self.begin("long reader")
         self._was_bloated = is_bloated
@@ -50,7 +53,10 @@ class CompactionSchedule:
         self.due_s = math.inf
 
     def on_step(self, progress: CompactionProgress | None, error: Exception | None, now_s: float) -> None:
-        """Handle the result of a step. Raise ``error`` unless the store has only given up the compaction."""
+        """Record the result of a compaction step and schedule the next one.
+
+        A full disk or a refusal by the store ends the compaction with a warning. Any other ``error`` is raised.
+        """
         if isinstance(error, StorageFull | Refused):
             self._log.warning("compaction_failed", reason=str(error))
             self.due_s, self.ended, self.problem = math.inf, self.ended + 1, str(error)

@@ -231,12 +231,12 @@ class StateJobs:
 
     @property
     def is_flush_withheld(self) -> bool:
-        """Whether the collected changes may not be written yet, because they are not verified (V5)."""
+        """Whether a state flush must wait, because the log has not confirmed the digest of its changes yet (V5)."""
         return self._is_flush_unfinished and not self._flush_gate.allows(self._flush_through)
 
     @property
     def is_done_flushing(self) -> bool:
-        """Whether a node that has stopped applying has flushed all that it may."""
+        """Whether shutdown can stop waiting for flushes: the state is durable, or the rest awaits verification."""
         return self.is_durable or (self._job is None and not self.is_installing and self.is_flush_withheld)
 
     def on_floor_installed(self) -> None:
@@ -459,7 +459,7 @@ class StateJobs:
             self._next = PrepareInstall(chunk)
 
     def _is_worth_installing(self, through: Slot) -> bool:
-        """Return whether a snapshot is ahead of the state, or at least level with a refuted state."""
+        """Return whether to install a snapshot of slot ``through``: it is newer, or as new as a diverged state."""
         applier = self._position.applier
         return through > applier.applied_through or (
             through == applier.applied_through and applier.refutation is not None

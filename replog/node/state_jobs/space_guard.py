@@ -58,7 +58,7 @@ class SpaceGuard:
         """The number of changed keys whose flush still fits into the available space."""
 
     def measure(self, now_s: float) -> None:
-        """Read the available space from the store, and forget the admitted writes that it includes."""
+        """Measure the disk space available to the state, and release the space reserved for writes now on disk."""
         available_bytes, reserve_bytes = self._available_bytes, self._reserve_bytes = (
             self._store.available_bytes,
             self._store.reserve_bytes,

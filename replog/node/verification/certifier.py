@@ -48,7 +48,7 @@ class _Member:
 
 
 class _Census(msgspec.Struct, frozen=True, gc=False):
-    """The reports of the running members, this node's first, and what follows from them.
+    """The leader's summary of the state digests and code fingerprints that it and the running members report.
 
     Attributes:
         chains: The digests of the members that have a usable state.
@@ -66,7 +66,10 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
 
 
 class Certifier:
-    """Decides what the leader logs about code and results, from its election until its ballot ends."""
+    """The leader's task of comparing the members' state digests and logging the agreed one (a certificate).
+
+    It also logs which code is in force, and whether replies must wait for certificates. It lives for one ballot.
+    """
 
     def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, now_s: float) -> None:
         self._replica, self._options, self._code, self._send = replica, options, code, send
@@ -103,13 +106,15 @@ class Certifier:
 
     @property
     def has_unsent(self) -> bool:
-        """Whether an entry waits for a batch to join."""
+        """Whether a verification entry, such as an agreed digest, is queued and not yet submitted to the Paxos core."""
         return bool(self._unsent)
 
     # --- asking ---
 
     def on_chosen(self, state: CodeState, now_s: float) -> None:
-        """Ask as few voters as a quorum needs for their digests, because a guarded slot was chosen.
+        """Ask just enough voters for a quorum for their state digests, because a new slot's replies wait for them.
+
+        The voters that accepted the slot are asked, because they can apply it while the leader does.
 
         Those that voted for the slot can apply it while the leader does.
         """
@@ -133,12 +138,12 @@ class Certifier:
         self._send([Outbound(node, request) for node in nodes])
 
     def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
-        """Ask at once, because the member may have restarted with other code."""
+        """Ask for the members' digests and code at once, because ``peer`` may have restarted with other code."""
         self._members[peer] = _Member(now_s)
         self._tick_at_s = now_s
 
     def on_report(self, sender: NodeId, report: DigestReport, now_s: float) -> None:
-        """Keep a member's report, unless a newer one has overtaken it."""
+        """Store a member's report of its code and state digests, unless a newer report has already arrived."""
         if report.ballot != self.ballot:
             return
         member = self._members.setdefault(sender, _Member(now_s))
@@ -153,12 +158,15 @@ class Certifier:
     # --- deciding ---
 
     def guard_own_batches(self, state: CodeState) -> None:
-        """Queue a guard entry ahead of all commands, if this candidate's code is not in force."""
+        """Queue a log entry that holds back replies until digests agree, if this node's code is not the one in force.
+
+        The node calls this when it runs for leader, so that the entry precedes all of its commands.
+        """
         if not state.is_guarded and (state.in_force != self._code or self._options.verify_always):
             self._replica.submit(msgspec.msgpack.encode(Guard()), frees_space=True)
 
     def step(self, applier: Applier, state: CodeState, now_s: float) -> None:
-        """Ask for digests if that is due, and propose what the reports allow."""
+        """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
         replica = self._replica
         self.has_proposed = False
         if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
@@ -200,7 +208,11 @@ class Certifier:
         self._tick_at_s = 0.0
 
     def _take_census(self, applier: Applier, base: Point, now_s: float, *, is_urgent: bool) -> _Census:
-        """Collect the reports. Unless a result waits, a refuted voter is expected back and still counts as a state."""
+        """Summarize the running members' latest digest reports, and work out how many voters must agree.
+
+        A voter whose state was found wrong is expected to recover, so it still counts unless a reply is waiting
+        (``is_urgent``).
+        """
         replica, membership = self._replica, self._replica.membership
         chains: dict[NodeId, DigestChain] = {}
         codes = {replica.node: self._code}
@@ -231,7 +243,7 @@ class Certifier:
         return _Census({replica.node: applier.digest_chain(slots), **chains}, codes, needed, is_complete, is_permanent)
 
     def _certify(self, census: _Census, state: CodeState, base: Point, now_s: float, *, is_urgent: bool) -> None:
-        """Queue a certificate if enough voters agree, or if waiting for them has become pointless."""
+        """Queue a log entry that declares a state digest correct, if enough voters report it or the wait times out."""
         replica = self._replica
         newest = self.newest_effective = max(census.chains[replica.node].digests, default=BEFORE_LOG)
         if self._awaited_slot <= base.slot or census.needed is None:
@@ -256,7 +268,11 @@ class Certifier:
     def _decide_alone(
         self, census: _Census, state: CodeState, base: Point, waited_s: float
     ) -> tuple[Agreement | None, Basis]:
-        """Choose a digest although too few voters agree (V7), or although no node is trusted (V8)."""
+        """Choose the state digest to declare correct when too few voters agree on one; None means keep waiting.
+
+        A digest from a trusted node, which ran the code in force, is preferred (V7). If there is none, the leader takes
+        its own (V8).
+        """
         replica, chains = self._replica, census.chains
         if waited_s < self._patience_s:
             return None, Basis.FEWER
@@ -278,12 +294,16 @@ class Certifier:
         return Agreement(point, [replica.node]), Basis.UNVERIFIED
 
     def _has_reached(self, node: NodeId) -> bool:
-        """Return whether ``node`` has applied the slot that the leader waits for."""
+        """Return whether ``node`` has applied the slot whose state digest the leader wants to compare."""
         report = None if node == self._replica.node else self._members[node].report
         return report is None or report.applied_through >= self._awaited_slot
 
     def _set_rule(self, census: _Census, state: CodeState, now_s: float) -> None:
-        """Queue a change of the guard or of the code in force, if the voters' code calls for it."""
+        """Queue a log entry that matches the code that the voters run, if one is needed.
+
+        If a voter's code is not the one in force, the entry makes replies wait for agreed digests (the guard). Once a
+        quorum runs the same code, the entry puts that code in force, and lifts the guard if no voter differs.
+        """
         running = list(census.codes.values())
         codes = dict.fromkeys(running)
         entry: VerificationEntry | None = None
@@ -302,7 +322,9 @@ class Certifier:
             self._queue(entry, now_s)
 
     def _is_outnumbered(self, census: _Census, state: CodeState, now_s: float) -> bool:
-        """Return whether commands should wait until voters with the code in force have replaced their refuted states.
+        """Return whether to pause commands while voters that run the code in force fetch snapshots to recover.
+
+        This leader runs other code. Its next command could give a different result, and invalidate their states again.
 
         Otherwise this leader, whose code is not in force, would refute each of their snapshots with the next command.
         """
@@ -326,7 +348,10 @@ class Certifier:
         self._send_at_s = min(self._send_at_s, send_at_s)
 
     def _submit(self, now_s: float) -> bool:
-        """Submit the queued entries if they are due or can join a batch. Return False if the core's queue is full."""
+        """Pass the queued verification entries to the Paxos core, if they are due or can share a batch with commands.
+
+        Returns False if the core's queue is full.
+        """
         replica, is_due = self._replica, now_s >= self._send_at_s
         if not (self._unsent and (is_due or replica.submissions_waiting)):
             return True
@@ -344,5 +369,5 @@ class Certifier:
 
 
 def _has_taken_effect(entry: VerificationEntry, state: CodeState) -> bool:
-    """Return whether a proposed change of the guard or of the code in force has taken effect."""
+    """Return whether the log already reflects ``entry``, which holds back replies or names the code in force."""
     return state.is_guarded if entry == Guard() else entry == CodeInForce(state.in_force, state.is_guarded)

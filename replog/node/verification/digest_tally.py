@@ -22,7 +22,7 @@ class Point(NamedTuple):
 
 
 class Agreement(NamedTuple):
-    """A digest that may be certified, and the nodes that computed it."""
+    """A state digest that the leader may log as correct, and the nodes that computed it."""
 
     point: Point
     nodes: list[NodeId]
@@ -31,7 +31,9 @@ class Agreement(NamedTuple):
 def agreed(
     base: Point, chains: Mapping[NodeId, DigestChain], voters: Collection[NodeId], needed: int
 ) -> Agreement | None:
-    """Return the newest certifiable digest above ``base`` on which at least ``needed`` voters agree.
+    """Return the newest state digest after ``base`` that at least ``needed`` voters computed, or None.
+
+    ``base`` is the last digest that was logged as correct, and ``chains`` has each node's reported digests.
 
     The chains are tried as the reference in their order, so the caller puts the most complete one first.
     """
@@ -46,10 +48,10 @@ def agreed(
 
 
 def best_trusted(base: Point, chains: Mapping[NodeId, DigestChain], preferred: Collection[NodeId]) -> Agreement | None:
-    """Break a tie: return a certifiable digest above ``base``, however few nodes computed it.
+    """Return a state digest after ``base`` for the leader to log as correct when no quorum agrees, or None.
 
-    One that a node in ``preferred`` computed wins. After that the number of supporters decides, and then the order of
-    ``chains``.
+    Only a digest that a trusted node computed qualifies (V4). One that a node in ``preferred`` computed wins. After
+    that the number of supporters decides, and then the order of ``chains``.
     """
     newest = (next(_agreements(base, chains, node), None) for node in chains)
     found = [agreement for agreement in newest if agreement is not None]
@@ -57,7 +59,10 @@ def best_trusted(base: Point, chains: Mapping[NodeId, DigestChain], preferred: C
 
 
 def _agreements(base: Point, chains: Mapping[NodeId, DigestChain], reference: NodeId) -> Iterator[Agreement]:
-    """Yield the digests of the node ``reference`` that may be certified after ``base``, newest first."""
+    """Yield the state digests of node ``reference`` that may be logged as correct, with the nodes that share each.
+
+    The newest comes first. A digest qualifies if it continues from ``base`` and a trusted node computed it.
+    """
     digests = chains[reference].digests
     if not extends(chains[reference], base):  # V2
         return
@@ -74,7 +79,7 @@ def extends(chain: DigestChain, base: Point) -> bool:
 
 
 def _matched_through(chain: DigestChain, digests: Mapping[Slot, bytes]) -> Slot:
-    """Return the last slot after which ``chain`` has the digest that ``digests`` has."""
+    """Return the last slot at which a node's reported digests (``chain``) agree with ``digests``."""
     for slot in sorted(chain.digests, reverse=True):
         if digests.get(slot) == chain.digests[slot]:
             return slot

@@ -27,7 +27,10 @@ COMPARE_ATTEMPTS: Final = 4
 
 
 class Recovery:
-    """Follows this node from a lost comparison until its code is in force."""
+    """Recovers a node whose state digest differs from the cluster's: finds the differing command, fetches a snapshot.
+
+    The node stays unready until the log names its code as the one in force.
+    """
 
     def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, log: EventLog) -> None:
         self._replica, self._options, self._code, self._send, self._log = replica, options, code, send, log
@@ -49,7 +52,7 @@ class Recovery:
         return min(self._compare_at_s, self._fetch_at_s)
 
     def on_refuted(self, applier: Applier, refutation: Refutation, now_s: float) -> None:
-        """Give up leadership, start looking for the command whose results differ, and schedule a snapshot."""
+        """Handle a wrong state digest: stop leading, find the command whose result differs, and schedule a snapshot."""
         self._replica.discard_state(applier.applied_through)
         if refutation.is_outdated:
             self._log.info(
@@ -78,7 +81,7 @@ class Recovery:
             self._refuted, self._attempts, self._compare_at_s = applier, 0, now_s
 
     def step(self, now_s: float, *, is_in_force: bool) -> bool:
-        """Ask the peers for a comparison or for a snapshot, if that is due. Return whether a snapshot was requested.
+        """Ask the peers which command's result differs, or for a snapshot, if due. Return whether it asked for one.
 
         The backoff ends early if the cluster needs this node: its code is in force, or there is no leader.
         """

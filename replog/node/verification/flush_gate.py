@@ -17,7 +17,7 @@ from replog.paxos.values import Batch, MalformedValue, decode_value
 
 
 class FlushGate:
-    """Holds a flush back while a certificate may still contradict it.
+    """Delays a state flush until the log can no longer declare a different state digest to be the correct one.
 
     Args:
         chosen_through: The log's commit position at startup.
@@ -42,7 +42,7 @@ class FlushGate:
 
 
 def _certificates(value: bytes) -> Iterator[Certificate]:
-    """Yield the certificates in a slot's value. The applier skips malformed ones, and so does this."""
+    """Yield the log entries in a slot's value that declare a state digest correct. Malformed ones are skipped."""
     try:
         batch = decode_value(value)
     except MalformedValue:

@@ -52,7 +52,9 @@ def divergence_error(slot: Slot, digest: str, other: str) -> StateDiverged:
 
 
 class Verifier:
-    """Runs verified replies on one node. It does nothing before cluster version 10, or without a code fingerprint.
+    """Holds back a node's replies until its state digests are confirmed, while the members run different code.
+
+    It does nothing before cluster version 10, or without a code fingerprint.
 
     The driver calls ``step`` when ``due_s`` has passed: before it takes the core's effects, and after applying.
 
@@ -109,7 +111,7 @@ class Verifier:
 
     @property
     def is_active(self) -> bool:
-        """Whether certificates, and not the peers' heartbeats, decide if this node's state is right."""
+        """Whether divergence is detected from digests that the leader logs, instead of from digests in heartbeats."""
         return bool(self.code) and (self._state is not None or self._is_asked)
 
     @property
@@ -122,7 +124,7 @@ class Verifier:
     # --- events ---
 
     def wake(self) -> None:
-        """Make ``step`` due, because something that it depends on has changed."""
+        """Make the driver call ``step`` at its next chance, because an input of the digest verification has changed."""
         if self.code:
             self.due_s = _AT_ONCE
 
@@ -137,15 +139,15 @@ class Verifier:
             self.wake()
 
     def on_proposed(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
-        """Make the next batch wait for the certificate of the slots just proposed, unless they need none.
+        """Delay the next batch, so that it can carry the agreed digest (certificate) of the slots just proposed.
 
-        Otherwise the certificate would miss that batch, and each reply would take three commits instead of two.
+        Otherwise each reply would take three commits instead of two. Slots without commands need no certificate.
         """
         if not holds_only_verification(records[-1].value):
             self._replica.delay_next_batch(now_s + CERTIFICATE_WAIT_S)
 
     def on_chosen(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
-        """Ask for digests before this leader applies newly chosen slots, unless they hold only certificates."""
+        """Ask the voters for their state digests once slots with commands are chosen, if this node is the leader."""
         certifier, state = self._certifier, self._state
         if certifier and state and not all(holds_only_verification(record.value) for record in records):
             certifier.on_chosen(state, now_s)
@@ -181,7 +183,7 @@ class Verifier:
         self.wake()
 
     def on_state_installed(self) -> None:
-        """Finish the installation of a snapshot. The node needs another if this one is too old for its code."""
+        """Check the new state again after a snapshot install, since it may be too old for this node's code."""
         self._is_refutation_handled = False
         self.wake()
 
@@ -192,7 +194,7 @@ class Verifier:
     # --- stopping ---
 
     def prepare_to_stop(self) -> None:
-        """Certify the applied slots without waiting for the next heartbeat."""
+        """Prepare for shutdown: on the leader, collect the state digests of the applied slots without delay."""
         self._stop_slot = self._applier.applied_through
         if self._certifier is not None:
             self._certifier.ask_now()
@@ -200,9 +202,10 @@ class Verifier:
 
     @property
     def is_ready_to_stop(self) -> bool:
-        """Whether the slots before ``prepare_to_stop`` are safe from a change of code, or waiting would not help.
+        """Whether shutdown may proceed without the risk that a restart with new code changes results already applied.
 
-        They are safe once the state is flushed or can be flushed, and a leader has certified them.
+        That is so once the slots before ``prepare_to_stop`` are flushed or can be flushed, and this node, if it leads,
+        has logged their agreed digest. It is also true if waiting would not help, as without a quorum.
         """
         applier, replica, state, slot = self._applier, self._replica, self._state, self._stop_slot
         if not self.code or state is None or applier.refutation is not None or applier.is_bare:
@@ -254,7 +257,10 @@ class Verifier:
         return has_work or (certifier is not None and certifier.has_proposed)
 
     def _follow_ballot(self, now_s: float) -> Certifier | None:
-        """Start a certifier for each ballot of this node, and end it with the ballot."""
+        """Return the ``Certifier``, which compares digests on a candidate or leader; None on a follower.
+
+        Each ballot of this node gets a new one.
+        """
         replica = self._replica
         if self._state is None or replica.role is Role.FOLLOWING:
             self._certifier = None
@@ -264,7 +270,7 @@ class Verifier:
         return self._certifier
 
     def _follow_ledger(self, state: CodeState | None) -> None:
-        """Log what the last slot has changed."""
+        """Adopt the applier's verification state, and write a log event for each change, such as new code in force."""
         before, self._state = self._state, state
         if state is None or before is None or state is before or not self.code:
             return

@@ -56,7 +56,7 @@ class CatchUpResponder:
             )
 
     def on_released(self, records: Sequence[AcceptedSlot]) -> None:
-        """Send newly chosen slots to the peers that wait for one of them (M14)."""
+        """Send newly chosen slots to the peers whose catch-up requests were waiting for them (long polling, M14)."""
         if not self._listeners:
             return
         listeners, self._listeners = self._listeners, []

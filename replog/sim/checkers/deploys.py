@@ -20,14 +20,14 @@ from .violations import violation
 
 
 class _Origin(NamedTuple):
-    """How a digest was computed."""
+    """The inputs that produced a slot's state digest: the previous digest and the state machine's code."""
 
     digest_before: bytes
     behaviour: Behaviour
 
 
 class DeployChecker:
-    """Follows every history that any node computes.
+    """Checks determinism across code deploys, by recording every state digest that any node computes for each slot.
 
     Args:
         verified: The verified digest after each slot. The protocol checker fills it.
@@ -47,10 +47,14 @@ class DeployChecker:
         self._origins[slot].setdefault(digest, origin)
         known, other = self._results.setdefault((slot, origin), (digest, node))
         if known != digest:
-            raise violation("equal digest", f"{node_name(node)} and {node_name(other)} differ after slot {slot}")
+            raise violation(
+                "equal digest",
+                f"{node_name(node)} and {node_name(other)} ran slot {slot} with the same code and state, "
+                "but got different state digests",
+            )
 
     def on_certificate(self, slot: Slot, before: CodeState, after: CodeState) -> None:
-        """Record that the entries of ``slot`` have certified a digest."""
+        """Record the state digest that the log entries of ``slot`` declared correct (a certificate)."""
         if after.certified_slot > self._newest.certified_slot:
             self._newest = after
         if after.basis is Basis.UNVERIFIED and slot not in self._unverifiable:
@@ -59,21 +63,27 @@ class DeployChecker:
                 self._verified.pop(Slot(number), None)
 
     def is_overruled(self, slot: Slot, applied_through: Slot) -> bool:
-        """Return whether a node that has applied ``applied_through`` may still learn that ``slot`` was unverifiable."""
+        """Return whether the leader overruled the results of ``slot`` in a log entry after ``applied_through``.
+
+        The leader does that if no remaining node computed the slot with the code that was in force.
+        """
         return any(applied_through < at and slot in slots for at, slots in self._unverifiable.items())
 
     def may_be_taken_back(self, slot: int) -> bool:
-        """Return whether ``slot`` was unverifiable, and nodes really computed different results for it."""
+        """Return whether a result of ``slot`` that a client received may have been replaced after a code deploy.
+
+        That is so if nodes computed different results, and the leader had to choose one without verifying it.
+        """
         return len(self._origins[Slot(slot)]) > 1 and any(slot in slots for slots in self._unverifiable.values())
 
     def behaviour_at(self, slot: Slot) -> Behaviour | None:
-        """Return the behaviour that computed the verified digest of ``slot``, or None if it has none."""
+        """Return the state machine code that computed the verified digest of ``slot``, or None if it has none."""
         digest, _ = self._verified.get(slot, (b"", None))
         origin = self._origins[slot].get(digest)
         return None if origin is None else origin.behaviour
 
     def certified_history(self) -> dict[Slot, tuple[bytes, Behaviour]]:
-        """Return the digest of each slot up to the newest certificate, and the behaviour that computed it."""
+        """Return each slot's digest up to the newest one logged as correct, with the code that computed it."""
         history: dict[Slot, tuple[bytes, Behaviour]] = {}
         digest = self._newest.certified_digest
         for number in range(self._newest.certified_slot, 0, -1):

@@ -8,7 +8,7 @@ from .violations import violation
 
 
 class FenceChecker:
-    """Checks that each term has one token, and that a later term has a larger one.
+    """Checks that each leader term has one fencing token, and that a later term has a larger one.
 
     Terms are ordered by their ballots. A paused leader may notice its term only after a later term has begun.
     """
@@ -17,10 +17,12 @@ class FenceChecker:
         self._fences: dict[Ballot, int] = {}
 
     def on_term(self, ballot: Ballot, fence: int) -> None:
-        """Check that the leader at ``ballot`` may use the token ``fence``."""
+        """Check that the fencing token ``fence`` of the leader at ``ballot`` is ordered like its ballot."""
         for other, other_fence in self._fences.items():
             if (other < ballot, other == ballot) != (other_fence < fence, other_fence == fence):
                 raise violation(
-                    "fences rise", f"the term of {ballot} has the fence {fence}, and that of {other} has {other_fence}"
+                    "fences rise",
+                    f"fencing tokens are not ordered like their leaders' ballots: ballot {ballot} has token {fence}, "
+                    f"and ballot {other} has token {other_fence}",
                 )
         self._fences[ballot] = fence

@@ -333,7 +333,7 @@ def _replay_slot(applier: Applier, timers: TimerModel, slot: Slot, value: bytes)
 def _expected_reads(
     applier: Applier, counting: _Counting, machines: Mapping[Behaviour, StateMachine], request: bytes
 ) -> Iterator[tuple[bytes, bool]]:
-    """Yield the result of a read under each deployed code. Certificates do not cover the code of queries."""
+    """Yield the answer that each deployed version of the state machine would give to a read; any of them is valid."""
     current = counting.machine
     for machine in (current, *machines.values()):
         counting.machine = machine

@@ -24,12 +24,16 @@ class ReadIndexChecker:
         self._floors[read_id] = chosen_anywhere
 
     def on_ready(self, ready: ReadReady) -> bool:
-        """Check a read index. Return False if it is not for reads that this node began as a follower."""
+        """Check that a follower read's index covers every slot that was chosen before the read began.
+
+        Returns False if ``ready`` is not for reads that this node began as a follower.
+        """
         floors = [self._floors.pop(read_id) for read_id in ready.read_ids if read_id in self._floors]
         if floors and ready.slot < max(floors):
             raise violation(
                 "follower read",
-                f"{self._name} got index {ready.slot} for a read that began after slot {max(floors)} was chosen",
+                f"{self._name} got the stale read index {ready.slot}: "
+                f"slot {max(floors)} was chosen before the read began",
             )
         return bool(floors)
 
@@ -48,4 +52,7 @@ class MinSlotChecker:
     def on_answers(self, answers: QueryAnswers) -> None:
         min_slot = self._min_slots.get(answers.first_id, 0)
         if answers.applied_through < min_slot:
-            raise violation("min slot", f"a read of slot {min_slot} was answered from slot {answers.applied_through}")
+            raise violation(
+                "min slot",
+                f"a read that must see slot {min_slot} was answered from the older slot {answers.applied_through}",
+            )

@@ -78,7 +78,7 @@ class MembershipChecker:
         if membership.version > len(self.released) or self.released[membership.version - 1] != membership:
             raise violation(
                 "one membership per version",
-                f"{node_name(node)} follows {membership}, which differs from that version in the log (CAS)",
+                f"{node_name(node)} uses {membership}, but the log has a different membership with that version",
             )
 
     def on_accept_sent(self, message: Accept) -> None:

@@ -57,7 +57,9 @@ class ReadChecker:
         before = [self._confirm_before_read.pop((node, read_id)) for read_id in ready.read_ids]
         if len(membership.voters) > 1 and asked in before:
             raise violation(
-                "linearizable read", f"{node_name(node)} answers a read using {asked}, sent before the read"
+                "linearizable read",
+                f"{node_name(node)} answers a read without confirming its leadership after the read arrived; "
+                f"its last check was {asked}",
             )
 
 
@@ -175,7 +177,7 @@ class ProtocolChecker:
         if first != (sender, run_number):
             raise violation(
                 "a ballot is never reused",
-                f"{message.ballot} is started again, in run {run_number} of {node_name(sender)}",
+                f"{node_name(sender)} reuses ballot {message.ballot} after process start number {run_number}",
             )
         self._phase_one.on_promised(sender, disk, message.ballot, Slot(message.from_slot - 1))
 
@@ -191,9 +193,11 @@ class ProtocolChecker:
     def _check_chosen(self, record: AcceptedSlot, checker: str, what: str, rule: str) -> None:
         """Check that a slot that a node claims is chosen was already committed on some node with the same value."""
         if record.slot not in self._chosen:
-            raise violation(checker, f"{what}, which no node has released as chosen ({rule})")
+            raise violation(checker, f"{what} as chosen, but no node has committed that slot ({rule})")
         if self._chosen[record.slot] != record.value:
-            raise violation(checker, f"{what} with {record.ballot}'s value, which is not the chosen one ({rule})")
+            raise violation(
+                checker, f"{what} as chosen, but its value from {record.ballot} is not the chosen one ({rule})"
+            )
 
     # --- received messages and durable writes ---
 
@@ -248,7 +252,7 @@ class ProtocolChecker:
         """
         for number in range(max(before.chosen_through, found.compacted_through) + 1, found.chosen_through + 1):
             if found.is_intact(Slot(number)):
-                what = f"{node_name(node)} begins with slot {number} known chosen"
+                what = f"{node_name(node)} restarts with slot {number} marked"
                 self._check_chosen(found.slots[Slot(number)], "the log keeps what is chosen", what, "P6")
         if not found.distrust:
             self._check_nothing_forgotten(node, before, found)
@@ -356,14 +360,14 @@ class ProtocolChecker:
                 return
             raise violation(
                 "log time never decreases",
-                f"slot {record.slot} is stamped {self.stamp_ms - stamp_ms} ms before an earlier slot",
+                f"slot {record.slot} has a timestamp {self.stamp_ms - stamp_ms} ms lower than an earlier slot's",
             )
         self.stamp_ms = stamp_ms
         self._newest_stamp = (record.slot, record.crc, origin)
         if self.log_time_ahead_max_ms is not None and stamp_ms > true_ms + self.log_time_ahead_max_ms:
             raise violation(
                 "log time is not in the future",
-                f"slot {record.slot} is stamped {stamp_ms - true_ms:.0f} ms after it was chosen",
+                f"slot {record.slot} has a timestamp {stamp_ms - true_ms:.0f} ms later than its commit time",
             )
 
     def _released_by(self, node: NodeId) -> Slot:
@@ -375,7 +379,7 @@ class ProtocolChecker:
         if known[0] != digest:
             raise violation(
                 "equal digest",
-                f"{node_name(node)} and {node_name(known[1])} differ after slot {slot}",
+                f"{node_name(node)} and {node_name(known[1])} have different state digests after slot {slot}",
             )
 
 

@@ -30,7 +30,10 @@ class TimerModel:
         self._may_fire = TIMERS_PER_SLOT_MAX
 
     def on_command(self, command: Command) -> None:
-        """Check a command that is about to run. A command of session 0 must be the earliest timer."""
+        """Check that a command about to run respects the timer order: due timers fire first, earliest first.
+
+        A command of session 0 is a timer that fires.
+        """
         place, self._last_place = self._last_place, (command.slot, command.offset)
         if place == self._last_place:
             return  # the applier retries a command that ran out of memory or stack

@@ -84,6 +84,6 @@ class Watcher:
                 self._ask(state)
         if error is not None:
             if not isinstance(error, Unavailable | Overloaded):
-                raise violation("watch", f"a watch ended with {error!r}")
+                raise violation("watch", f"a client's watch failed with an unexpected error: {error!r}")
             self._count[f"watch_{type(error).__name__}"] += 1
             self._scheduler.after(RETRY_S, self._ask, state)

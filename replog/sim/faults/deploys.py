@@ -68,7 +68,7 @@ class Deploys:
             self._targets.after(down_s, self._targets.restart, host)
 
     def watch(self, healed: Collection[NodeId]) -> None:
-        """After the faults have ended, roll a node back whenever every healed voter's state stays refuted."""
+        """After the faults end, redeploy working code to one node if every healed voter's state digest stays wrong."""
         states = [self._hosts[node] for node in self._targets.membership.states if node in healed]
         hosts = [host for host in states if host.is_up and not host.faults.is_state_full]
         is_stuck = all(host.driver.applier.is_refuted for host in hosts)
@@ -78,7 +78,7 @@ class Deploys:
         self._scheduler.after(ROLLBACK_AFTER_S, self.watch, healed)
 
     def _roll_back(self, hosts: Sequence[Host]) -> None:
-        """Restart one of ``hosts`` with code that computes the certified results from its stored state."""
+        """Restart one of ``hosts`` with a code version that reproduces the digests that the log declares correct."""
         for host in hosts:
             history = self._checker.deploys.certified_history()
             host.crash("killed for a rollback")

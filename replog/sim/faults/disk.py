@@ -101,7 +101,7 @@ class DiskFaults:
         return self._inject_temporarily(self._targets.some_host(), DiskFaultParameters(is_state_full=True))
 
     def _little_space(self) -> bool:
-        """Leave one state, or all of them, so little space that the leader examines or refuses commands."""
+        """Leave so little disk space for one node's state, or for all, that the leader may refuse commands."""
         available_bytes = self._space_random.choice((STATE_RESERVE_BYTES // 2, STATE_RESERVE_BYTES + 64, 2**20))
         is_everywhere = self._space_random.random() < 0.3
         for host in self._hosts.values() if is_everywhere else [self._targets.some_host()]:
@@ -109,7 +109,7 @@ class DiskFaults:
         return True
 
     def _compaction(self) -> bool:
-        """Make a node compact its files, because an operator asks for it or because of a long reader."""
+        """Trigger a compaction of a node's LMDB files, by an operator's request or by a long read transaction."""
         host = self._targets.some_host()
         if self._space_random.random() < 0.3:
             return self._inject_temporarily(host, DiskFaultParameters(has_long_reader=True))

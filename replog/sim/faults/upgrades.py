@@ -22,7 +22,7 @@ _ROLLING_RESTART_RATE = 0.8
 
 
 class UpgradeOperator:
-    """Asks for the next version until fault injection ends, independently of the other faults."""
+    """A simulated operator who keeps requesting version upgrades until fault injection ends."""
 
     name = "client/admin"
 
@@ -57,7 +57,7 @@ class UpgradeOperator:
         link.receive([UpgradeRequest(1, machine_version, self._failures)])
 
     def watch(self, healed: Collection[NodeId]) -> None:
-        """After the faults have ended, give the newest code to each healed node that refuses to run or is refused."""
+        """After the faults end, restart with the newest code each healed node whose version is incompatible."""
         hosts = [self._targets.hosts[node] for node in sorted(healed)]
         profiles = [host.driver.upgrades.profile for host in self._targets.hosts.values() if host.is_up]
         is_marked = any(profile.required_version > BASE_CLUSTER_VERSION for profile in profiles)

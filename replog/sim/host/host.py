@@ -79,7 +79,10 @@ class Recovery:
         return log, recovered
 
     def _first_applier(self) -> WatchedApplier:
-        """Choose the release and the version range for this start. If they refuse the state, use the newest."""
+        """Choose the release and state machine versions for this start, and return an applier that runs them.
+
+        If they cannot open the stored state, retry with the newest ones.
+        """
         host = self._host
         founders, members = host.disk.identity.membership.members, host.checker.members.newest.members
         while True:

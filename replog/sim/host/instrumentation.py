@@ -79,7 +79,10 @@ class WatchedReplica(Replica):
 
     def on_message(self, sender: NodeId, message: Message) -> None:
         if type(message) is ReadIndexRequest and not self._host.options.has_local_reads:
-            raise violation("follower read", f"{node_name(sender)} asks an older release for a read index")
+            raise violation(
+                "follower read",
+                f"{node_name(sender)} sends a read index request to a node whose release does not support it",
+            )
         Replica.on_message(self, sender, message)
         self._host.spent_s += self._host.options.hear_s
 
@@ -133,14 +136,19 @@ class WatchedApplier(Applier):
         is_in_range = oldest <= versions.oldest_machine and versions.machine <= newest
         if self.log_time_ms and not self.is_bare and not is_in_range:
             raise violation(
-                "versions", f"{name} has versions {oldest} to {newest}, and applies slot {slot}: {versions}"
+                "versions",
+                f"{name} applies slot {slot}, which needs {versions}, "
+                f"but its code supports only state machine versions {oldest} to {newest}",
             )
         batch = decode_value(value) if release.is_previous else None
         if isinstance(batch, Batch) and any(data.startswith(_ACTIVATION_START) for data in batch.submissions):
-            raise violation("versions", f"{name} runs the previous release, and skips the activation in slot {slot}")
+            raise violation(
+                "versions",
+                f"{name} runs the previous release, but applies slot {slot}, which activates a newer cluster version",
+            )
 
     def _decode(self, slot: Slot, value: bytes) -> SlotValue:
-        """Decode a slot. The previous release does not know the entry that marks its state."""
+        """Decode a slot. A node that simulates the previous release drops upgrade entries unknown to it."""
         if self._host.release.is_previous and isinstance(batch := decode_value(value), Batch):
             known = [data for data in batch.submissions if not data.startswith(_PREPARATION_START)]
             value = encode_value(Batch(batch.time_ms, known))
@@ -258,7 +266,7 @@ class TurnWatch:
             raise violation("a voter keeps the state", message_text)
         if host.store.durable_through > driver.applier.verified_through:
             message_text = f"{node_name(host.node)} has flushed slot {host.store.durable_through}"
-            raise violation("flushed is verified", f"{message_text}, which is not verified (V5)")
+            raise violation("flushed is verified", f"{message_text} to disk before its state digest was verified (V5)")
         if (fence := driver.replica.fence) and fence != self._fence:
             self._fence = fence
             host.checker.fences.on_term(driver.replica.promise, fence)

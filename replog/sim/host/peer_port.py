@@ -71,7 +71,7 @@ def _profile(host: PeerHost) -> Profile:
 
 
 def _without_read_index(message: Message) -> Message:
-    """Return a message as a release without follower reads would send it."""
+    """Return ``message`` as it would be sent by an older release that does not support follower reads."""
     return replace(message, serves_read_index=False) if isinstance(message, HeartbeatReply) else message
 
 

@@ -19,7 +19,7 @@ from .options import HostOptions
 
 
 class Release:
-    """The code of one simulated node."""
+    """The release of replog and the range of state machine versions that one simulated node runs."""
 
     def __init__(self, options: HostOptions, random: Random) -> None:
         self._options, self._random = options, random
@@ -34,7 +34,7 @@ class Release:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether a restart could bring newer code."""
+        """Whether this node runs the previous release, or lacks the newest state machine version."""
         return self.is_previous or self.machine_range[1] < self._declared[1]
 
     @property

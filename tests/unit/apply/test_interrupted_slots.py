@@ -158,7 +158,7 @@ def test_a_state_that_was_kept_does_not_work_between_two_steps() -> None:
     begun(applier)
 
     def between() -> None:
-        with pytest.raises(RuntimeError, match="nowhere else"):
+        with pytest.raises(RuntimeError, match="do not keep it"):
             machine.kept[0].put(b"k", b"v")
 
     assert run_in_steps(applier, lambda: True, between)[0] > 10

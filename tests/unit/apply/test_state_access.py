@@ -165,7 +165,7 @@ def test_a_state_that_was_kept_is_of_no_use() -> None:
         lambda: kept[0].get(b"k"),
         lambda: list(kept[0].scan()),
     ):
-        with pytest.raises(RuntimeError, match="inside the apply"):
+        with pytest.raises(RuntimeError, match="after its apply call"):
             use()
     run(b"b")
     assert list(run.store.scan(b"", None)) == []
@@ -426,7 +426,7 @@ def test_a_state_that_was_kept_does_not_work_in_a_later_command(what: str, is_fa
             return b""
         for old, _ in kept:
             for use in USES:
-                with pytest.raises(RuntimeError, match="nowhere else"):
+                with pytest.raises(RuntimeError, match="do not keep it"):
                     use(old)
         state.put(b"good", b"x")
         return state.get(b"good", b"")
@@ -457,7 +457,7 @@ def test_what_a_query_keeps_does_not_work_behind_it() -> None:
         for view, rows in kept:
             assert list(rows) == []
             for use in (lambda view=view: view.get(b"a"), lambda view=view: list(view.scan())):
-                with pytest.raises(RuntimeError, match="nowhere else"):
+                with pytest.raises(RuntimeError, match="do not keep it"):
                     use()
         return b"%d" % len(kept)
 

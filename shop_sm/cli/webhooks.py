@@ -48,7 +48,7 @@ def webhooks(
     from shop_sm.web.services.event_watch import watch_events
     from shop_sm.web.services.retrying_client import RetryingShop
     from shop_sm.web.services.webhook_requests import EVENT_TYPES, signing_keys
-    from shop_sm.web.services.webhook_sender import TRIES, WebhookSender
+    from shop_sm.web.services.webhook_sender import DELIVERY_TRIES, WebhookSender
 
     if not re.fullmatch(r"https?://[^/\s]\S*", url):
         raise ConfigError(f"{url!r} is not an HTTP or HTTPS URL; write it like https://example.com/events")
@@ -64,7 +64,7 @@ def webhooks(
     async def run() -> None:
         async with connect(endpoints, name="shop webhooks") as log:
             sender = WebhookSender(
-                RetryingShop(log), url, keys, state, tries or (REPLAY_TRIES if replay else TRIES), types
+                RetryingShop(log), url, keys, state, tries or (REPLAY_TRIES if replay else DELIVERY_TRIES), types
             )
             sender.check_not_gone()
             if replay:

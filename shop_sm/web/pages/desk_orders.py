@@ -37,7 +37,7 @@ from .search import collect
 from .storefront import confirm, next_path, order_path, own_order, refund_words, show_order
 from .wording import counted, explain, money
 
-ORDERS_A_PAGE = 50
+DESK_ORDERS_A_PAGE = 50
 NO_RETURN = "Enter how many items were returned. Nothing was saved."
 TOO_MANY = "More items were returned than were shipped. Nothing was saved."
 
@@ -57,7 +57,7 @@ async def list_orders(view: View) -> Response:
         page = await view.ask(query, answers.OrdersPage)
         return [order for order in page.orders if not first or order.order != text], page.next_cursor
 
-    orders, more = await collect(fetch, cursor, ORDERS_A_PAGE)
+    orders, more = await collect(fetch, cursor, DESK_ORDERS_A_PAGE)
     orders = orders if cursor else first + orders
     return await view.page("desk_orders.html", orders=orders, more=view.next_page("cursor", more.hex()))
 

@@ -33,7 +33,7 @@ MARKED_EACH = 200
 """The settled position is saved after this many events, which bounds the work repeated after a restart."""
 MARKED_AFTER_S = 1.0
 """The settled position is also saved after this long without events."""
-KEEP_ALIVE_S = 15.0
+STREAM_KEEP_ALIVE_S = 15.0
 THE_REST = "~rest"
 """The refund reference for the remainder of an order. It cannot clash: other references never start with ``~``."""
 SETTLED_AT_ONCE = 16
@@ -163,7 +163,7 @@ class Feed:
         return page
 
     async def events(self, after: int) -> AsyncGenerator[EventAnswer | None, None]:
-        """Yield the events after ``after`` indefinitely. Yield None after ``KEEP_ALIVE_S`` without one."""
+        """Yield the events after ``after`` indefinitely. Yield None after ``STREAM_KEEP_ALIVE_S`` without one."""
         while True:
             news, events = self._news, []
             with suppress(Unavailable, Overloaded):  # the stream outlasts a failover
@@ -172,7 +172,7 @@ class Feed:
                 yield event
                 after = event.number
             if len(events) < PAGE:
-                with anyio.move_on_after(KEEP_ALIVE_S):
+                with anyio.move_on_after(STREAM_KEEP_ALIVE_S):
                     await news.wait()
                 if not news.is_set():
                     yield None

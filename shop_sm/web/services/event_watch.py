@@ -14,8 +14,8 @@ from replog import Client
 from replog.errors import ReplogError
 from shop_sm.model import keys
 
-POLL_INTERVAL_S = 0.25
-PAUSE_S = 0.02
+EVENT_POLL_INTERVAL_S = 0.25
+WAKEUP_PAUSE_S = 0.02
 """The least time between two wake-ups, so that a busy shop's events are read in pages."""
 
 WaitForEvents = Callable[[], Awaitable[None]]
@@ -24,7 +24,7 @@ WaitForEvents = Callable[[], Awaitable[None]]
 
 async def poll() -> None:
     """Sleep for the polling interval of the shop's change feed. This is the fallback if the feed cannot be watched."""
-    await anyio.sleep(POLL_INTERVAL_S)
+    await anyio.sleep(EVENT_POLL_INTERVAL_S)
 
 
 def watch_events(log: Client) -> WaitForEvents:
@@ -35,7 +35,7 @@ def watch_events(log: Client) -> WaitForEvents:
     watch = log.watch(keys.MOMENT)
 
     async def wait() -> None:
-        await anyio.sleep(PAUSE_S)
+        await anyio.sleep(WAKEUP_PAUSE_S)
         try:
             await anext(watch)
         except ReplogError:  # there is no leader, or it serves no watch; the next step tries again

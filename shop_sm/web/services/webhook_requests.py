@@ -21,7 +21,7 @@ from replog.errors import ConfigError
 from shop_sm.answers import EventAnswer
 from shop_sm.order_status import Status
 
-TIMEOUT_S = 20.0
+RESPONSE_TIMEOUT_S = 20.0
 KEY_PREFIX = "whsec_"
 KEY_BYTES_MIN = 16
 EVENT_TYPES = (
@@ -130,7 +130,7 @@ def post(url: str, body: bytes, headers: dict[str, str]) -> Failure | None:
     """POST a webhook. Return None if the receiver responds with a 2xx status."""
     try:
         request = urllib.request.Request(url, body, headers, method="POST")
-        with OPENER.open(request, timeout=TIMEOUT_S):
+        with OPENER.open(request, timeout=RESPONSE_TIMEOUT_S):
             return None
     except urllib.error.HTTPError as error:
         with error:

@@ -37,11 +37,11 @@ from .retrying_client import WITHIN_S, RetryingShop
 from .webhook_requests import Failure, post, signed_headers, webhook_of
 
 LOGGER = logging.getLogger(__name__)
-PAGE = 100
+EVENTS_A_PAGE = 100
 FIRST_DELAY_S = 0.5
 DELAY_S_MAX = 6 * 3_600.0
 RETRY_AFTER_S_MAX = 24 * 3_600.0
-TRIES = 28
+DELIVERY_TRIES = 28
 """The default number of attempts per event. Their delays add up to 75 hours, plus jitter."""
 DONE = re.compile(r"([0-9]{1,16})(?: ([0-9a-f]{16}))?")
 """The state file's format: the last event's number and, optionally, its fingerprint (``fingerprint_of``)."""
@@ -64,7 +64,7 @@ def fingerprint_of(event: EventAnswer) -> str:
 def retry_delay_s(failures: int, failure: Failure) -> float:
     """Return the delay before the next attempt: exponential backoff or ``Retry-After``, plus up to 10% of jitter."""
     backoff_s = min(FIRST_DELAY_S * 2.0 ** min(failures - 1, 32), DELAY_S_MAX)
-    return max(backoff_s, min(failure.retry_after_s, RETRY_AFTER_S_MAX)) * random.uniform(1.0, 1.1)
+    return max(backoff_s, min(failure.retry_after_s, RETRY_AFTER_S_MAX)) * random.Random().uniform(1.0, 1.1)
 
 
 @attrs.define
@@ -82,7 +82,7 @@ class WebhookSender:
     url: str
     keys: Sequence[bytes]
     state: Path
-    tries: int = TRIES
+    tries: int = DELIVERY_TRIES
     types: Sequence[str] = ("*",)
     send: Callable[[str, bytes, dict[str, str]], Failure | None] = post
 
@@ -135,7 +135,7 @@ class WebhookSender:
             try:
                 await self.shop.run(OpenFeed(), within_s=WITHIN_S)
                 while True:
-                    if await self.deliver_some() < PAGE:
+                    if await self.deliver_some() < EVENTS_A_PAGE:
                         await wait_for_events()
             except (ConfigError, ClusterReplaced, EndpointGone):
                 raise
@@ -145,7 +145,7 @@ class WebhookSender:
     async def deliver_some(self) -> int:
         """Deliver the next page of events and return their count. Raises ``ConfigError`` if the shop was replaced."""
         after, fingerprint = self.done_through()
-        page = await self.shop.ask(EventsQuery(max(after - 1, 0), PAGE + 1), within_s=WITHIN_S)
+        page = await self.shop.ask(EventsQuery(max(after - 1, 0), EVENTS_A_PAGE + 1), within_s=WITHIN_S)
         assert isinstance(page, EventsPage), page
         self._check_same(after, fingerprint, page)
         if not self._text():
@@ -155,7 +155,7 @@ class WebhookSender:
             LOGGER.warning("%s, so they cannot be delivered", problem)
             await self._record({"problem": problem, "event": None})
             self._save_position(page.first - 1)
-        events = [event for event in page.events if event.number > after][:PAGE]
+        events = [event for event in page.events if event.number > after][:EVENTS_A_PAGE]
         for event in events:
             if self._is_wanted(event) and (failure := await self._deliver(event)):
                 await self._record({"problem": failure.problem, "event": msgspec.to_builtins(webhook_of(event))})
@@ -251,7 +251,7 @@ class WebhookSender:
     async def events_between(self, first: int, last: int | None) -> AsyncGenerator[EventAnswer, None]:
         """Yield the events from ``first`` to ``last``, or to the newest. Raises ``ConfigError`` if some are missing."""
         while last is None or first <= last:
-            page = await self.shop.ask(EventsQuery(first - 1, PAGE), within_s=WITHIN_S)
+            page = await self.shop.ask(EventsQuery(first - 1, EVENTS_A_PAGE), within_s=WITHIN_S)
             assert isinstance(page, EventsPage), page
             last = page.next_event - 1 if last is None else last
             if not page.first <= first <= last < page.next_event:

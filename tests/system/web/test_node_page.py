@@ -73,7 +73,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
         complaints, visitor.complaints = visitor.complaints, []
         cluster.kill(leader)
         page.locator("body.degraded").wait_for()
-        assert "one more failure stops writes" in page.locator("h1").inner_text()
+        page.locator("h1", has_text="one more failure stops writes").wait_for()  # after the election
         assert page.locator("tr.is-down .name").inner_text() == leader
         assert leader in page.locator("#steps").inner_text()
         shot(page, "degraded")

@@ -38,7 +38,7 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
 
 
 async def test_an_idle_feed_waits_for_the_watch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_watch, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(event_watch, "EVENT_POLL_INTERVAL_S", 3_600.0)
     ledger, wakeups = tmp_path / "ledger", 0
     async with stage(tmp_path, count=1, machine=lambda _number: Shop()) as cluster, connect(cluster.endpoints) as log:
         shop, wait = ShopClient(log), event_watch.watch_events(log)

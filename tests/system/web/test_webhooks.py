@@ -84,7 +84,7 @@ async def test_a_failing_event_is_retried_for_days_and_can_be_replayed(
 async def test_a_range_is_replayed(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, numbers: list[int] | None
 ) -> None:
-    monkeypatch.setattr("shop_sm.web.services.webhook_sender.PAGE", 3)
+    monkeypatch.setattr("shop_sm.web.services.webhook_sender.EVENTS_A_PAGE", 3)
     sender, span = sender_with_events(town, tmp_path, endpoint := Endpoint(), 5), parse_replay(text)
     assert span is not None
     if numbers is None:

@@ -356,6 +356,7 @@ class ImportOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
         utc_offset_min: The order's time zone, which decides its accounting day.
         status: The order's status. A credit note, whose total is negative, must be ``DELIVERED``.
         refunded_minor: Partial refunds that were made before the import.
+        is_delivery_assumed: The order counts as delivered, but can be shipped or cancelled like a paid one.
     """
 
     order: str
@@ -370,6 +371,7 @@ class ImportOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
     discount_minor: int = 0
     refunded_minor: int = 0
     ship_to: str = ""
+    is_delivery_assumed: bool = False
 
     @property
     def total_minor(self) -> int:

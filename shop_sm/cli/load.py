@@ -47,6 +47,7 @@ def load(
     *,
     name: str = "",
     outstanding: Annotated[WholeNumber, Parameter(help="The number of orders in flight.")] = OUTSTANDING,
+    history: bool = True,
     mark_delivered: bool = False,
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
@@ -64,8 +65,10 @@ def load(
     Args:
         file: A CDNOW master or sample file. Defaults to the bundled sample.
         name: The prefix of the order IDs. Defaults to the file name. A different prefix creates new orders.
-        mark_delivered: Version 1 of the shop loads orders as paid, with a product for each price. Mark such orders as
-            delivered, which sends events, and withdraw those products.
+        history: Record the orders as delivered. With --no-history, and in version 1 of the shop, each order is placed
+            and paid, and each price becomes a product.
+        mark_delivered: Mark orders that were loaded as paid as delivered, which sends events, and withdraw their
+            products.
     """
     if not 0 < outstanding <= OUTSTANDING_MAX:
         raise ConfigError(f"--outstanding must be 1 to {OUTSTANDING_MAX}, not {outstanding}")
@@ -80,7 +83,7 @@ def load(
                 imported,
                 outstanding=outstanding,
                 watch=lambda progress: bar.reach("orders", progress.done),
-                as_history=True,
+                as_history=history,
             )
             progress = await loader.load()
             if mark_delivered and not progress.differences.count:

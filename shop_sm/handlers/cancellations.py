@@ -34,7 +34,7 @@ from . import orders
 
 NOT_SHIPPED = (Status.PLACED, Status.PAID)
 SHIPPED_OR_DELIVERED = (Status.SHIPPED, Status.DELIVERED)
-IMPORTED = InvalidField("order", "was imported with a fixed total, so it can only be cancelled or refunded as a whole")
+IMPORTED = InvalidField("order", "was imported with fixed amounts, so it cannot be reduced; import a credit note")
 
 
 def cancel_lines(state: State, command: CancelLines | ReturnLines, context: CommandContext) -> SingleResult:
@@ -45,7 +45,7 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
     order = orders.find_order(state, command.order)
     if order is None:
         return UnknownOrder(short(command.order))
-    if isinstance(order, ImportedOrder):
+    if isinstance(order, ImportedOrder) and not has_plain_prices(order):
         return IMPORTED
     units = units_to_cancel(order, command.lines)
     if not isinstance(units, list):
@@ -55,7 +55,7 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
             is_again = done.units == units and not is_other_kind(command, order, done)
             return cancelled(command, done) if is_again else CancellationDiffers(command.order, done.reference)
     is_return = isinstance(command, ReturnLines)
-    if order.status not in (SHIPPED_OR_DELIVERED if is_return else NOT_SHIPPED):
+    if order.status not in (SHIPPED_OR_DELIVERED if is_return else NOT_SHIPPED) and not orders.may_be_unshipped(order):
         return TransitionRefused(command.order, order.status, Action.TAKE_BACK if is_return else Action.CANCEL)
     if isinstance(command, ReturnLines) and command.units not in (-1, order.units):
         return UnitsDiffer(command.order, command.units, order.units)
@@ -67,6 +67,13 @@ def cancel_lines(state: State, command: CancelLines | ReturnLines, context: Comm
     if not (any(left) or is_return):
         return InvalidField("lines", "leave nothing of the order; cancel the whole of it")
     return reduce_order(state, command, order, units, left, context)
+
+
+def has_plain_prices(order: ImportedOrder) -> bool:
+    """Return whether each SKU has one price, which no credit line and no amount of the whole order changes."""
+    skus = {line.sku: None for line in order.lines if line.quantity >= 0 and line.price_minor >= 0}
+    has_amounts = order.tax_minor or order.discount_minor or order.refunded_minor or order.shipping_minor < 0
+    return len(skus) == len(order.lines) and not has_amounts
 
 
 def refund_shipping(state: State, command: RefundShipping, context: CommandContext) -> SingleResult:
@@ -96,9 +103,9 @@ def is_other_kind(command: CancelLines | ReturnLines, order: Order, done: Cancel
     Both have the same reference. If their kinds differ, a customer and a merchant picked that reference independently,
     and ``command`` is not a retry. ``done`` is a cancellation if it predates shipping and a return if it follows it. An
     entry from the very millisecond of shipping counts as the same kind as ``command``. Older commands, which do not set
-    ``tells_kinds``, always give False.
+    ``tells_kinds``, always give False. So do imported orders, whose time of shipping is not known.
     """
-    if not command.tells_kinds:
+    if not command.tells_kinds or isinstance(order, ImportedOrder):
         return False
     if isinstance(command, ReturnLines):
         return not order.shipped_ms or done.at_ms < order.shipped_ms
@@ -137,7 +144,8 @@ def reduce_order(
     value_minor = order.total_minor - total_minor
     is_paid = order.status is not Status.PLACED
     gone = [(line.sku, count) for line, count in zip(order.lines, units, strict=True) if count]
-    orders.move_goods(state, gone, HOLDING[order.status], Holding.NOWHERE)
+    if not isinstance(order, ImportedOrder):
+        orders.move_goods(state, gone, HOLDING[order.status], Holding.NOWHERE)
     day = orders.day_of(state, order)
     if is_paid:
         day.sold_units -= sum(units)

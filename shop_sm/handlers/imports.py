@@ -13,6 +13,7 @@ from shop_sm.commands import ImportOrder, ImportProduct, WithdrawProduct
 from shop_sm.limits import DAY_MINOR_MAX, DAY_ORDERS_MAX, PAY_WITHIN_MS_MAX, RECEIVED_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
+from shop_sm.model.pricing import ordered_minor
 from shop_sm.model.records import Customer, ExplainedAdjustment, ImportedOrder, Line, Order, Product
 from shop_sm.model.validation import check_imported_order, check_imported_product
 from shop_sm.order_status import HOLDING, Status
@@ -122,13 +123,14 @@ def new_order(command: ImportOrder, context: CommandContext) -> ImportedOrder:
         refunded_minor=command.refunded_minor,
         utc_offset_min=command.utc_offset_min,
         imported_status=command.status,
+        is_delivery_assumed=command.is_delivery_assumed and command.total_minor >= 0,
     )
 
 
 def content_of(order: Order) -> tuple[object, ...]:
     """Return what identifies a repeated import. Later steps of the order's life cycle do not change it."""
     status = order.imported_status if isinstance(order, ImportedOrder) else None
-    return order.customer, order.lines, order.total_minor, order.placed_ms, order.booked_day, status
+    return order.customer, order.lines, ordered_minor(order), order.placed_ms, order.booked_day, status
 
 
 def ensure_customer(state: State, customer: str, context: CommandContext) -> None:

@@ -291,13 +291,19 @@ def advance_order(
     order = find_order(state, order_id)
     if order is None:
         return UnknownOrder(short(order_id))
-    status = TRANSITIONS.get((order.status, action))
+    status = TRANSITIONS.get((Status.PAID if may_be_unshipped(order) else order.status, action))
     if status is None:
         return TransitionRefused(order_id, order.status, action)
     if units not in (-1, order.units):
         return UnitsDiffer(order_id, units, order.units)
     move(state, order_id, order, status, context)
     return OrderAdvanced(order_id, status, context.now_ms)
+
+
+def may_be_unshipped(order: Order) -> bool:
+    """Return whether an order is delivered only by the assumption of its import."""
+    is_assumed = isinstance(order, records.ImportedOrder) and order.is_delivery_assumed
+    return is_assumed and order.status is Status.DELIVERED and not order.delivered_ms
 
 
 def move(state: State, order_id: str, order: Order, status: Status, context: CommandContext) -> None:

@@ -77,7 +77,7 @@ def total_of(order: Order) -> int:
     """Recompute the order's total from its lines, for comparison with the stored total."""
     if isinstance(order, ImportedOrder):
         charges_minor = order.shipping_minor + order.tax_minor - order.discount_minor - order.refunded_minor
-        return sum(line.quantity * line.price_minor for line in order.lines) + charges_minor
+        return price_of(order.lines, units_left(order), 0, 0) + charges_minor
     if isinstance(order, ChargedOrder):
         return price_of(order.lines, units_left(order), order.tax_ppm, order.shipping_minor)
     return sum(line.quantity * line.price_minor for line in order.lines)

@@ -156,6 +156,7 @@ class ImportedOrder(TriedOrder, array_like=True, gc=False, tag=6):
     refunded_minor: int = 0
     utc_offset_min: int = 0
     imported_status: Status = Status.DELIVERED
+    is_delivery_assumed: bool = False
 
 
 class Login(msgspec.Struct, array_like=True, gc=False, tag=1):

@@ -54,6 +54,7 @@ FORMAT = Format(
     dict(zip(FIELDS, ("customer_id|customer", "date", "number_of_cds|quantity", "dollar_value|total"), strict=True)),
     required=FIELDS,
     positions={4: FIELDS, 5: (FIELDS[0], "number_in_sample", *FIELDS[1:])},
+    foreign=dict.fromkeys(("order", "sku", "currency"), "the file is not in CDNOW's format; use `shop order import`"),
 )
 CUSTOMER_DIGITS_MAX = 8
 UNITS_MAX = 99_999
@@ -114,6 +115,8 @@ def read_purchases(path: Path, reader: Reader | None = None) -> list[Purchase]:
     reader = reader or Reader(Options())
     with open_table(path, [FORMAT], {}, reader.findings) as table:
         rows = list(table.rows)
+    if table.ignored not in ([], ["number_in_sample"]):
+        reader.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")
     for _, row in rows:
         reader.notation.observe_date(row["date"])
         reader.notation.observe_number(row["dollar_value"])
@@ -205,8 +208,8 @@ class Import:
     def history(self, purchase: Purchase) -> ImportOrder:
         """Return the command that records a purchase as delivered, without products or stock. Needs version 2."""
         lines = [ImportedLine(self.sku(price), quantity, price, "CD") for price, quantity in split_price(purchase)]
-        customer = customer_id(purchase.customer)
-        return ImportOrder(self.order_id(purchase.line), customer, lines, CURRENCY, purchase.day * DAY_MS)
+        order_id, customer = self.order_id(purchase.line), customer_id(purchase.customer)
+        return ImportOrder(order_id, customer, lines, CURRENCY, purchase.day * DAY_MS, is_delivery_assumed=True)
 
     def difference(self, purchase: Purchase | None, order: OrderAnswer) -> str:
         """Say how a line differs from the order with its ID, whatever the order's status. Empty if it does not."""

@@ -140,7 +140,7 @@ class OrderImport:
 def differences(one: FileOrder, known: OrderAnswer) -> Iterator[tuple[int, str]]:
     """Yield (line number, message) for each difference between a file's order and the shop's order with its ID.
 
-    Names and addresses are not compared. A status that has changed in the shop since the import is no difference.
+    Names and addresses are not compared. A change of status or a return since the import is no difference.
     """
     ours, theirs = one.order, as_imported(known)
     if ours == theirs:
@@ -162,6 +162,8 @@ def differences(one: FileOrder, known: OrderAnswer) -> Iterator[tuple[int, str]]
         if in_file != in_shop:
             yield first, f"{field} is {in_file} in the file, but {in_shop} in the shop"
     file_goods, shop_goods = goods_of(ours), goods_of(theirs)
+    if file_goods == goods_of(known):
+        return
     lines = {line.sku: number for line, number in reversed(list(zip(ours.lines, one.lines, strict=True)))}
     changed = [sku for sku in file_goods | shop_goods if file_goods.get(sku) != shop_goods.get(sku)]
     for sku in changed:
@@ -169,7 +171,7 @@ def differences(one: FileOrder, known: OrderAnswer) -> Iterator[tuple[int, str]]
         yield lines.get(sku, first), f"{sku} is {in_file} in the file, but {in_shop} in the shop"
 
 
-def goods_of(order: ImportOrder) -> dict[str, dict[int, int]]:
+def goods_of(order: ImportOrder | OrderAnswer) -> dict[str, dict[int, int]]:
     """Return the quantity by SKU and price."""
     goods: dict[str, dict[int, int]] = {}
     for line in order.lines:

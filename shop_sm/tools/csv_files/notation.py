@@ -45,7 +45,7 @@ DATES = [
     for date in (
         r"(?P<year>\d{4})[-/.](?P<month>\d{1,2})[-/.](?P<day>\d{1,2})",
         r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
-        r"(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4}|\d\d)",
+        r"(?P<first>\d{1,2})\. ?(?P<other>\d{1,2})\. ?(?P<year>\d{4}|\d\d)",
         r"(?P<first>\d{1,2})/(?P<other>\d{1,2})/(?P<year>\d{4}|\d\d)",
         r"(?P<first>\d{1,2})-(?P<other>\d{1,2})-(?P<year>\d{4})",
         r"(?P<day>\d{1,2})\.?[ -](?P<month>[a-z]{3,9})\.?[ -](?P<year>\d{4}|\d\d)",
@@ -84,7 +84,7 @@ class Notation:
             self._marks.update(readings)
 
     def observe_date(self, cell: str) -> None:
-        if "/" in cell or "-" in cell[:3]:
+        if not cell[:3].isdigit():
             readings = _date(cell)
             if len(readings) == 1:
                 self._orders.update(readings)
@@ -102,7 +102,8 @@ class Notation:
         readings, unit = _number(cell)
         if unit and currency not in SYMBOLS.get(unit, unit).split():
             raise ValueError(f"{field} {cell!r} is not an amount of {currency}; pass the file's --currency")
-        if DECIMALS[currency] == 3 and "." in readings and "," not in (self._given_mark, *self._marks):
+        is_usual = DECIMALS[currency] == 3 or (DECIMALS[currency] == 0 and "," in cell)  # 1.200 KWD, 1,200 JPY
+        if is_usual and "." in readings and "," not in (self._given_mark, *self._marks):
             readings = {".": readings["."]}
         return round(self._choose_number(field, cell, readings).scaleb(DECIMALS[currency]), 6)
 
@@ -133,6 +134,8 @@ class Notation:
         orders = [self._given_order] if self._given_order else list(self._orders - {""})
         if len(orders) > 1:
             raise FileError(f"date {cell!r} is in a file that has both day-first and month-first dates")
+        if not orders and "." in cell[:3]:
+            orders = ["dmy"]
         if not orders:
             raise FileError(f"date {cell!r} may be day first or month first; pass --date-order dmy or --date-order mdy")
         if orders[0] not in readings:

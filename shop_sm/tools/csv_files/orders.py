@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -41,6 +42,7 @@ ORDER_TABLE = Format(
         **{field: field for field in (*CHARGES, "ship_to")},
     },
     required=("order", "date", "sku", "quantity", "price|total"),
+    foreign=dict.fromkeys(("Handle+Title", "Regular price+Type"), "the file has products; use `shop product import`"),
 )
 SHOPIFY_ORDERS = Format(
     "Shopify orders",
@@ -134,6 +136,9 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> Fi
     if not (name and head["date"]):
         raise ValueError(f"{'date' if name else 'order'} is empty; if this is a row of totals or units, delete it")
     currency, moment = reader.currency(head), reader.notation.moment(head["date"])
+    if moment.at_ms > time.time() * 1000 + DAY_MS:
+        reader.note("the date is in the future")
+    check_repeats(name, rows, reader)
     shipping, tax, discount, refunded = (reader.money(head, one, currency) if head.get(one) else 0 for one in CHARGES)
     merged: dict[tuple[str, int], tuple[int, ImportedLine]] = {}
     for reader.line, row in rows:
@@ -144,9 +149,12 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> Fi
                 merged[line.sku, line.price_minor] = number, added
     reader.line = first_line
     address = [unescaped(head[field]) for field in ("ship_to", *ADDRESS) if head.get(field)]
+    customer = read_id("customer", head.get("customer", ""))
+    if customer_id(customer).lower() not in ("", customer.lower()):
+        reader.note("the customer is not a valid ID, so one is derived from it")
     order = ImportOrder(
         name,
-        customer_id(read_id("customer", head.get("customer", ""))),
+        customer_id(customer),
         [line for _, line in merged.values()],
         currency,
         moment.at_ms,
@@ -166,6 +174,21 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> Fi
     if refusal is not None:
         raise ValueError(f"order {name[:80]}: {refusal}")
     return FileOrder(order, [number for number, _ in merged.values()])
+
+
+def check_repeats(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> None:
+    """Refuse an order that overlapping exports contain twice. Other equal rows are a product that was scanned twice."""
+    half, seen = len(rows) // 2, set()
+    is_apart = half and rows[half][0] > rows[half - 1][0] + 1
+    is_copy = is_apart and [row for _, row in rows[:half]] == [row for _, row in rows[half:]]
+    for reader.line, row in rows if half else ():
+        cells = tuple(row.values())
+        if cells in seen:
+            if (is_copy and reader.line >= rows[half][0]) or row.get("payment"):
+                raise ValueError(f"order {name} is in the file twice, first on line {rows[0][0]}; delete one copy")
+            reader.note("repeats an earlier row of its order, and the quantities are added up")
+        seen.add(cells)
+    reader.line = rows[0][0]
 
 
 def order_cells(rows: Sequence[tuple[int, Row]], reader: Reader) -> Row:

@@ -38,6 +38,10 @@ PRODUCT_TABLE = Format(
         "picture_url": "picture_url",
     },
     required=("sku", "name", "price"),
+    foreign=dict.fromkeys(
+        ("order+date", "Order ID+Order Date", "InvoiceNo", "Lineitem quantity"),
+        "the file has orders; use `shop order import`, or name the columns of its products with --column",
+    ),
 )
 SHOPIFY_PRODUCTS = Format(
     "Shopify products",

@@ -41,12 +41,14 @@ class Format:
         columns: The headers of each field, separated by ``|``, best first. Case, spaces and punctuation do not matter.
         required: The fields that identify the format. ``a|b`` requires one of the two.
         positions: The fields of a file without a header, by its number of columns.
+        foreign: The advice for a file of another kind, by the headers that such a file has, separated by ``+``.
     """
 
     name: str
     columns: Mapping[str, str]
     required: Sequence[str]
     positions: Mapping[int, Sequence[str]] = attrs.Factory(dict)
+    foreign: Mapping[str, str] = attrs.Factory(dict)
 
     def locate(self, header: Sequence[str], mapping: Mapping[str, str]) -> dict[str, int]:
         """Return the column of each field that ``header`` has. ``mapping`` overrides the format's headers."""
@@ -105,21 +107,32 @@ def _table(lines: Iterator[str], formats: Sequence[Format], mapping: Mapping[str
         if separator == " " and not format_.positions:
             continue
         found, first = format_.locate(header, mapping), at + 1
-        if len(header) in format_.positions and sum(map(bool, map(NUMBER_LIKE.fullmatch, header))) >= 3:
-            above = [cells for _, one, cells in splits[: at * len(SEPARATORS)] if one == separator]
-            if any(len(cells) == len(header) for cells in above):
+        above = [cells for _, one, cells in splits[: at * len(SEPARATORS)] if one == separator]
+        if len(header) in format_.positions and _numbers(header) >= 3 and header[0][:1].isdigit():
+            if any(len(cells) == len(header) if separator == " " else len(cells) >= len(header) for cells in above):
                 break  # a header with unknown names, whose columns may be in another order
             header, first = list(format_.positions[len(header)]), at
             found = format_.locate(header, {})
         if not format_.missing(found):
-            _check_header(header, found, mapping)
-            for number, line in enumerate(head[:at], 1):
-                if line.strip(SEPARATORS + '"\r\n') and not line.lstrip('"').startswith("sep="):
-                    findings.note("skipped as a title above the table", number)
+            _check_header(header, format_, found, mapping)
+            _skip_titles(above, len(header), findings)
             rows = _rows(_cells(itertools.chain(head[first:], lines), separator, first), header, found, findings)
             ignored = [cell for index, cell in enumerate(header) if cell and index not in found.values()]
             return Table(format_, {field: header[index] for field, index in found.items()}, ignored, rows)
     raise _unknown_format([cells for _, separator, cells in splits if separator != " "], formats[-1], mapping)
+
+
+def _numbers(cells: Sequence[str]) -> int:
+    return sum(map(bool, map(NUMBER_LIKE.fullmatch, cells)))
+
+
+def _skip_titles(above: Sequence[list[str]], width: int, findings: Findings) -> None:
+    """Report the lines above a table. A damaged first row, or one that was sorted above the header, is no title."""
+    for number, cells in enumerate(above, 1):
+        if _numbers(cells) >= 2 and len(cells) in (width, _numbers(cells)):
+            findings.errors.add(number, "looks like a row, but is above the table; correct it or move it")
+        elif cells and not cells[0].startswith("sep="):
+            findings.note("skipped as a title above the table", number)
 
 
 def _split(line: str, separator: str) -> list[str]:
@@ -132,8 +145,11 @@ def _split(line: str, separator: str) -> list[str]:
     return [cell.strip() for cell in cells]
 
 
-def _check_header(header: Sequence[str], found: Mapping[str, int], mapping: Mapping[str, str]) -> None:
+def _check_header(header: Sequence[str], format_: Format, found: Mapping[str, int], mapping: Mapping[str, str]) -> None:
     keys = [key_of(cell) for cell in header]
+    for names, advice in format_.foreign.items():
+        if not mapping and all(key_of(name) in keys for name in names.split("+")):
+            raise FileError(advice)
     for field, name in mapping.items():
         if name and field not in found:
             raise FileError(f"--column {field}={name} matches no column; the file has {_listed(header)}")
@@ -147,9 +163,12 @@ def _unknown_format(candidates: list[list[str]], format_: Format, mapping: Mappi
         return FileError("the file is empty, so it has no orders or products; check that it is complete")
     header = max(candidates, key=lambda cells: (len(format_.locate(cells, mapping)), len(cells)))
     if format_.positions:
-        return FileError(f"the file has no line with the columns {_listed(format_.columns)}; it has {_listed(header)}")
+        return FileError(
+            f"the file has no line with the columns {_listed(format_.columns)}; it has {_listed(header)}. "
+            "For other tables, use `shop order import`"
+        )
     found = format_.locate(header, mapping)
-    _check_header(header, found, mapping)
+    _check_header(header, format_, found, mapping)
     missing = format_.missing(found)
     options = " ".join(f"--column {fields.partition('|')[0]}=HEADER" for fields in missing)
     names = ", ".join(missing).replace("|", " or ")

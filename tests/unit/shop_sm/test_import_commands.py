@@ -114,6 +114,10 @@ def test_an_order_file_saved_in_another_way_gives_the_same_orders(
         (SALES.replace("customer", "total"), "line 2: total '77.0' is not 3 x"),
         (SALES.replace("customer", "price"), "two columns"),
         (SALES.replace("sku", "Artikel"), "--column sku=HEADER"),
+        (SALES + "12,2026-02-23,,A,1,1\n" + SALES, "line 8: order 9 is in the file twice"),
+        (SHOPIFY_ORDERS + SHOPIFY_ORDERS.splitlines()[-2], "line 9: order #1 is in the file twice"),
+        ("8,2026-02-19,,ROPE,1,1\n" + SALES, "line 1: looks like a row"),
+        (SHOPIFY_PRODUCTS, "shop product import"),
         (b"PK\x03\x04\x14\x00", ".xlsx"),
         ("", "empty"),
     ],
@@ -254,3 +258,70 @@ def test_a_cdnow_file_is_the_same_for_load_and_import(run_import: Import, shop: 
     done = run_import("order", "007 20260101 3 10.00\n7 20260102 1 5.00\n")
     assert "007 and 7 both occur" in done.err
     assert shop("load", tmp_path / "file.csv", "--json").fields["resumed_at"] == 2
+
+
+def test_a_short_row_does_not_make_a_table_a_cdnow_file(run_import: Import) -> None:
+    done = run_import("order", "order,date,sku,quantity,price,status\n1,2026-01-01,A,1,5\n", "--json")
+    assert (done.fields["format"], done.fields["written"]) == ("CSV", 1)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [SHOPIFY_ORDERS, "order,date,sku,product name,quantity,price\n1,2026-01-01,A,Awl,1,5\n"],
+)
+def test_orders_are_not_imported_as_products(run_import: Import, log: MemoryLog, content: str) -> None:
+    assert "shop order import" in run_import("product", content).err
+    assert log.submitted == 0
+
+
+@pytest.mark.parametrize(
+    ("row", "text"),
+    [
+        ("9,2026-02-20 10:00,77.0,ROPE,3,1.50", "line 6: repeats an earlier row"),
+        ("12,2126-02-23,,A,1,1", "line 6: the date is in the future"),
+        ("12,2026-02-23,Ann Lee,A,1,1", "line 6: the customer is not a valid ID"),
+    ],
+)
+def test_a_doubtful_row_is_imported_with_a_note(run_import: Import, row: str, text: str) -> None:
+    done = run_import("order", SALES + row)
+    assert (done.code, text in done.err) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ("1 20260101 5.00\n2 20260102 1 5.00\n", "line 1: looks like a row"),
+        ("customer,date,quantity,total,currency\n1,20260101,1,5.00,EUR\n", "shop order import"),
+    ],
+)
+def test_a_load_drops_no_line_and_no_column(shop: Shop, tmp_path: Path, content: str, cause: str) -> None:
+    (tmp_path / "old.txt").write_text(content)
+    done = shop("load", tmp_path / "old.txt")
+    assert (done.code, cause in done.err) == (ExitCode.USAGE, True)
+
+
+@pytest.mark.parametrize("options", [(), ("--no-history",)])
+def test_loaded_orders_take_the_steps_of_paid_orders(
+    shop: Shop, log: MemoryLog, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    (tmp_path / "old.txt").write_text("1 20260101 3 6.00\n" * 3)
+    shop("load", tmp_path / "old.txt", *options)
+    assert log.shop.totals().product_count == len(options)
+    steps = [
+        "ship old-0000001", "deliver old-0000001", "return old-0000001 old-0000200=1 --reference r",
+        "refund old-0000001 --for r --amount 2.00", "cancel old-0000002", "refund old-0000002",
+    ]  # fmt: skip
+    assert [step for step in steps if shop("order", *step.split()).code] == []
+    log.shop.do(c.CancelLines("old-0000003", "c", [c.Wanted("old-0000200", 2)]))
+    assert shop("order", "cancel", "old-0000001").code == ExitCode.REFUSED
+    assert (log.shop.totals().currencies[0].revenue_minor, log.shop.violations()) == (600, [])
+    assert shop("load", tmp_path / "old.txt").code == 0
+
+
+def test_a_return_of_imported_goods_is_no_edit_of_the_file(run_import: Import, shop: Shop, log: MemoryLog) -> None:
+    run_import("order", SALES)
+    assert shop("order", "cancel", "9").code == shop("order", "ship", "9").code == ExitCode.REFUSED
+    assert [shop("order", "return", "9", "ROPE=1", "--reference", "r").code for _ in range(2)] == [0, 0]
+    assert (log.shop.totals().currencies[0].revenue_minor, log.shop.violations()) == (400, [])
+    for content in (SALES, shop("order", "export").out):
+        assert run_import("order", content, "--json").fields["unchanged"] == 3

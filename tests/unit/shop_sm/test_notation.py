@@ -81,6 +81,19 @@ def test_another_cell_or_an_option_decides_an_ambiguous_date() -> None:
         notation.moment("01/02/1970")
 
 
+def test_dates_with_dots_are_day_first_unless_the_user_or_the_file_says_otherwise() -> None:
+    notation = Notation()
+    assert (notation.moment("01.02.1970").day, Notation(date_order="mdy").moment("01.02.1970").day) == (31, 1)
+    notation.observe_date("01.13.1970")
+    assert notation.moment("01.02.1970").day == 1
+
+
+def test_a_comma_groups_the_digits_of_a_currency_without_decimals() -> None:
+    assert Notation().money("price", "1,200", "JPY") == 1_200
+    with pytest.raises(FileError, match="--decimal-mark"):
+        Notation().money("price", "1.200", "JPY")
+
+
 @given(st.text("='+-@ \t\"1.0E,a\uff1d"))
 @example('="1"')
 @example("1E+5")

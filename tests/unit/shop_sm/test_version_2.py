@@ -156,7 +156,11 @@ def test_an_imported_order_keeps_its_status_and_moves_no_stock(status: Status) -
         store.do(step)
     assert store.do(order) == r.OrderImported("#1")
     assert store.do(msgspec.structs.replace(order, tax_minor=1)) == r.OrderDiffers("#1")
-    assert isinstance(store.do(c.ReturnLines("#1", "back", [c.Wanted("tea", 1)])), r.InvalidField)
+    returned = store.do(c.ReturnLines("#1", "back", [c.Wanted("tea", 1)]))
+    assert isinstance(returned, r.LinesCancelled) == (status in (Status.SHIPPED, Status.DELIVERED))
+    assert store.do(order) == r.OrderImported("#1")
+    store.do(msgspec.structs.replace(order, order="#2", currency="CHF", tax_minor=1))
+    assert isinstance(store.do(c.ReturnLines("#2", "back", [c.Wanted("tea", 1)])), r.InvalidField)
     assert store.ask(q.StockQuery("tea")) == a.StockAnswer("tea", 1_000, 0, 0, 1_000)
     assert store.totals("EUR").orders == 1
 

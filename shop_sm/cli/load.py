@@ -114,7 +114,10 @@ def checked_name(name: str) -> str:
 
 
 def report(name: str, notes: list[str], progress: Progress, held: Tally, seconds: float, *, as_json: bool) -> int:
-    """Print what the shop holds of the file and how the load went, and return the exit code."""
+    """Print the result of ``shop load``, and return the exit code.
+
+    ``held`` has the totals of the file's orders, as read back from the shop after the load.
+    """
     sums, differences = held.currencies.get(CURRENCY, Sums()), progress.differences.texts()
     for text in notes:
         note(f"warning: {text}")

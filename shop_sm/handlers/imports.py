@@ -128,13 +128,20 @@ def new_order(command: ImportOrder, context: CommandContext) -> ImportedOrder:
 
 
 def content_of(order: Order) -> tuple[object, ...]:
-    """Return what identifies a repeated import. Later steps of the order's life cycle do not change it."""
+    """Return the order fields that are compared to tell a repeated import from a different order with the same ID.
+
+    Later steps of the order's life cycle do not change these fields.
+    """
     status = order.imported_status if isinstance(order, ImportedOrder) else None
     return order.customer, order.lines, ordered_minor(order), order.placed_ms, order.booked_day, status
 
 
 def ensure_customer(state: State, customer: str, context: CommandContext) -> None:
-    """Register a customer unless the ID exists. The name is not the bare ID, which stays free for signing up."""
+    """Register the customer of an imported order, unless that ID exists.
+
+    The customer is named ``Customer <ID>``. Names are unique, so using the bare ID as the name would stop a user from
+    signing up under it.
+    """
     key = keys.CUSTOMER + customer.encode()
     if state.get(key) is not None:
         return

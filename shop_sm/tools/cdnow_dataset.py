@@ -206,13 +206,19 @@ class Import:
         )
 
     def history(self, purchase: Purchase) -> ImportOrder:
-        """Return the command that records a purchase as delivered, without products or stock. Needs version 2."""
+        """Return the command that imports a purchase as a past, delivered order, without creating products or stock.
+
+        The command needs version 2 of the shop.
+        """
         lines = [ImportedLine(self.sku(price), quantity, price, "CD") for price, quantity in split_price(purchase)]
         order_id, customer = self.order_id(purchase.line), customer_id(purchase.customer)
         return ImportOrder(order_id, customer, lines, CURRENCY, purchase.day * DAY_MS, is_delivery_assumed=True)
 
     def difference(self, purchase: Purchase | None, order: OrderAnswer) -> str:
-        """Say how a line differs from the order with its ID, whatever the order's status. Empty if it does not."""
+        """Describe how a purchase in the file differs from the order that the shop stores under the same ID.
+
+        Return an empty string if they match. The order's status is not compared.
+        """
         units = sum(line.quantity for line in order.lines)
         stored = (order.customer, order.booked_day, units, sum(line.total_minor for line in order.lines))
         read = purchase and (customer_id(purchase.customer), purchase.day, purchase.units, purchase.cents)

@@ -43,7 +43,7 @@ class Sums:
 
 @attrs.define
 class Tally:
-    """Adds up orders."""
+    """Running totals of a set of orders: sums per currency, counts per status, and the distinct customers and days."""
 
     currencies: dict[str, Sums] = attrs.Factory(dict)
     statuses: Counter[Status] = attrs.Factory(Counter)
@@ -125,7 +125,7 @@ class OrderImport:
         await for_each(self.new_orders(), write_batch)
 
     async def read_back(self) -> Tally:
-        """Add up what the shop holds under the file's order IDs."""
+        """Read the orders with the file's IDs back from the shop, and return their totals."""
         tally = Tally()
 
         async def read_batch(item: tuple[int, list[FileOrder]]) -> None:
@@ -172,7 +172,7 @@ def differences(one: FileOrder, known: OrderAnswer) -> Iterator[tuple[int, str]]
 
 
 def goods_of(order: ImportOrder | OrderAnswer) -> dict[str, dict[int, int]]:
-    """Return the quantity by SKU and price."""
+    """Return an order's quantities as a nested mapping, ``{sku: {unit price: quantity}}``."""
     goods: dict[str, dict[int, int]] = {}
     for line in order.lines:
         goods.setdefault(line.sku, {})[line.price_minor] = line.quantity

@@ -118,7 +118,7 @@ class Notation:
                 f"{field} {cell!r} may be {readings['.']} or {readings[',']}; pass --decimal-mark . or --decimal-mark ,"
             )
         if marks[0] not in readings:
-            raise ValueError(f"{field} {cell!r} does not have the decimal mark {marks[0]!r}")
+            raise ValueError(f"{field} {cell!r} is not a valid number with the file's decimal mark, {marks[0]!r}")
         return readings[marks[0]]
 
     def moment(self, cell: str) -> Moment:
@@ -133,13 +133,13 @@ class Notation:
             raise ValueError(f"{shown}; write it like 2026-01-31")
         orders = [self._given_order] if self._given_order else list(self._orders - {""})
         if len(orders) > 1:
-            raise FileError(f"date {cell!r} is in a file that has both day-first and month-first dates")
+            raise FileError(f"date {cell!r} is ambiguous: the file has both day-first and month-first dates")
         if not orders and "." in cell[:3]:
             orders = ["dmy"]
         if not orders:
             raise FileError(f"date {cell!r} may be day first or month first; pass --date-order dmy or --date-order mdy")
         if orders[0] not in readings:
-            raise ValueError(f"date {cell!r} is not valid in the order {orders[0]}")
+            raise ValueError(f"date {cell!r} is not valid in the file's date format, {orders[0]}")
         return readings[orders[0]]
 
 
@@ -154,7 +154,11 @@ def _plain(cell: str) -> str:
 
 @functools.lru_cache(CACHED_CELLS_MAX)
 def _number(cell: str) -> tuple[dict[str, Decimal], str]:
-    """Return a cell's value for each decimal mark that fits it, or for ``""`` if it has none, and its unit."""
+    """Parse a CSV cell as a number, trying both ``.`` and ``,`` as the decimal mark.
+
+    Return the possible values by decimal mark, and any currency symbol or code in the cell. The key is ``""`` if both
+    marks give the same value.
+    """
     match = NUMBER.fullmatch(_plain(cell))
     signs = "".join(filter(None, match.group("a", "b", "c"))) if match else ""
     if match is None or signs not in ("", "+", "-", "()"):
@@ -174,7 +178,10 @@ def _number(cell: str) -> tuple[dict[str, Decimal], str]:
 
 @functools.lru_cache(CACHED_CELLS_MAX)
 def _date(cell: str) -> dict[str, Moment]:
-    """Return a cell's time for each date order that fits it, or for ``""`` if the order does not matter."""
+    """Parse a CSV cell as a date, trying both day first (``dmy``) and month first (``mdy``).
+
+    Return the valid results under these keys, or one result under ``""`` if the order does not matter.
+    """
     text = _plain(cell)
     match = next(filter(None, (pattern.fullmatch(text) for pattern in DATES)), None)
     if match is None:

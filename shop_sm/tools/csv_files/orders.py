@@ -117,7 +117,10 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
 
 
 def observed(rows: Iterator[tuple[int, Row]], reader: Reader, watch: Watch) -> Iterator[tuple[str, int, Row]]:
-    """Yield each row with its order ID, and learn the file's notation from it."""
+    """Yield (order ID, line number, row) for each CSV row, while detecting the file's decimal mark and date order.
+
+    ``watch`` is a progress callback.
+    """
     for count, (line, row) in enumerate(rows, 1):
         for field in NUMBERS:
             if field in row:
@@ -134,7 +137,9 @@ def observed(rows: Iterator[tuple[int, Row]], reader: Reader, watch: Watch) -> I
 def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> FileOrder:
     first_line, head = rows[0][0], order_cells(rows, reader)
     if not (name and head["date"]):
-        raise ValueError(f"{'date' if name else 'order'} is empty; if this is a row of totals or units, delete it")
+        raise ValueError(
+            f"{'date' if name else 'order'} is empty; fill in this cell, or delete the row if it is not an order"
+        )
     currency, moment = reader.currency(head), reader.notation.moment(head["date"])
     if moment.at_ms > time.time() * 1000 + DAY_MS:
         reader.note("the date is in the future")
@@ -192,25 +197,38 @@ def check_repeats(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) ->
 
 
 def order_cells(rows: Sequence[tuple[int, Row]], reader: Reader) -> Row:
-    """Return the cells that describe the whole order. Each row must repeat them or leave them empty."""
+    """Merge the CSV rows of one order, and return its order-level cells, such as the date and the customer.
+
+    Raises ``ValueError`` if two rows give different values for such a cell. An empty cell is no conflict.
+    """
     first_line, head = rows[0][0], dict(rows[0][1])
     for reader.line, row in rows[1:]:
         for field, cell in row.items():
             if cell and field not in OF_LINE and cell != head[field]:
                 if head[field] and value_of(field, cell, reader) != value_of(field, head[field], reader):
-                    raise ValueError(f"{field} is {cell!r}, but {head[field]!r} for this order on line {first_line}")
+                    raise ValueError(
+                        f"the rows of one order disagree: {field} is {cell!r}, but {head[field]!r} for this order "
+                        f"on line {first_line}"
+                    )
                 head[field] = head[field] or cell
     reader.line = first_line
     return head
 
 
 def value_of(field: str, cell: str, reader: Reader) -> object:
-    """Return what must be equal in all rows of an order. A till may stamp each row with its own time of day."""
+    """Normalise a CSV cell, so that it can be compared with the same field in the other rows of its order.
+
+    A date is reduced to its day, because a cash register may give each row its own time. Text ignores letter case.
+    """
     return reader.notation.moment(cell).day if field == "date" else read_id(field, cell).casefold()
 
 
 def read_lines(row: Row, currency: str, reader: Reader) -> list[ImportedLine]:
-    """Read a row as one line, or as two that are a cent apart if its total does not divide by its quantity."""
+    """Convert a CSV row to order lines. Raises ``ValueError`` if the row is invalid.
+
+    A row normally gives one line. If its total is not divisible by its quantity, it gives two lines whose unit prices
+    differ by one cent, so that the total stays exact.
+    """
     name = reader.name(row.get("product_name", ""))
     sku = reader.sku(row.get("sku", "")) or (name and derived_id(name))
     if not sku:
@@ -232,7 +250,10 @@ def read_lines(row: Row, currency: str, reader: Reader) -> list[ImportedLine]:
             raise ValueError(f"quantity is 0, but total is {row['total']!r}")
         return [ImportedLine(sku, 0, round(price or 0), name)]
     if quantity < 0 < total_minor:
-        raise ValueError("the quantity is negative, but the line's total is positive; a credit has a positive price")
+        raise ValueError(
+            "the quantity is negative, but the line's total is positive; write a refund with a negative quantity "
+            "and a positive unit price"
+        )
     sign = 1 if quantity > 0 else -1
     price_minor, rest = divmod(total_minor * sign, quantity * sign)
     lines = [ImportedLine(sku, quantity - rest * sign, price_minor, name)]
@@ -269,7 +290,7 @@ def from_shopify(order: ImportOrder, head: Row, reader: Reader) -> ImportOrder:
 
 
 def as_imported(order: OrderAnswer) -> ImportOrder:
-    """Describe any order of the shop as an import would. Cancelled and returned units are left out."""
+    """Convert a stored order to the ``ImportOrder`` that would recreate it, without cancelled or returned units."""
     left = order.lines_left if order.cancellations else [(line, line.quantity) for line in order.lines]
     has_own_time = (order.placed_ms + order.utc_offset_min * 60_000) // DAY_MS == order.booked_day
     return ImportOrder(

@@ -88,7 +88,10 @@ IS_WITHDRAWN = {
 
 @attrs.frozen
 class FileProduct:
-    """A product of a file. ``stock`` and ``is_withdrawn`` are None, and the picture is empty, if it does not say."""
+    """A product parsed from a CSV file. ``stock`` and ``is_withdrawn`` are None if the file does not give them.
+
+    A picture URL that the file does not give is empty.
+    """
 
     line: int
     product: PutProduct
@@ -125,7 +128,7 @@ def read_products(path: Path, options: Options) -> ProductFile:
             one = read_product(row, reader)
             first = products.setdefault(one.product.sku, one)
             if first is not one:
-                raise ValueError(f"sku {one.product.sku!r} is also on line {first.line}; each product needs its own")
+                raise ValueError(f"sku {one.product.sku!r} is also on line {first.line}; SKUs must be unique")
     reader.findings.check()
     return ProductFile(table.format.name, list(products.values()), reader.findings.notes())
 
@@ -133,7 +136,9 @@ def read_products(path: Path, options: Options) -> ProductFile:
 def read_product(row: Row, reader: Reader) -> FileProduct:
     sku, name, currency = reader.sku(row["sku"]), reader.name(row["name"]), reader.currency(row)
     if not (sku and name):
-        raise ValueError(f"{'name' if sku else 'sku'} is empty; if this is a row of totals or units, delete it")
+        raise ValueError(
+            f"{'name' if sku else 'sku'} is empty; fill in this cell, or delete the row if it is not a product"
+        )
     price_minor = reader.money(row, "price", currency)
     if not 0 <= price_minor <= PRICE_MINOR_MAX:
         raise ValueError(f"price {row['price']!r} must be 0 to {format_amount(PRICE_MINOR_MAX, currency)}")
@@ -164,7 +169,11 @@ def status_cell(*rows: Row) -> str:
 
 
 def from_shopify(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
-    """Convert a Shopify export. The first row of a handle describes the product; more rows add variants or pictures."""
+    """Convert the rows of a Shopify product export to the shop's own columns, with one row per variant.
+
+    Shopify groups a product's rows by the Handle column. The first row describes the product, and further rows add
+    variants or pictures.
+    """
     parents: dict[str, Row] = {}
     for _, row in rows:
         parent = parents.setdefault(row["handle"], dict(row))
@@ -178,7 +187,7 @@ def from_shopify(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
             if not (row["price"] or row["name"] or row.get("stock") or sku or values):
                 continue  # only a picture
             if not row["handle"]:
-                raise ValueError("the handle is empty; if this is a row of totals or units, delete it")
+                raise ValueError("the Handle cell is empty; fill it in, or delete the row if it is not a product")
             if not sku or sku in skus:
                 why = "an earlier variant has the same SKU" if sku else "no SKU"
                 reader.note(f"{why}, so one is derived from the handle and the options")
@@ -202,7 +211,7 @@ def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
             if "variable" in kind:
                 continue  # its variations are the products
             if not kind:
-                raise ValueError("the type is empty; if this is a row of totals or units, delete it")
+                raise ValueError("the Type cell is empty; fill it in, or delete the row if it is not a product")
             if "grouped" in kind or "external" in kind or not price:
                 reader.note("skipped, because it is a group, is sold elsewhere or has no price")
                 continue

@@ -35,7 +35,7 @@ NUMBER_LIKE = re.compile(r"[0-9][0-9.,/-]*")
 
 @attrs.frozen
 class Format:
-    """A kind of file.
+    """The column layout of one kind of CSV file, such as a Shopify order export.
 
     Attributes:
         columns: The headers of each field, separated by ``|``, best first. Case, spaces and punctuation do not matter.

@@ -207,8 +207,8 @@ def order_cells(rows: Sequence[tuple[int, Row]], reader: Reader) -> Row:
             if cell and field not in OF_LINE and cell != head[field]:
                 if head[field] and value_of(field, cell, reader) != value_of(field, head[field], reader):
                     raise ValueError(
-                        f"the rows of one order disagree: {field} is {cell!r}, but {head[field]!r} for this order "
-                        f"on line {first_line}"
+                        f"{field} is {cell!r}, but {head[field]!r} on line {first_line}; "
+                        "all rows of one order must have the same value"
                     )
                 head[field] = head[field] or cell
     reader.line = first_line

@@ -9,8 +9,8 @@ import cyclopts
 from replog.cli_kit import add_command, new_app, run
 
 from .errors import BenchError
-from .interpreter import reexec_with_chosen_python
 from .partial_results import treat_sigterm_as_interrupt
+from .python_build import reexec_with_chosen_python
 
 _LOAD = cyclopts.Group("Under load", sort_key=1)
 _FAULTS = cyclopts.Group("Faults and growth", sort_key=2)
@@ -24,23 +24,23 @@ COMMANDS = (
     (_LOAD, "reads", "reads:reads", "Measure linearizable, stale and mixed reads."),
     (_LOAD, "feed", "watch_and_timers:feed", "Measure watches and timers against their targets."),
     (_LOAD, "embedded", "embedded:embedded", "Compare an embedded stale read with one over loopback."),
-    (_LOAD, "services", "services:services", "Measure typed calls against bytes, and as tables grow."),
+    (_LOAD, "services", "typed_service_cost:services", "Measure typed calls against bytes, and as tables grow."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),
     (_LOAD, "handshakes", "handshakes:handshakes", "Measure a node's CPU and memory use for TLS handshakes."),
     (_FAULTS, "steady", "soak:steady", "Run a one-hour soak test that kills a node every minute."),
     (_FAULTS, "failover", "failover:failover", "Measure the outage when the leader fails."),
     (_FAULTS, "recovery", "recovery:recovery", "Measure how long a restarted replica takes to catch up."),
-    (_FAULTS, "members", "members:members", "Measure membership changes and node replacement."),
-    (_FAULTS, "deploy", "guarded_replies:deploy", "Measure the cost of guarded replies during a deploy."),
+    (_FAULTS, "members", "membership_change:members", "Measure membership changes and node replacement."),
+    (_FAULTS, "deploy", "rolling_deploy:deploy", "Measure the cost of guarded replies during a deploy."),
     (_FAULTS, "backup", "backup:backup", "Measure a backup under load, and the restore."),
     (_FAULTS, "scale", "scale:scale", "Measure puts as log, sessions, state and cluster grow."),
-    (_MICRO, "cost", "cost:cost", "Estimate the CPU cost per slot, client frame and command."),
-    (_MICRO, "calls", "calls:calls", "Count calls per slot, client frame and command."),
+    (_MICRO, "cost", "cpu_cost:cost", "Estimate the CPU cost per slot, client frame and command."),
+    (_MICRO, "calls", "call_counts:calls", "Count calls per slot, client frame and command."),
     (_MICRO, "storage", "storage:storage", "Measure log commits and state flushes on this disk."),
     (_MICRO, "codec", "codec:codec", "Time the encoding, decoding and applying of commands."),
     (_REPORT, "compare", "compare_systems:compare", "Compare replog with etcd, ZooKeeper and other systems."),
     (_REPORT, "against", "compare_versions:against", "Compare this version with another checkout of replog."),
-    (_REPORT, "hosting", "hosting:hosting", "Compare replog serve with embedded replicas and other Pythons."),
+    (_REPORT, "hosting", "server_vs_embedded:hosting", "Compare replog serve with embedding and other Pythons."),
     (_REPORT, "plot", "plot:plot", "Draw charts from the newest result files."),
     (_REPORT, "all", "run_all:everything", "Run the standard benchmarks, then draw the charts."),
 )  # fmt: skip

@@ -15,7 +15,7 @@ import trio
 
 from .child_process import started
 from .errors import ChildFailed
-from .load import call_probe
+from .load import python_call_counter
 
 _PERF = ("perf", "stat", "--field-separator=,", "--event=raw_syscalls:sys_enter")
 _PERF_S_MAX = 30.0
@@ -48,7 +48,7 @@ class Counts:
 
 def install_probe(folder: Path) -> None:
     """Make every Python process that has ``folder`` on its ``PYTHONPATH`` count its calls."""
-    shutil.copy(call_probe.__file__, folder / "sitecustomize.py")
+    shutil.copy(python_call_counter.__file__, folder / "sitecustomize.py")
 
 
 def can_count_system_calls() -> bool:

@@ -22,7 +22,7 @@ from .load.measurement import Measurement
 from .load.plan import LoadPlan
 from .load.workloads import state_machine_for
 from .replog_system import Replog, generator_args
-from .report.machine import git_commit
+from .report.system_info import git_commit
 from .systems import Cluster, Host, System
 
 _PACKAGE = "replog_bench_load"

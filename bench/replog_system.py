@@ -17,7 +17,7 @@ from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
 from .load.measurement import Measurement
 from .load.plan import WORKS, LoadPlan
-from .report.machine import git_commit
+from .report.system_info import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
 
 NO_TLS = replog.TlsOptions()

@@ -33,7 +33,7 @@ from .client import (
     UpgradeStatus,
 )
 from .client.arguments import LEFT, not_shared, timeout_checked
-from .client.follow import FollowedLog as AsyncFollowedLog
+from .client.log_subscription import FollowedLog as AsyncFollowedLog
 from .client.typed_calls import BlockingCalls
 from .client.watch import K_co, V_co, Watchable, WatchBatch
 from .client.watch import Watch as AsyncWatch

@@ -16,10 +16,10 @@ import msgspec
 from .apply.applier import Applier
 from .apply.executor import Outcome
 from .apply.outcomes import Replies, SessionOpened
-from .apply.submissions import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
+from .apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
 from .apply.versions import NEWEST_CLUSTER_VERSION
-from .client.call import Receipt
 from .client.core.reads import Answer
+from .client.pending_submits import Receipt
 from .client.typed_calls import BlockingCalls
 from .errors import CommandFailed, error_text
 from .paxos.ballot import Slot

@@ -57,7 +57,7 @@ from .commands import (
 )
 from .handlers import accounts, cancellations, catalogue, checkout, imports, orders
 from .handlers.expiry import expire_orders, set_timer
-from .handlers.first_release import apply_old_command
+from .handlers.first_release_commands import apply_old_command
 from .handlers.idempotency import run_once
 from .handlers.invariants import find_violations
 from .handlers.queries import answer

@@ -14,14 +14,14 @@ from bench.cluster_pool import Setup
 from bench.confidence_intervals import estimate_ratio, paired
 from bench.errors import BenchError
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
-from bench.interpreter import this_build
 from bench.load.measurement import Series
 from bench.load.plan import LoadPlan
 from bench.partial_results import INTERRUPTED, exit_code
-from bench.peers.catalogue import ALL_PEERS, select_systems
+from bench.peers.compared_systems import ALL_PEERS, select_systems
 from bench.peers.generators import PUTS_AND_READS
 from bench.peers.pysyncobj import PySyncObj
 from bench.progress import progress
+from bench.python_build import this_build
 from bench.replog_system import OURS, Replog
 from bench.report.ratios import RatioRow, print_background, print_ratios
 from bench.report.result_file import finite, result_file

@@ -7,7 +7,7 @@ import trio
 from bench.errors import BenchError
 from bench.load.plan import LoadPlan
 from bench.partial_results import exit_code
-from bench.peers.catalogue import select_systems
+from bench.peers.compared_systems import select_systems
 from bench.progress import progress
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts

@@ -10,16 +10,16 @@ import attrs
 from cyclopts import Parameter
 
 from bench.errors import ChildFailed
-from bench.peers.catalogue import ALL_PEERS
+from bench.peers.compared_systems import ALL_PEERS
 from bench.run_options import Names, RunOptions
 from replog.cli_kit import ExitCode, note
 
 from .codec import codec
 from .compare_systems import COMPARE_OPTIONS, compare
-from .cost import cost
+from .cpu_cost import cost
 from .failover import failover
 from .latency import latency
-from .members import members
+from .membership_change import members
 from .plot import plot
 from .reads import reads
 from .recovery import recovery

@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionOpened, SubmissionRefused
-from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.joining import load_authority_class
 from replog.net.dial import dial
 from replog.net.link import Link

@@ -15,7 +15,7 @@ import msgspec
 from bench.load.put_machine import PutMachine, encode_put
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
-from replog.apply.submissions import Commands, OpenSession, decode_submission
+from replog.apply.submission_format import Commands, OpenSession, decode_submission
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.messages import Accept
 from replog.paxos.values import Batch, decode_value, encode_value

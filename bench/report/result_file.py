@@ -14,11 +14,11 @@ from typing import Any
 import attrs
 
 from bench.errors import BenchError
-from bench.interpreter import this_build
 from bench.load.measurement import Series
+from bench.python_build import this_build
 from replog.cli_kit import note
 
-from .machine import describe_machine, describe_versions
+from .system_info import describe_machine, describe_versions
 
 SCHEMA = 1
 _FORM: dict[str, type] = {

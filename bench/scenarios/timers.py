@@ -18,7 +18,7 @@ from bench.replog_system import Replog
 from bench.systems import LOOPBACK
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
-from replog.apply.submissions import NULL_KEY, Commands, OpenSession
+from replog.apply.submission_format import NULL_KEY, Commands, OpenSession
 from replog.apply.versions import founding_entry
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value

@@ -30,8 +30,9 @@ from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 from . import fixed_stack
 from .change_feed import ChangeFeed
 from .digest import RunningDigest
+from .divergence_history import CommandHistory
 from .executor import CommandLoop, Outcome, SlotRun
-from .first_release import SWITCH_KEY, FirstReleaseReplay
+from .first_release_replay import SWITCH_KEY, FirstReleaseReplay
 from .fixed_stack import is_raising_warnings, warnings_never_raised
 from .limits import OFFSET_BITS
 from .metadata import (
@@ -48,13 +49,12 @@ from .metadata import (
     write_meta,
     write_safe,
 )
-from .recent_results import CommandHistory
 from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
 from .space_estimate import SpaceEstimate, estimate_space
 from .state_access import Reader, StagedState
-from .state_check import check_state
-from .submissions import (
+from .state_compatibility_check import check_state
+from .submission_format import (
     Commands,
     Control,
     ControlEntry,

@@ -23,7 +23,7 @@ import xxhash
 
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
-from replog.process.resources import COMMAND_MEMORY_BYTES, has_memory
+from replog.process.resource_limits import COMMAND_MEMORY_BYTES, has_memory
 from replog.state_machine import Command, State, StateMachine
 from replog.storage.state.interface import StateStore
 
@@ -89,7 +89,7 @@ class SlotRun:
         self.is_full = False
         """Whether the slot has reached its limit on reply bytes or written bytes."""
         self.recorded_writes: dict[int, Writes] | None = None
-        """The writes of each command, by offset, if ``recent_results`` keeps this slot."""
+        """The writes of each command, by offset, if ``divergence_history`` keeps this slot."""
 
     @property
     def capacity(self) -> int:

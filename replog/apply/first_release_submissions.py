@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from .submissions import (
+from .submission_format import (
     NULL_KEY,
     CloseSession,
     Commands,

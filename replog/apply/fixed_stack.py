@@ -35,9 +35,9 @@ from contextvars import Context
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
-from replog.process.dedicated import is_process_dedicated
 from replog.process.fork import end_child
 from replog.process.operating_system import register_at_fork
+from replog.process.process_ownership import is_process_dedicated
 
 if sys.version_info >= (3, 12):
     import greenlet

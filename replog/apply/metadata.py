@@ -23,7 +23,7 @@ from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateSto
 from replog.storage.state.read_only import open_records_read_only
 
 from .sessions import SessionOptions
-from .submissions import SessionSettings
+from .submission_format import SessionSettings
 from .versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Records
 
 META_KEY: Final = b"meta"

@@ -18,7 +18,7 @@ from .limits import OFFSET_BITS, REPLIES_KEPT_BYTES_MAX, SLOT_COMMANDS_MAX
 from .metadata import Restored, are_settings_logged, write_settings
 from .outcomes import SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from .sessions import Session, Sessions
-from .submissions import CloseSession, Commands, OpenSession, SessionSettings
+from .submission_format import CloseSession, Commands, OpenSession, SessionSettings
 
 
 class SessionHandler:

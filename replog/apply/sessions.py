@@ -5,7 +5,7 @@ the client has not acknowledged. A command at or below that number is a retry, a
 running again.
 
 A session's id is its position in the log, so ids are never reused. The session belongs to the client that has the
-secret for its key (``submissions``).
+secret for its key (``submission_format``).
 
 A single reply is never evicted. A session with too many cached replies runs no more commands until the client
 acknowledges some. If all sessions together cache too much, the largest ones are evicted whole. The table changes only

@@ -27,7 +27,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.messages import DigestChain
 from replog.storage.state.interface import StateStore
 
-from .submissions import Certificate, CodeInForce, Guard, VerificationEntry
+from .submission_format import Certificate, CodeInForce, Guard, VerificationEntry
 from .versions import Records
 
 LEDGER_KEY: Final = b"ledger"

@@ -27,7 +27,7 @@ from replog.state_machine import CURSOR_BYTES_MAX, Command, Migration, State, St
 from replog.storage.state.interface import StateStore
 
 from .executor import CommandLoop, SlotRun
-from .submissions import (
+from .submission_format import (
     ActivateCluster,
     ActivateMachine,
     FoundCluster,

@@ -14,7 +14,7 @@ import msgspec
 from replog.errors import UnsupportedVersion
 from replog.state_machine import StateMachine, version_range
 
-from .submissions import FoundCluster
+from .submission_format import FoundCluster
 
 BASE_CLUSTER_VERSION: Final = 9
 """The rules of release 0.1, which apply until the log activates others. It is the oldest version that is supported."""

@@ -32,7 +32,7 @@ from replog.backup.segment_file import check_segment as check_segment
 from replog.backup.shipping import run_shipping_command
 from replog.client import Client, LogEntry, connect
 from replog.client.admin.requests import ask_cluster, ask_position, report_backup_progress
-from replog.client.follow import through_outages
+from replog.client.log_subscription import through_outages
 from replog.errors import ClusterReplaced, Compacted, ConfigError, Damaged, Refused, ReplogError
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import DirectoryLock

@@ -21,14 +21,14 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta, read_restored
-from replog.apply.replay import Replayed, refuse_other_python, replay
+from replog.apply.offline_replay import Replayed, refuse_other_python, replay
 from replog.apply.sessions import SessionOptions
-from replog.backup.salvage import ProgressCallback, Survey, survey, values_left
 from replog.backup.segment_file import chains, digests_of
+from replog.backup.surviving_data_scan import ProgressCallback, Survey, survey, values_left
 from replog.errors import ConfigError, Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.membership import Membership
-from replog.paxos.recoverable_slots import stranded
+from replog.paxos.quorum_loss_recovery import stranded
 from replog.paxos.values import NO_OP, stamp_of
 from replog.storage.datadir.from_snapshot import found_cluster
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, DirectoryLock, Identity
@@ -36,9 +36,9 @@ from replog.storage.files.atomic import replaceable, write_durably
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.text_input import read_text
+from replog.text_file_decoding import read_text
 
-from .install import is_same_log
+from .node_state_restore import is_same_log
 from .restore import load_into
 
 _DATA_FILE: Final = "data.mdb"

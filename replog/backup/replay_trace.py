@@ -1,6 +1,6 @@
 """Replays a backup and its log archive in a temporary directory, and reports every command's reply and writes.
 
-``rehearsal`` calls ``trace_replay`` for the new code, and runs this module as a program for the old code.
+``upgrade_rehearsal`` calls ``trace_replay`` for the new code, and runs this module as a program for the old code.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.loader import load_state_machine
-from replog.apply.replay import defer_interrupts, flush_if_large
+from replog.apply.offline_replay import defer_interrupts, flush_if_large
 from replog.apply.state_access import StagedState
 from replog.errors import ReplogError, error_text
 from replog.paxos.ballot import BEFORE_LOG, Slot

@@ -16,7 +16,7 @@ from replog.node.event_log import EventLog
 from replog.node.settings import ReplicaConfig
 from replog.node.transport.authentication import TlsPolicy
 from replog.paxos.ballot import node_name
-from replog.storage.datadir.candidate import CandidateDirectory
+from replog.storage.datadir.bootstrap_marker import CandidateDirectory
 from replog.storage.datadir.create import cluster_bytes
 from replog.wire.codec import Hello
 

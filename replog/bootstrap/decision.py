@@ -22,8 +22,8 @@ import attrs
 import msgspec
 
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.member_labels import has_label, label_hash
 from replog.paxos.membership import Member, Membership
+from replog.paxos.stable_member_names import has_label, label_hash
 
 
 @attrs.frozen(kw_only=True)

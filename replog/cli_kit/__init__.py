@@ -10,7 +10,7 @@ The ``replog`` command itself is in ``replog.cli``.
 
 from __future__ import annotations
 
-from replog.text_input import TextError, read_lines, read_text
+from replog.text_file_decoding import TextError, read_lines, read_text
 
 from .completion import Shell, print_completion
 from .exit_codes import ExitCode

@@ -23,8 +23,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from replog.process.resources import LOG_LINES_LOST as LOST
-from replog.process.resources import losses
+from replog.process.resource_limits import LOG_LINES_LOST as LOST
+from replog.process.resource_limits import losses
 
 BYTES_MAX: Final = 4 * 2**20
 """The default limit on buffered log output."""

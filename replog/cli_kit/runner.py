@@ -24,7 +24,7 @@ import cyclopts
 
 from replog.errors import COMMAND_ADVICE, ReplogError, leaves
 from replog.process.operating_system import set_soft_limit
-from replog.process.resources import exhaustion_errno, remedy_of
+from replog.process.resource_limits import exhaustion_errno, remedy_of
 
 from .exit_codes import NEXT_STEPS, ExitCode
 from .printing import flush_or_discard, note, print_json, ready_streams

@@ -9,7 +9,7 @@ This covers the client's own retries: calling ``submit`` again creates a new com
 - ``core``: the protocol as sans-IO state machines, shared with the simulator.
 - ``io_loop``: runs the protocol on a socket.
 - ``watch``: the iterator over the changes to a key prefix.
-- ``follow`` and ``entries``: stream and decode the log.
+- ``log_subscription`` and ``entries``: stream and decode the log.
 - ``admin``: requests to individual nodes, and the cluster health report.
 """
 
@@ -32,8 +32,6 @@ from .admin.requests import request_leader_transfer as request_leader_transfer
 from .admin.upgrade import MemberVersions as MemberVersions
 from .admin.upgrade import UpgradeResult as UpgradeResult
 from .admin.upgrade import UpgradeStatus as UpgradeStatus
-from .call import Receipt as Receipt
-from .call import Timing as Timing
 from .client import Client as Client
 from .client import Consistency as Consistency
 from .core.reads import Answer as Answer
@@ -44,6 +42,8 @@ from .entries import decode_entry as decode_entry
 from .factory import connect as connect
 from .members import Members as Members
 from .options import ClientOptions as ClientOptions
+from .pending_submits import Receipt as Receipt
+from .pending_submits import Timing as Timing
 from .watch import Change as Change
 from .watch import Watch as Watch
 from .watch import Watchable as Watchable

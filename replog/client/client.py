@@ -49,15 +49,15 @@ from .arguments import (
     timeout_checked,
     too_large,
 )
-from .call import Call, Receipt
 from .core.endpoints import Endpoints
 from .core.reads import AdminRequest, Answer, Read
 from .core.retry import Backoff
 from .dialer import Dialer
-from .follow import FollowedLog, Follower
 from .io_loop import IoLoop
+from .log_subscription import FollowedLog, Follower
 from .members import ChangeRequest, Members, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
+from .pending_submits import Call, Receipt
 from .typed_calls import AsyncCalls
 from .waiters import Loop, current_loop
 from .watch import K_co, V_co, Watch, Watchable

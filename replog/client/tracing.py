@@ -20,10 +20,10 @@ from opentelemetry.trace import Span, SpanKind, StatusCode
 from replog.errors import ReplogError
 from replog.net.tls.credentials import TlsChoice
 
-from .call import Receipt, Timing
 from .client import Client, Consistency
 from .core.reads import Answer
 from .options import ClientOptions
+from .pending_submits import Receipt, Timing
 
 PARTS: Final = ("queue", "log_write", "quorum", "apply")
 

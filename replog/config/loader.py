@@ -20,7 +20,7 @@ from replog.net.tls.credentials import FOLDER_FILES
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.create import path_of
-from replog.text_input import read_text
+from replog.text_file_decoding import read_text
 
 from .keys import TABLES, environment_variables, settings
 from .validation import converter, problems

@@ -7,7 +7,7 @@ and survive a leader change. Reads are answered in-process.
 The replica runs on trio, in a thread of its own. A failure of the replica always reaches the program.
 """
 
-from .leadership import Term as Term
+from .leadership_events import Term as Term
 from .lifecycle import open_replica as open_replica
 from .replica import EmbeddedReplica as EmbeddedReplica
 from .runner import check_certificate as check_certificate

@@ -14,7 +14,7 @@ from replog.node.server import Node
 from replog.wire.status import NodeStatus
 
 from .bridge import Bridge, current_call_soon
-from .leadership import Term, TermIterator, Terms
+from .leadership_events import Term, TermIterator, Terms
 from .local_reads import LocalReads
 
 

@@ -22,7 +22,7 @@ from replog.errors import ConfigError, Lacking, SetBack, Unavailable
 from replog.net.resolver import describe_dns_error
 from replog.net.tls.credentials import Credentials
 from replog.node.event_log import EventLog, SteadyLog
-from replog.node.monitoring.admin_source import AdminSource
+from replog.node.monitoring.status_provider import AdminSource
 from replog.node.recording.recorder import Recorder
 from replog.node.server import Node, unwrapped
 from replog.node.settings import ReplicaConfig
@@ -32,11 +32,11 @@ from replog.node.transport.bind_checks import check_exposure, unreachable_reason
 from replog.paxos.ballot import node_name
 from replog.process.fork import close_descriptor, own
 from replog.process.logger import Logger
-from replog.process.resources import lacking, small_limits
+from replog.process.resource_limits import lacking, small_limits
 from replog.state_machine import StateMachine
-from replog.storage.datadir.candidate import is_blank, open_candidate, remove_candidate_file
+from replog.storage.datadir.bootstrap_marker import is_blank, open_candidate, remove_candidate_file
+from replog.storage.datadir.cluster_fingerprint_file import copy_genesis_to_state
 from replog.storage.datadir.create import cluster_bytes
-from replog.storage.datadir.genesis import copy_genesis_to_state
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import Identity, formatting, open_directory
 from replog.storage.files.file_systems import file_system_warning

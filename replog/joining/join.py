@@ -23,8 +23,8 @@ from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.effects import NoChangeCode as Code
 from replog.paxos.membership import Member, Membership
+from replog.storage.datadir.cluster_fingerprint_file import note_genesis
 from replog.storage.datadir.create import is_unused, undo_format
-from replog.storage.datadir.genesis import note_genesis
 from replog.storage.datadir.inspection import read_genesis_of
 from replog.storage.datadir.layout import IDENTITY_FILE, Identity, format_directory, formatting, read_identity
 from replog.storage.datadir.rejoin import RejoiningDirectory

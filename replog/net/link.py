@@ -27,7 +27,7 @@ from replog.paxos.cluster_identity import UNKNOWN
 from replog.process.fork import close_descriptor, own
 from replog.process.operating_system import set_user_timeout, unacknowledged_bytes
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 from replog.wire.principal import ANONYMOUS
 from replog.wire.version_negotiation import BASE_PROFILE
 

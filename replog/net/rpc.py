@@ -15,7 +15,7 @@ import attrs
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import TOO_LARGE, ClientMessage, NodeMessage, NotLeader, QueryRefused, RequestRefused
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, Welcome, decode_payload, encode_frame
-from replog.wire.link_progress import HANGS
+from replog.wire.connection_byte_counters import HANGS
 from replog.wire.version_negotiation import BASE_WIRE_VERSION, RELEASE
 
 from .dial import DIAL_TIMEOUT_S, DNS_PENDING, connected_socket, greet, in_words, split_advertised_address

@@ -11,7 +11,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from replog.process.resources import LOG_LINES_LOST, losses
+from replog.process.resource_limits import LOG_LINES_LOST, losses
 from replog.wire.status import ToldEvent
 
 

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import trio
 
 from replog.apply.applier import Applier
-from replog.apply.fingerprint import fingerprint_of
+from replog.apply.code_fingerprint import fingerprint_of
 from replog.apply.fixed_stack import share_process
 from replog.apply.tracebacks import TracebackLog
 from replog.apply.versions import BASE_CLUSTER_VERSION
@@ -42,8 +42,8 @@ from replog.wire.version_negotiation import RELEASE
 from .assembly import Origin, assemble_driver
 from .clients.queries import answer_query
 from .driver.driver import Driver
-from .driver.reconcile import reconcile
 from .driver.stage_latency import LONG_TURN_S
+from .driver.startup_reconciliation import reconcile
 from .event_log import EventMemory, SteadyLog
 from .interface.events import (
     Event,
@@ -51,24 +51,24 @@ from .interface.events import (
     PrepareToStop,
     StopApplying,
 )
-from .interface.ports import Ports
-from .monitoring.admin_source import told
+from .interface.io_ports import Ports
 from .monitoring.event_loop_stalls import LongTurns
 from .monitoring.sampler import Sampler
 from .monitoring.status import report
+from .monitoring.status_provider import told
 from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder
+from .runtime.disk_rollback_check import ASKED_WITHIN_S, RollbackCheck
 from .runtime.handshake import Handshake, PeerMemory
-from .runtime.identity_requester import IdentityRequests
-from .runtime.link_handler import LinkHandler
+from .runtime.incoming_message_handler import LinkHandler
 from .runtime.log_worker import LogPort
-from .runtime.rollback_check import ASKED_WITHIN_S, RollbackCheck
 from .runtime.state_worker import StatePort
 from .runtime.timer import Alarm
+from .runtime.wiped_disk_probe import IdentityRequests
 from .settings import ReplicaConfig
 from .transport.authentication import TlsPolicy
 from .transport.certificate_reload import CertificateReloader
-from .transport.link_log import LinkLog
+from .transport.connection_failure_log import LinkLog
 from .transport.transport import Transport
 
 log = Logger(__name__)

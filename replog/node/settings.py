@@ -9,7 +9,7 @@ from typing import Any, Final
 import attrs
 from attrs.validators import ge, gt
 
-from replog.apply.fingerprint import check_fingerprint
+from replog.apply.code_fingerprint import check_fingerprint
 from replog.apply.sessions import SessionOptions
 from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node

@@ -23,7 +23,7 @@ from .catch_up.witness_retention import floor_for, spared_through
 from .disk_rollback import EMPTY_WATERMARK, Watermark
 from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChunk
 from .leader.election import Election
-from .leader.fitness import Fitness
+from .leader.leader_health import Fitness
 from .leader.leadership import Leadership
 from .leader.priority import PreferredLeader
 from .membership import Member, Membership
@@ -59,12 +59,12 @@ from .reconfiguration.change import MembershipChange
 from .recovered_state import Recovered
 from .replication.acceptor import Acceptor
 from .replication.batcher import Batcher
-from .replication.divergence import Contradiction, Divergence
 from .replication.follower_reads import FollowerReads
 from .replication.learner import Learner
 from .replication.log_time import LogTime
 from .replication.proposer import Proposer, Role
 from .replication.read_index import Reads
+from .replication.state_digest_comparison import Contradiction, Divergence
 from .shared.local_state import LocalState
 from .shared.outbox import Outbox, Size
 from .shared.peers import Peer, Peers

@@ -8,7 +8,8 @@ defined, and adds nothing to consensus or storage.
 - ``methods`` and ``rejections`` define requests and replies, and ``method_lookup`` finds a method's codec for a caller.
 - ``table`` has tables and indexes, and ``context`` connects them to the running command.
 - ``class_members`` collects the members of a class, and ``service`` dispatches to them.
-- ``schema`` detects changes that would reinterpret stored rows, and ``migration`` rewrites rows and indexes.
-- ``compatibility`` refuses a caller whose version of a method has other types than the active version.
+- ``schema_change_check`` detects changes that would reinterpret stored rows.
+- ``migration`` rewrites rows and indexes.
+- ``caller_version_check`` refuses a caller whose version of a method has other types than the active version.
 - ``cli_queries`` answers the built-in queries of ``replog call`` and ``replog watch``.
 """

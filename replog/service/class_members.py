@@ -109,7 +109,7 @@ class Layout:
         self.invariants: list[tuple[str, Callable[[Any], Any], Attachable | None]] = []
         """Each invariant's name and function, and its part if it belongs to one."""
         self.compatible_versions: dict[tuple[str, int], int] = {}
-        """Caches ``compatibility.compatible_since``, by method name and version."""
+        """Caches ``caller_version_check.compatible_since``, by method name and version."""
         self._collect(cls, None, _resolver)
         self._by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
         self.unindexed = {name for name, indexes in self._by_table.items() if not indexes}

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final, ParamSpec, Self
 from replog.errors import Rejected
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 
-from . import cli_queries, compatibility, schema
+from . import caller_version_check, cli_queries, schema_change_check
 from . import migration as row_migration
 from .annotations import Unresolved
 from .class_members import Attachable, Layout, scope_of
@@ -159,7 +159,7 @@ class Service(Scheduling, StateMachine):
         inherited = cls._replog_layout
         before, drops = (inherited.previous, inherited.drops) if previous is None else (previous._replog_layout, drops)
         cls._replog_layout = Layout(cls, version_range(cls), before, drops)
-        compatibility.declare_versions(cls._replog_layout)
+        caller_version_check.declare_versions(cls._replog_layout)
         if "violations" in vars(cls):
             cls.violations = _with_tables(cls.violations)  # type: ignore[method-assign]
         with suppress(Unresolved):  # the module may define the name further down
@@ -194,8 +194,8 @@ class Service(Scheduling, StateMachine):
         """Compare the tables with those that wrote the state. replog calls this; do not override it."""
         if description is not None:
             with _entered(_reading(self, view)) as frame:
-                schema.check(frame, self._replog_layout, description)
-        return schema.describe(self._replog_layout)
+                schema_change_check.check(frame, self._replog_layout, description)
+        return schema_change_check.describe(self._replog_layout)
 
     def violations(self, view: StateView) -> Iterable[str]:
         """Check the methods that are marked with ``invariant``, and return a message for each violation."""
@@ -215,8 +215,8 @@ def _compile(layout: Layout) -> None:
     if layout.previous is not None:
         _compile(layout.previous)
     layout.compile()
-    schema.check_steps(layout)
-    compatibility.check_methods(layout)
+    schema_change_check.check_steps(layout)
+    caller_version_check.check_methods(layout)
 
 
 def _active_version(layout: Layout, view: Any) -> int:
@@ -243,7 +243,7 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
         method, layout = layout.method(request.method, version), layout.at(version)
         service = _instance(service, layout)
     if request.version != version and request.version:
-        compatibility.check_caller(layout, request, version)
+        caller_version_check.check_caller(layout, request, version)
     if not method.is_command:
         time_ms = None
     elif time_ms is None:

@@ -19,7 +19,7 @@ from itertools import takewhile
 
 import msgspec
 
-from replog.apply.replay import repeat_interrupts
+from replog.apply.offline_replay import repeat_interrupts
 from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
 from replog.paxos.ballot import NodeId, Slot
@@ -28,8 +28,8 @@ from replog.state_machine import version_range
 
 from .checkers.linearizability import History, judge
 from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
-from .clients.adversary import Adversary
 from .clients.client import Client, ClientParameters
+from .clients.session_hijacker import Adversary
 from .clients.subscriber import Follower
 from .code_versions import Behaviour, releases
 from .disk import SimDisk

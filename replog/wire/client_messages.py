@@ -13,7 +13,7 @@ from msgspec import Meta
 
 from replog.apply.limits import KEY_BYTES
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.submissions import (
+from replog.apply.submission_format import (
     ClientSubmission,
     ControlEntry,
     MalformedSubmission,

@@ -116,7 +116,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
         terms: The node's compatibility parameters, as in ``Hello``.
         version: The node's membership version.
         replaces: The id of the cluster from which this one was restored, or empty.
-        name: The client's authenticated identity, which exclusively owns its sessions (see ``apply.submissions``).
+        name: The client's authenticated identity, which exclusively owns its sessions (``apply.submission_format``).
         remembered: The highest slot and promise seen from the connecting node, to detect a disk rollback (P9).
         is_leading: Whether the node believes that it is the leader. True if not specified.
         lineage: The hash of the first batch and the initial voters, to distinguish clusters with the same id.

@@ -49,7 +49,7 @@ def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
     for group, (summary, commands) in GROUPS.items():
         inner = new_app(group, summary)
         for word, text in commands.items():
-            module = "files" if word in ("import", "export") else group
+            module = "import_export" if word in ("import", "export") else group
             add_command(inner, f"shop_sm.cli.{module}:{word}_{group}", word, text, tokens=tokens)
         app.command(inner)
     for word, text in WORDS.items():

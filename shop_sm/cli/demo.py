@@ -34,7 +34,7 @@ from replog.errors import ConfigError, Unavailable
 from shop_sm.client import Consistency, LogClient, Reply, ShopClient
 from shop_sm.model.money import format_money
 from shop_sm.tools.cdnow_dataset import Import, KnownTotals, totals_of
-from shop_sm.tools.importer import OUTSTANDING, Loader, Progress
+from shop_sm.tools.cdnow_import import OUTSTANDING, Loader, Progress
 
 from .load import read_import
 

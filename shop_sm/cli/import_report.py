@@ -16,7 +16,7 @@ from shop_sm.answers import ProductAnswer
 from shop_sm.commands import PutProduct
 from shop_sm.model.money import format_money
 from shop_sm.order_status import Status
-from shop_sm.tools.csv_files.findings import FileError, LineMessages
+from shop_sm.tools.csv_files.import_diagnostics import FileError, LineMessages
 from shop_sm.tools.order_import import Tally
 
 from .output import counted, day_text, status_text

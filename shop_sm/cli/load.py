@@ -26,8 +26,8 @@ from shop_sm.client import ShopClient
 from shop_sm.model.money import format_money
 from shop_sm.model.validation import IDENTIFIER_WORDS, is_identifier
 from shop_sm.tools.cdnow_dataset import CURRENCY, Import, read_purchases, sample_file
+from shop_sm.tools.cdnow_import import OUTSTANDING, OUTSTANDING_MAX, Loader, Progress
 from shop_sm.tools.csv_files.reader import Options, Reader
-from shop_sm.tools.importer import OUTSTANDING, OUTSTANDING_MAX, Loader, Progress
 from shop_sm.tools.order_import import Sums, Tally
 
 from .connection import with_shop

@@ -40,11 +40,11 @@ from shop_sm.limits import DAY_MAX
 from shop_sm.model.money import format_money
 from shop_sm.results import AdjustmentDiffers
 
-from .csv_files.findings import FileError, Findings
-from .csv_files.notation import DAY_MS, EPOCH
+from .csv_files.formula_escaping import read_id
+from .csv_files.import_diagnostics import FileError, Findings
+from .csv_files.number_and_date_parsing import DAY_MS, EPOCH
 from .csv_files.reader import Options, Reader, note_leading_zeros
 from .csv_files.table import Format, Row, open_table
-from .csv_files.text_cells import read_id
 
 CURRENCY = "USD"
 LAST_DAY = EPOCH + datetime.timedelta(days=DAY_MAX)

@@ -17,12 +17,12 @@ from shop_sm.model.money import format_amount, format_money
 from shop_sm.order_status import HOLDING, Holding, Status
 from shop_sm.results import Refusal
 
-from .csv_files.findings import LineMessages
+from .concurrent_requests import Sender, batches, for_each
+from .csv_files.formula_escaping import customer_id
+from .csv_files.import_diagnostics import LineMessages
 from .csv_files.order_spool import FileOrder
 from .csv_files.orders import as_imported, date_text
 from .csv_files.reader import Watch
-from .csv_files.text_cells import customer_id
-from .sending import Sender, batches, for_each
 
 LINES_PER_WEIGHT = 8
 

@@ -15,11 +15,11 @@ from shop_sm.model.money import format_money
 from shop_sm.queries import AdjustmentsQuery
 from shop_sm.results import Refusal
 
-from .csv_files.findings import LineMessages
+from .concurrent_requests import Sender, batches, for_each
+from .csv_files.formula_escaping import clean
+from .csv_files.import_diagnostics import LineMessages
 from .csv_files.products import FileProduct
 from .csv_files.reader import Watch
-from .csv_files.text_cells import clean
-from .sending import Sender, batches, for_each
 
 QUERIES_IN_FLIGHT = 32
 

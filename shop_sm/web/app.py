@@ -27,14 +27,14 @@ from shop_sm.replicas import wait_for_replicas
 from .api.dispatch import PROBLEM_JSON, Endpoint, Role, Service, encode, headers_of
 from .api.endpoints import OPERATIONS
 from .api.openapi import describe
-from .pages import back_office, desk_orders, storefront
+from .pages import back_office, back_office_orders, storefront
 from .pages.images import picture
-from .pages.rendering import error_page, page_endpoint
+from .pages.request_handling import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
 from .problems import RETRY_AFTER_S, Problem
 from .services.authentication import Authenticator
-from .services.event_feed import Feed
 from .services.event_watch import watch_events
+from .services.payment_settlement_feed import Feed
 from .services.payments import PaymentProvider
 from .services.retrying_client import RetryingShop
 from .urls import SegmentRoute, path_of
@@ -61,18 +61,18 @@ PAGES = (
     ("GET", "/orders/{order}/cancel", storefront.confirm_cancellation, Role.CUSTOMER),
     ("POST", "/orders/{order}/cancel", storefront.cancel_order, Role.CUSTOMER),
     ("GET", "/desk", back_office.desk, Role.MERCHANT),
-    ("GET", "/desk/orders", desk_orders.list_orders, Role.MERCHANT),
+    ("GET", "/desk/orders", back_office_orders.list_orders, Role.MERCHANT),
     ("GET", "/desk/orders/{order}", storefront.show_order, Role.MERCHANT),
-    ("POST", "/desk/orders/{order}", desk_orders.advance, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}", back_office_orders.advance, Role.MERCHANT),
     ("POST", "/desk/orders/{order}/address", storefront.set_address, Role.MERCHANT),
     ("GET", "/desk/orders/{order}/cancel", storefront.confirm_cancellation, Role.MERCHANT),
     ("POST", "/desk/orders/{order}/cancel", storefront.cancel_order, Role.MERCHANT),
-    ("GET", "/desk/orders/{order}/return", desk_orders.confirm_return, Role.MERCHANT),
-    ("POST", "/desk/orders/{order}/return", desk_orders.take_back, Role.MERCHANT),
-    ("GET", "/desk/orders/{order}/shipping-refund", desk_orders.confirm_shipping_refund, Role.MERCHANT),
-    ("POST", "/desk/orders/{order}/shipping-refund", desk_orders.refund_shipping, Role.MERCHANT),
-    ("GET", "/desk/orders/{order}/refund", desk_orders.confirm_manual_refund, Role.MERCHANT),
-    ("POST", "/desk/orders/{order}/refund", desk_orders.record_manual_refund, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/return", back_office_orders.confirm_return, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/return", back_office_orders.take_back, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/shipping-refund", back_office_orders.confirm_shipping_refund, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/shipping-refund", back_office_orders.refund_shipping, Role.MERCHANT),
+    ("GET", "/desk/orders/{order}/refund", back_office_orders.confirm_manual_refund, Role.MERCHANT),
+    ("POST", "/desk/orders/{order}/refund", back_office_orders.record_manual_refund, Role.MERCHANT),
     ("POST", "/desk/terms", back_office.set_terms, Role.MERCHANT),
     ("GET", "/desk/products", back_office.list_products, Role.MERCHANT),
     ("POST", "/desk/products", back_office.put_product, Role.MERCHANT),

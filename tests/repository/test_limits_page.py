@@ -23,7 +23,7 @@ from replog.node.monitoring.event_loop_stalls import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.ports import free_ports
-from replog.process.resources import COMMAND_MEMORY_BYTES
+from replog.process.resource_limits import COMMAND_MEMORY_BYTES
 from replog.state_machine import (
     KEY_BYTES_MAX,
     TIMER_NAME_BYTES_MAX,

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from replog.cli_kit import TextError, read_lines, read_text
-from replog.text_input import READ_CHUNK_BYTES, LineSplitter
+from replog.text_file_decoding import READ_CHUNK_BYTES, LineSplitter
 
 LINES = ["first", "", "zwölf 上 \u2028 😀", " ", "last"]
 ENCODINGS = [

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from bench.interpreter import Build
-from bench.report.machine import one_line
+from bench.python_build import Build
+from bench.report.system_info import one_line
 
 from .style import SYSTEM_TITLES
 

@@ -177,7 +177,7 @@ def install(path: PathOrDash, directory: Path, /, *, json: AsJson = False) -> No
             replayed.
         directory: The node's data directory.
     """
-    from replog.backup.install import install_backup
+    from replog.backup.node_state_restore import install_backup
 
     with readable_backup(path) as file, bytes_progress("installing the state") as progress:
         facts = install_backup(file, directory, progress=progress)

@@ -53,7 +53,7 @@ async def _tail(
     from replog.client import connect
     from replog.client.admin.requests import ask_acknowledged
     from replog.client.admin.status_poll import survey
-    from replog.client.follow import through_outages
+    from replog.client.log_subscription import through_outages
 
     report = await survey(endpoints, timeout_s=timeout_s)
     acknowledged = await ask_acknowledged(endpoints, report.cluster_id) if report.leader else None

@@ -16,7 +16,7 @@ from replog.cli_kit.printing import note, print_json, print_line
 from replog.cli_kit.signals import cleaning_up_on_termination
 
 if TYPE_CHECKING:
-    from replog.backup.rehearsal import Difference, Rehearsal
+    from replog.backup.upgrade_rehearsal import Difference, Rehearsal
 
 _SHOWN_BYTES_MAX = 200
 _SHOWN_KEYS_MAX = 10
@@ -53,15 +53,15 @@ def rehearse(
         old_python: The Python that runs the old code. The same release of replog must be installed for it.
         old_timeout: Kill the old code if it makes no progress for this many seconds.
     """
-    from replog.backup import rehearsal
+    from replog.backup import upgrade_rehearsal
 
     machine, old = load_machine(state_machine), None
     if old_state_machine or old_path or old_python:
-        old = rehearsal.OldCode(
+        old = upgrade_rehearsal.OldCode(
             state_machine=old_state_machine or state_machine, path=old_path, python=old_python, timeout_s=old_timeout
         )
     with readable_backup(backup) as file, bytes_progress("replaying") as progress:
-        result = rehearsal.rehearse(file, archive, machine, old, progress)
+        result = upgrade_rehearsal.rehearse(file, archive, machine, old, progress)
     if json:
         print_json(result)
     else:

@@ -97,7 +97,7 @@ def _is_candidate(config: ReplicaConfig) -> bool:
     """Return whether the node is in bootstrap mode with an empty directory, and so would found or join a cluster."""
     from contextlib import suppress
 
-    from replog.storage.datadir.candidate import is_blank
+    from replog.storage.datadir.bootstrap_marker import is_blank
 
     with suppress(OSError):  # _about_directory reports it
         return config.bootstrap.is_enabled and is_blank(config.data_dir)
@@ -351,7 +351,7 @@ def _about_sessions(config: ReplicaConfig) -> Iterator[str]:
     from contextlib import suppress
 
     from replog.apply.metadata import read_settings_from_directory
-    from replog.apply.submissions import SessionSettings
+    from replog.apply.submission_format import SessionSettings
     from replog.storage.datadir.layout import STATE_FOLDER
 
     with suppress(OSError, StorageError):  # an unreadable state is reported when the node starts

@@ -15,7 +15,7 @@ import attrs
 from cyclopts import Parameter
 
 from replog.cli.support.machine_loader import load_machine
-from replog.cli.support.tracebacks import TracebackReader
+from replog.cli.support.node_log_tracebacks import TracebackReader
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, WholeNumber

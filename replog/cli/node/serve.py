@@ -73,7 +73,7 @@ def serve(
         record_bytes_max: The size limit of the trace. Half holds the start of the run, and half the most recent events.
     """
     from replog.config import load_with_origins
-    from replog.process.dedicated import dedicate_process
+    from replog.process.process_ownership import dedicate_process
 
     write_no_core_dumps()
     dedicate_process()

@@ -315,7 +315,7 @@ def _replay(
 def _replay_record(path: Path, *, is_json: bool) -> int:
     from msgspec.structs import asdict
 
-    from replog.sim.record_replay import replay_record
+    from replog.sim.recording_replay import replay_record
 
     trace: list[str] = []
     result = replay_record(path, trace.append if is_json else print_line)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from replog import StateMachine
-    from replog.apply.replay import Replayed
+    from replog.apply.offline_replay import Replayed
 
 
 def load_machine(name: str) -> StateMachine:

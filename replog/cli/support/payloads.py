@@ -19,7 +19,7 @@ from cyclopts import Parameter
 
 from replog.cli_kit.printing import note
 from replog.errors import ConfigError
-from replog.text_input import READ_CHUNK_BYTES, LineSplitter, read_text, without_mark
+from replog.text_file_decoding import READ_CHUNK_BYTES, LineSplitter, read_text, without_mark
 
 PAYLOAD_BYTES_MAX = 64 * 2**20
 """The size of the largest frame. The client enforces the cluster's own, lower limit."""

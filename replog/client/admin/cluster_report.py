@@ -15,7 +15,7 @@ from typing import Literal
 import attrs
 
 from replog.paxos.replication.log_time import SLEW
-from replog.wire.link_progress import HANGS
+from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import RestoredFrom, format_span
 
 from .member_report import UNNAMED as UNNAMED

@@ -16,7 +16,7 @@ from replog.net.link import Link, LinkClosed
 from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import NOT_ALLOWED, FetchState, RequestRefused, StatePiece
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, decode_payload, encode_frame
-from replog.wire.link_progress import HANGS
+from replog.wire.connection_byte_counters import HANGS
 
 _ASK_AGAIN_S = 1.0
 """A chunk request is repeated after this long, because a node that is short of resources drops it."""

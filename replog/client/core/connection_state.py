@@ -12,7 +12,7 @@ import random as random_module
 from replog.client.options import ClientOptions
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
-from replog.wire.link_progress import HANGS, Flow
+from replog.wire.connection_byte_counters import HANGS, Flow
 
 from .endpoints import Endpoints
 from .keepalive import AdaptiveTimeout, IdleDetector, Verdict

@@ -6,7 +6,7 @@ import enum
 import math
 
 from replog.client.options import ClientOptions
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 
 SLOWER_TIMES = 4
 SLOWEST_TIMES = SLOWER_TIMES**2

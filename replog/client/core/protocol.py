@@ -33,7 +33,7 @@ from replog.wire.client_messages import (
     Status,
     TransferAnswer,
 )
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 from replog.wire.upgrade_messages import UpgradeAnswer
 from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, Profile
 from replog.wire.watch_messages import WatchChanges, WatchProgress

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
 from replog.apply.outcomes import Replies
-from replog.client.call import Call, CallGroup, Receipt, Timing
+from replog.client.pending_submits import Call, CallGroup, Receipt, Timing
 
 CommandPosition = tuple[int, int]
 """A command's position among all commands of a client: (session generation, sequence number)."""

@@ -33,8 +33,8 @@ move to a new session. The outcome of the doubtful ones is unknown. No reply is 
 the newest connection that has presented the session's secret, so requests still buffered on an older connection do not
 divert them.
 
-**Ownership.** A session belongs to the client that knows its secret (``replog.apply.submissions``). Each session has a
-new secret.
+**Ownership.** A session belongs to the client that knows its secret (``replog.apply.submission_format``). Each session
+has a new secret.
 
 The I/O loop reports events with the current time (``on_connected``, ``on_message``, ``on_disconnected``). It calls
 ``take_submissions`` after each event and at ``deadline_s``, and calls ``end_overdue`` periodically.
@@ -51,8 +51,8 @@ from math import inf
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.client.arguments import too_large
-from replog.client.call import Call, CallGroup, timing_of
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call, CallGroup, timing_of
 from replog.errors import (
     ClusterReplaced,
     CommandTooLarge,

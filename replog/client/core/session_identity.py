@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from replog.apply.submissions import CloseSession, Commands, OpenSession, Submission, session_key
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, Submission, session_key
 from replog.errors import OutcomeUnknown, ReplogError, SessionExpired
 from replog.wire.client_messages import Submit
 
@@ -22,7 +22,7 @@ class Identity:
     """A session's id and secret. The id is 0 until the log assigns one.
 
     The secret proves ownership of the session, together with the client identity if the nodes authenticate clients
-    (``replog.apply.submissions``).
+    (``replog.apply.submission_format``).
 
     Args:
         secret: Random bytes, new for each session.

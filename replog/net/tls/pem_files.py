@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from replog.errors import ConfigError
-from replog.text_input import TextError, read_text
+from replog.text_file_decoding import TextError, read_text
 
 
 def pem_in(path: str | Path) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.apply.outcomes import SubmissionRefused
-from replog.apply.submissions import MalformedSubmission, decode_submission, first_sequence_of
+from replog.apply.submission_format import MalformedSubmission, decode_submission, first_sequence_of
 from replog.node.interface.authorization import GIVEN, Caller, role_for
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import (

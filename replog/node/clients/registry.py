@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from replog.apply.executor import Outcome
 from replog.apply.outcomes import SessionGone, SubmissionRefused
-from replog.apply.submissions import Submission, first_sequence_of, session_of
+from replog.apply.submission_format import Submission, first_sequence_of, session_of
 from replog.errors import StorageError, error_text
 from replog.node.event_log import EventLog
 from replog.node.interface.client_link import ClientLink
@@ -24,11 +24,11 @@ from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
 from replog.wire.codec import Kind, encode_frame
 
+from .log_subscriptions import Subscriptions
 from .position import NodePosition
 from .quotas import MemoryQuota
 from .reads import ClientReads
 from .refusals import REASONS
-from .subscriptions import Subscriptions
 
 _T = TypeVar("_T")
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from replog.apply.submissions import Submission
+from replog.apply.submission_format import Submission
 from replog.node.interface.authorization import Caller
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role

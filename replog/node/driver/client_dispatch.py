@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from replog.apply.metadata import Safe
 from replog.apply.outcomes import SessionGone, SubmissionRefused
-from replog.apply.submissions import CloseSession, Commands, Submission
+from replog.apply.submission_format import CloseSession, Commands, Submission
 from replog.node.clients.audit import Audit
 from replog.node.clients.inbox import ClientInbox
 from replog.node.clients.quotas import MemoryQuota, Rates
@@ -25,8 +25,8 @@ from replog.node.event_log import EventLog
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.events import ChangeMembers, ClientMessages, ClientOpened
-from replog.node.interface.label_authorization import label_refusal
-from replog.node.interface.ports import ClientPort
+from replog.node.interface.io_ports import ClientPort
+from replog.node.interface.member_change_permissions import label_refusal
 from replog.node.interface.state_store_jobs import SendPiece
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs

@@ -57,10 +57,10 @@ from replog.node.interface.events import (
     StopApplying,
     Written,
 )
-from replog.node.interface.ports import Ports
+from replog.node.interface.io_ports import Ports
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
-from replog.node.verification.verifier import Verifier, divergence_error
+from replog.node.verification.reply_verifier import Verifier, divergence_error
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import Effects, LogWrite, Notice, NoticeKind, Refusal
 from replog.paxos.membership import newest
@@ -71,12 +71,12 @@ from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
 from .client_dispatch import ClientDispatcher
-from .identity_check import IdentityCheck
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import SlotTimes
 from .timer_ticks import propose_tick
 from .upgrades import Upgrades
+from .wiped_disk_detection import IdentityCheck
 
 _WARNINGS = frozenset(
     {

@@ -14,7 +14,7 @@ from replog.errors import SetBack
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, Remembered
-from replog.node.interface.ports import PeerPort
+from replog.node.interface.io_ports import PeerPort
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name
 from replog.paxos.disk_rollback import Watermark
 from replog.paxos.effects import NoChange, NoChangeCode

@@ -19,7 +19,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 
-from replog.node.interface.ports import PeerPort
+from replog.node.interface.io_ports import PeerPort
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.effects import Effects, LogWrite

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from replog.apply.submissions import Tick
+from replog.apply.submission_format import Tick
 from replog.paxos.replica import Replica
 
 _TICK: Final = msgspec.msgpack.encode(Tick())

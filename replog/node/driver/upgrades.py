@@ -23,7 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.submissions import (
+from replog.apply.submission_format import (
     ActivateCluster,
     ActivateMachine,
     FoundCluster,

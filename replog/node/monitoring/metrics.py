@@ -21,7 +21,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica, ReplicaStatistics
 from replog.process.operating_system import resident_bytes
-from replog.process.resources import losses
+from replog.process.resource_limits import losses
 from replog.storage.log.writer import WriterStatistics
 from replog.wire.version_negotiation import RELEASE
 

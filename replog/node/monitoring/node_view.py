@@ -7,7 +7,7 @@ from typing import Protocol
 from replog.apply.applier import Applier
 from replog.node.driver.driver import Driver
 from replog.node.event_log import EventMemory
-from replog.node.runtime.link_handler import LinkHandler
+from replog.node.runtime.incoming_message_handler import LinkHandler
 from replog.node.runtime.log_worker import LogPort
 from replog.node.settings import ReplicaConfig
 from replog.node.transport.transport import Transport

@@ -18,7 +18,7 @@ from replog.apply.change_feed import Changes, Page, Position
 from replog.apply.executor import Outcome
 from replog.apply.metadata import Safe
 from replog.apply.space_estimate import SpaceEstimate
-from replog.apply.submissions import Commands
+from replog.apply.submission_format import Commands
 from replog.apply.versions import LocalVersions
 from replog.errors import StorageError
 from replog.node.clients.queries import checked
@@ -26,16 +26,16 @@ from replog.node.driver.apply_queue import COUNTED
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import Route
 from replog.node.interface.client_link import ClientLink
-from replog.node.interface.ports import ClientPort, LogPort, PeerPort, Ports, StatePort
+from replog.node.interface.io_ports import ClientPort, LogPort, PeerPort, Ports, StatePort
 from replog.node.interface.state_store_jobs import Job
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
-from replog.paxos.describe import describe_message, describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
+from replog.paxos.message_formatting import describe_message, describe_write
 from replog.paxos.messages import AcceptedSlot, CommandResult, DigestChain, Message
 from replog.storage.state.interface import StateStore
 
-from .describe import frame_line, job_line, log_line
+from .event_formatting import frame_line, job_line, log_line
 from .format import Applied, AppliedSoFar, LinkFacts
 from .redaction import Contents
 

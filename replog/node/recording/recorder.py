@@ -39,7 +39,7 @@ from replog.process.logger import Logger
 from replog.storage.files.atomic import create_private_file, replaceable
 from replog.wire.version_negotiation import RELEASE
 
-from .describe import stands_line
+from .event_formatting import stands_line
 from .format import (
     MAGIC,
     RECORD_BEGINNING,

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from replog.apply.limits import KEY_BYTES
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.submissions import (
+from replog.apply.submission_format import (
     NULL_KEY,
     Commands,
     ControlEntry,

@@ -12,7 +12,7 @@ from replog.apply.compatibility_parameters import (
     compatibility_parameters,
     difference,
 )
-from replog.apply.submissions import ENVELOPE_BYTES
+from replog.apply.submission_format import ENVELOPE_BYTES
 from replog.net.link import Link
 from replog.node.driver.driver import Driver
 from replog.node.interface.authorization import roles_of

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import trio
 
 from replog.process.fork import own
-from replog.process.resources import exhaustion_errno
+from replog.process.resource_limits import exhaustion_errno
 
 _T = TypeVar("_T")
 _NO_THREAD_PAUSE_S = 0.1

@@ -17,7 +17,7 @@ import crc32c
 import msgspec
 
 from replog.apply.metadata import Safe
-from replog.apply.submissions import CloseSession
+from replog.apply.submission_format import CloseSession
 from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog

@@ -17,7 +17,7 @@ from collections import deque
 from typing import Final
 
 from replog.apply.limits import SLOT_WRITES_BYTES_MAX
-from replog.apply.submissions import CloseSession, Commands, Submission
+from replog.apply.submission_format import CloseSession, Commands, Submission
 from replog.node.clients.position import NodePosition
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica

@@ -17,7 +17,7 @@ from typing import Final
 import attrs
 
 from replog.net.link import Link
-from replog.process.resources import (
+from replog.process.resource_limits import (
     FILES_RESERVE,
     descriptors_hard_limit,
     descriptors_open,

@@ -19,9 +19,9 @@ from replog.net.dial import connected_socket, in_words, split_advertised_address
 from replog.net.resolver import NAMES
 from replog.node.interface.address_book import Route
 from replog.paxos.ballot import NodeId
-from replog.process.resources import exhaustion_errno
+from replog.process.resource_limits import exhaustion_errno
 
-from .link_log import LinkLog
+from .connection_failure_log import LinkLog
 
 _random: Final = random.Random()
 """A private generator for jitter. The application may seed the global one identically on all nodes."""

@@ -44,9 +44,9 @@ from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.version_negotiation import Profile
 
 from .authentication import TlsPolicy
+from .connection_failure_log import LinkLog
 from .connection_limits import ConnectionLimiter, reserve_connection_limits
 from .dialer import PeerDialer
-from .link_log import LinkLog
 from .readers import ClientHandler, ClientReader, read_frames
 
 AT_ONCE_MAX: Final = 32

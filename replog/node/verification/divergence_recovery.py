@@ -11,7 +11,7 @@ import math
 from typing import Final
 
 from replog.apply.applier import Applier
-from replog.apply.recent_results import describe_difference
+from replog.apply.divergence_history import describe_difference
 from replog.apply.verified_results import Refutation
 from replog.node.event_log import EventLog
 from replog.node.settings import NodeOptions
@@ -19,7 +19,7 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.messages import CompareReply, CompareRequest, Outbound
 from replog.paxos.replica import Replica
 
-from .certifier import Send
+from .digest_certifier import Send
 
 FIRST_BACKOFF_S: Final = 1.0
 COMPARE_ATTEMPTS: Final = 4

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from replog.apply.submissions import Certificate, MalformedSubmission, decode_submission, first_bytes_of
+from replog.apply.submission_format import Certificate, MalformedSubmission, decode_submission, first_bytes_of
 from replog.apply.verified_results import Basis
 from replog.node.clients.position import NodePosition
 from replog.paxos.ballot import Slot

@@ -12,17 +12,17 @@ from replog.paxos.effects import NoHandOver, NoticeKind
 from replog.paxos.messages import Heartbeat, HeartbeatReply, Nack, TransferLeadership
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.acceptor import Acceptor
-from replog.paxos.replication.divergence import Divergence
 from replog.paxos.replication.log_time import LogTime
 from replog.paxos.replication.proposer import Proposer, Role
 from replog.paxos.replication.read_index import Reads
+from replog.paxos.replication.state_digest_comparison import Divergence
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer
 from replog.paxos.values import stamp_of
 
 from .election import Election
-from .fitness import Fitness
+from .leader_health import Fitness
 from .priority import PreferredLeader
 
 _CLOCK_ROUNDS = 600

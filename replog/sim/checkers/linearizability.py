@@ -17,8 +17,8 @@ from replog.apply.limits import REPLY_BYTES_MAX
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
 from replog.apply.state_access import StagedState
-from replog.client.call import Call, Receipt
 from replog.client.core.reads import Read
+from replog.client.pending_submits import Call, Receipt
 from replog.errors import (
     CommandFailed,
     CommandTooLarge,

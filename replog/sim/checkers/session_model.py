@@ -17,7 +17,14 @@ import msgspec
 from replog.apply.executor import Outcome
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, decode_submission
+from replog.apply.submission_format import (
+    CloseSession,
+    Commands,
+    OpenSession,
+    SessionSettings,
+    Submission,
+    decode_submission,
+)
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch
 from replog.state_machine import Command

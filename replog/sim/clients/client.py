@@ -13,11 +13,11 @@ from collections.abc import Collection, Sequence
 
 import attrs
 
-from replog.client.call import Call, CallGroup
 from replog.client.core.reads import Read
 from replog.client.core.session_identity import Identity
 from replog.client.core.watches import WatchState
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call, CallGroup
 from replog.errors import Overloaded, StorageFull
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership

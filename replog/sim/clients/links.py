@@ -18,7 +18,7 @@ from replog.paxos.ballot import NodeId
 from replog.sim.host.host import Host
 from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, NodeMessage
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 
 STALL_S_MAX = 1.0
 DETECTION_DELAY_S_MAX = 0.4

@@ -20,7 +20,7 @@ from replog.sim.scheduler import Scheduler
 
 from .deploys import Deploys
 from .disk import DiskFaults
-from .lost_volumes import VolumeFaults
+from .majority_disk_loss import VolumeFaults
 from .membership import MemberFaults
 from .network import LinkFaults
 from .process import ProcessFaults

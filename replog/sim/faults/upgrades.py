@@ -1,7 +1,7 @@
 """A simulated operator who finalizes upgrades and activates state machine versions at random times.
 
 The requests go through a client connection to a node that believes it leads. They ignore what the members run, because
-the leader must check that. ``host.releases`` makes the nodes restart with older and newer code meanwhile.
+the leader must check that. ``host.version_selection`` makes the nodes restart with older and newer code meanwhile.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.paxos.ballot import NodeId
-from replog.sim.host.client_port import SimLink
+from replog.sim.host.client_connections import SimLink
 from replog.wire.client_messages import NodeMessage
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
 

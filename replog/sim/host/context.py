@@ -20,7 +20,7 @@ from replog.sim.scheduler import Scheduler
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .options import DiskFaultParameters, HostOptions
-from .releases import Release
+from .version_selection import Release
 
 
 class HostContext(Protocol):

@@ -15,9 +15,9 @@ from typing import Any
 from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError, UnsupportedVersion
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
-from replog.node.driver.reconcile import reconcile
+from replog.node.driver.startup_reconciliation import reconcile
 from replog.node.interface.events import Event, HandOver, LogFull, PeerClosed, PeerOpened, PrepareToStop, StopApplying
-from replog.node.interface.ports import Ports
+from replog.node.interface.io_ports import Ports
 from replog.node.recording.interceptors import DriverDependencies
 from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import NodeId, Slot, node_name
@@ -34,12 +34,12 @@ from replog.state_machine import StateMachine
 from replog.storage.log.journal.store import JournaledLogStore
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .client_port import FarEnd, SimClients, SimLink
-from .disk_ports import Killed, SimLogPort, SimStatePort
+from .client_connections import FarEnd, SimClients, SimLink
 from .instrumentation import TraceLog, TurnWatch, WatchedApplier, WatchedReplica, sizes_of
 from .options import STATE_RESERVE_BYTES, DiskFaultParameters, HostOptions
-from .peer_port import SimPeers
-from .releases import Release
+from .peer_connections import SimPeers
+from .storage_io import Killed, SimLogPort, SimStatePort
+from .version_selection import Release
 
 
 class Recovery:

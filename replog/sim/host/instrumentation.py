@@ -9,12 +9,12 @@ from typing import Any
 
 from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
-from replog.apply.submissions import ActivateCluster, PrepareCluster, first_bytes_of
+from replog.apply.submission_format import ActivateCluster, PrepareCluster, first_bytes_of
 from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, Slot, node_name
-from replog.paxos.describe import describe_notice
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import Membership
+from replog.paxos.message_formatting import describe_notice
 from replog.paxos.messages import Message, ReadIndexRequest
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size

@@ -20,7 +20,7 @@ from replog.storage.files.file_systems import entries_of
 from replog.storage.log.read_only import open_pinned_log
 
 from . import layout
-from .genesis import GENESIS_FILE
+from .cluster_fingerprint_file import GENESIS_FILE
 from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE
 
 CLUSTER_BYTES: Final = 16

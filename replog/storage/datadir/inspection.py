@@ -26,7 +26,7 @@ from replog.storage.state.errors import NOT_FROM_LOG
 from replog.storage.state.read_only import StateReport as StateReport
 from replog.storage.state.read_only import inspect_state, read_genesis, verify_state
 
-from .genesis import read_genesis_file
+from .cluster_fingerprint_file import read_genesis_file
 from .layout import (
     IDENTITY_FILE,
     LOG_FOLDER,

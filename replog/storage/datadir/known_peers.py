@@ -16,13 +16,13 @@ import msgspec
 
 from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import NodeId, node_name
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import write_durably
 from replog.storage.files.preallocation import exhaustion_error
-from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.startup_fsync import settle
 from replog.storage.log.records import seal, unseal
 
-from .genesis import note_genesis
+from .cluster_fingerprint_file import note_genesis
 
 PEERS_FILE: Final = "peers"
 _KEY: Final = PEERS_FILE.encode()

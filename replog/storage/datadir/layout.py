@@ -6,9 +6,9 @@ DIR/            mode 0700
   origin        the inode of the log file, to detect a copied directory
   lock          locked (flock) by the process that uses the directory; contains its process id
   rejoin        exists only during a rejoin (``rejoin``); blocks startup
-  genesis       identifies the first batch of the cluster's log, once that is known (``genesis``)
+  genesis       identifies the first batch of the cluster's log, once that is known (``cluster_fingerprint_file``)
   founding      exists only during a restore (``from_snapshot``); blocks startup
-  candidate     exists only while a node in bootstrap mode waits to format the directory (``candidate``)
+  candidate     exists only while a node in bootstrap mode waits to format the directory (``bootstrap_marker``)
   migrated      exists only if the first release formatted the directory (``migration``)
   log/          LMDB and write-ahead journal: the durable Paxos state, with a second copy of the identity
   state/        LMDB: the state machine's data; created by the state store
@@ -35,14 +35,14 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.process.logger import Logger
 from replog.process.operating_system import inode_generation, require_supported
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.fail_stop import Failure
 from replog.storage.files.file_systems import entries_of
 from replog.storage.files.preallocation import NO_SPACE, exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.meta_pages import newest_transaction
-from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.startup_fsync import settle
 from replog.storage.log.environment import create_log
 from replog.storage.log.factory import open_log
 from replog.storage.log.interface import Identity as Identity

@@ -8,7 +8,7 @@ caller holds the directory lock. Each step is atomic and durable before the next
 3. Opening the log raises its format in one transaction (``storage.log.environment``).
 4. The ``identity`` file is replaced (``layout``). Until then, every start begins again at step 1.
 
-``apply.first_release`` applies the old slots that the state has not applied yet.
+``apply.first_release_replay`` applies the old slots that the state has not applied yet.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ import msgspec
 
 from replog.errors import Lacking, Refused, StorageError, StorageFull
 from replog.paxos.ballot import BEFORE_LOG, Slot
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.preallocation import DISK_FULL, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE
-from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.startup_fsync import settle
 from replog.storage.log.read_only import open_pinned_log
 from replog.storage.log.records import FIRST_RELEASE_FORMAT, IDENTITY_KEY, format_of
 from replog.storage.state.environment import FORMAT, INCOMING_FOLDER, StateEnvironment, put_position, remove_directory
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.rows import RECORDS, seal
+from replog.storage.state.row_checksums import RECORDS, seal
 
 MIGRATED_FILE: Final = "migrated"
 SESSIONS_NOTE: Final = (

@@ -27,13 +27,13 @@ import msgspec
 from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
 
-from .genesis import note_genesis
+from .cluster_fingerprint_file import note_genesis
 from .layout import (
     IDENTITY_FILE,
     LOG_FOLDER,

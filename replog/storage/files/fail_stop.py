@@ -11,7 +11,7 @@ from typing import Final
 
 from replog.errors import Lacking, ReplogError, StorageError
 from replog.process.operating_system import free_disk_bytes
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 
 from .file_systems import is_copy_on_write
 from .preallocation import DISK_FULL, is_disk_full_error

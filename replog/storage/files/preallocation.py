@@ -10,7 +10,7 @@ from typing import Final
 
 from replog.errors import Lacking
 from replog.process.operating_system import allocate
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 """The error numbers for a full disk, an exhausted quota and an exceeded file size limit."""

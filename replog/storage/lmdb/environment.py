@@ -20,7 +20,7 @@ import lmdb
 
 from replog.errors import AddressSpaceFull, Lacking, StorageError
 from replog.process.operating_system import allocate, fsync, lock_file, require_supported, unlock_file
-from replog.process.resources import exhaustion_errno, lacking
+from replog.process.resource_limits import exhaustion_errno, lacking
 from replog.storage.files.preallocation import exhaustion_error
 
 from .meta_pages import UnfinishedCommit

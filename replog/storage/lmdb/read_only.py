@@ -19,7 +19,7 @@ import attrs
 import lmdb
 
 from replog.errors import Damaged, StorageError
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 
 from .environment import DATA_FILE, begin_reading, locked_directory, open_environment
 from .meta_pages import Read, newest_transaction

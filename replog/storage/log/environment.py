@@ -17,11 +17,11 @@ import msgspec
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import node_name
 from replog.process.operating_system import expect_sequential_reads
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
-from replog.storage.lmdb.page_cache import settle
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
+from replog.storage.lmdb.startup_fsync import settle
 
 from .interface import Identity
 from .records import (

@@ -38,8 +38,8 @@ from replog.storage.files.preallocation import format_mib, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, replace_data_file
 from replog.storage.lmdb.long_readers import LongReader
 
-from .compaction import COPY_BYTES_MAX, discard_copy, write_copy
 from .environment import LogEnvironment, open_log_environment
+from .file_defragmentation import COPY_BYTES_MAX, discard_copy, write_copy
 from .interface import Identity
 from .records import (
     MEMBERSHIP_KEY,

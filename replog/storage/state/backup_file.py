@@ -23,7 +23,7 @@ from replog.storage.files.atomic import fsync_directory, write_at
 from replog.storage.files.header import PAGE_BYTES, beginning_of, encode_page, read_page
 
 from .interface import StateStore
-from .rows import RECORDS, SUM_BYTES, is_sound
+from .row_checksums import RECORDS, SUM_BYTES, is_sound
 from .snapshot_stream import (
     FRAME_BYTES,
     HEADER,

@@ -25,7 +25,7 @@ from replog.storage.files.preallocation import format_mib
 
 from .environment import StateEnvironment, put_position, remove_directory
 from .flush import write_changes
-from .rows import DATA, TREE_NAMES
+from .row_checksums import DATA, TREE_NAMES
 from .write_buffer import Changes
 
 COMPACTING_FOLDER: Final = "compacting"

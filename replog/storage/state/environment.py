@@ -45,7 +45,7 @@ from replog.storage.lmdb.long_readers import oldest_reader
 from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
 from .errors import StateFile, UnknownFormat, rebuild
-from .rows import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, first_damaged, is_sound
+from .row_checksums import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, first_damaged, is_sound
 from .space import StateSpace
 from .write_buffer import Row
 

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Final
 
 from replog.errors import Damaged, ReplogError, StorageError
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.lmdb.environment import DATA_FILE
 
-from .rows import TREE_NAMES
+from .row_checksums import TREE_NAMES
 
 _SHOWN_KEY_BYTES: Final = 80
 NOT_FROM_LOG: Final = (

@@ -10,7 +10,7 @@ import lmdb
 from replog.paxos.ballot import Slot
 
 from .environment import StateEnvironment, put_position
-from .rows import DATA, SUM_BYTES, seal_all
+from .row_checksums import DATA, SUM_BYTES, seal_all
 from .write_buffer import Changes, Row
 
 _SORT_RUN: Final = 4096

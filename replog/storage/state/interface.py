@@ -26,7 +26,7 @@ GENESIS_KEY: Final = b"genesis"
 TIMER_COUNT_KEY: Final = b"timers"
 """The key of the record that holds the number of pending timers (see ``apply.timers``). Absent before the first."""
 FIRST_RELEASE_KEY: Final = b"first release"
-"""The key of a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (see ``apply.first_release``)."""
+"""The key of a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (see ``apply.first_release_replay``)."""
 REPLAYING: Final = b"replaying"
 SWITCHED: Final = b"switched"
 UNLIMITED_BYTES: Final = 2**62

@@ -24,20 +24,20 @@ import lmdb
 
 from replog.errors import AddressSpaceFull, Damaged, Lacking, Refused, ReplogError, StorageError, StorageFull
 from replog.paxos.ballot import Slot
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.fail_stop import Failure
 from replog.storage.files.preallocation import DISK_FULL, exhaustion_error, format_mib, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE, replace_data_file
 from replog.storage.lmdb.long_readers import DETACHED_BYTES, LongReader
-from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.startup_fsync import settle
 
 from .compaction import COMPACTING_FOLDER, Repacking, StateCompaction, discard_copy, is_copy_tight
 from .environment import FRESH_FOLDER, INCOMING_FOLDER, StateEnvironment, remove_directory
 from .flush import write_changes
 from .interface import UNLIMITED_BYTES, CompactionProgress
 from .range_snapshot import LmdbRangeSnapshot
-from .rows import DATA, RECORDS
+from .row_checksums import DATA, RECORDS
 from .snapshot_receiver import ReceivedSnapshot
 from .snapshot_stream import LmdbStateSnapshot, bare_stream
 from .write_buffer import NO_CHANGES, Changes, Generation, Row, Window, merge_buffered, scan_by_windows

@@ -24,7 +24,7 @@ from replog.storage.lmdb.read_only import PinnedEnvironment, pinned, pinned_reco
 from .environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from .errors import StateFile, UnknownFormat, describe_damaged, rebuild, unknown_format
 from .interface import BARE_KEY, GENESIS_KEY, MEMBERSHIP_KEY, TIMER_COUNT_KEY
-from .rows import RECORDS, SUM_BYTES, TREE_NAMES, is_sound
+from .row_checksums import RECORDS, SUM_BYTES, TREE_NAMES, is_sound
 from .snapshot_stream import LmdbStateSnapshot
 
 DAMAGED_ROWS_SHOWN: Final = 20

@@ -19,10 +19,10 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.preallocation import DISK_FULL, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE
-from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.startup_fsync import settle
 
 from .environment import StateEnvironment, checked_bytes, encode_checked, put_position, remove_directory
-from .rows import first_damaged
+from .row_checksums import first_damaged
 from .snapshot_stream import READABLE_STREAM_VERSIONS, Begin, Body, End, Rows, decode_frame
 
 COMMIT_BYTES: Final = 4 * 2**20

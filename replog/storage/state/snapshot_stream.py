@@ -31,7 +31,7 @@ from replog.errors import Damaged, ReplogError, StorageError
 from replog.paxos.ballot import Slot
 
 from .environment import POSITION_KEY, decode_position
-from .rows import RECORDS, TREE_NAMES, first_damaged, seal
+from .row_checksums import RECORDS, TREE_NAMES, first_damaged, seal
 from .write_buffer import Row
 
 STREAM_VERSION: Final = 3
@@ -134,7 +134,7 @@ class SnapshotSource(Protocol):
 
     @property
     def trees(self) -> Sequence[Any]:
-        """The handles of the LMDB sub-databases, in the order of ``rows.TREE_NAMES``."""
+        """The handles of the LMDB sub-databases, in the order of ``row_checksums.TREE_NAMES``."""
         ...
 
     def begin_snapshot(self, snapshot: object, ahead_bytes: int) -> lmdb.Transaction[bytes]: ...

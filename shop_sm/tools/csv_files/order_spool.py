@@ -16,7 +16,7 @@ import msgspec
 
 from shop_sm.commands import ImportOrder
 
-from .findings import FileError
+from .import_diagnostics import FileError
 from .table import Row
 
 

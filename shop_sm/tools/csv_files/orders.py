@@ -16,11 +16,11 @@ from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_order
 from shop_sm.order_status import Status
 
-from .notation import DAY_MS
+from .formula_escaping import clean, customer_id, derived_id, escaped, read_choice, read_id, shortened, unescaped
+from .number_and_date_parsing import DAY_MS
 from .order_spool import FileOrder, OrderSpool
 from .reader import Options, Reader, Watch, note_leading_zeros
 from .table import Format, Row, open_table
-from .text_cells import clean, customer_id, derived_id, escaped, read_choice, read_id, shortened, unescaped
 
 CHARGES = ("order_shipping", "order_tax", "order_discount", "order_refunded")
 """Amounts of the whole order. Without the prefix, a file's ``tax`` of one line would be taken for one of them."""

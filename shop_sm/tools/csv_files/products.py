@@ -19,10 +19,10 @@ from shop_sm.limits import PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX
 from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_product
 
-from .notation import DAY_MS
+from .formula_escaping import derived_id, escaped, read_choice, read_text, with_digest
+from .number_and_date_parsing import DAY_MS
 from .reader import Options, Reader
 from .table import Format, Row, open_table
-from .text_cells import derived_id, escaped, read_choice, read_text, with_digest
 
 Rows = list[tuple[int, Row]]
 

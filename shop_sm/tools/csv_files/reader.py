@@ -11,10 +11,10 @@ import attrs
 from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
 from shop_sm.model.currencies import DECIMALS
 
-from .findings import FileError, Findings
-from .notation import Notation
+from .formula_escaping import read_id, read_text, shortened, with_digest
+from .import_diagnostics import FileError, Findings
+from .number_and_date_parsing import Notation
 from .table import Row, Table
-from .text_cells import read_id, read_text, shortened, with_digest
 
 DEFAULT_CURRENCY = "USD"
 

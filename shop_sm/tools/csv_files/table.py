@@ -15,7 +15,7 @@ import attrs
 
 from replog.cli_kit import TextError, read_lines
 
-from .findings import FileError, Findings
+from .import_diagnostics import FileError, Findings
 
 Row = dict[str, str]
 """The cells of one row by field name. A field whose column is not in the file is absent."""

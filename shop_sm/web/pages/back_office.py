@@ -1,4 +1,4 @@
-"""The merchant's dashboard, products, and tax and shipping settings. ``desk_orders`` has the orders."""
+"""The merchant's dashboard, products, and tax and shipping settings. ``back_office_orders`` has the orders."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from shop_sm.web.services.retrying_client import WITHIN_S
 from shop_sm.web.urls import segment
 
 from .charts import bars
-from .rendering import View, problem_for
+from .request_handling import View, problem_for
 from .search import SEARCHED_S, collect, find_products
 from .wording import explain
 

@@ -12,7 +12,7 @@ from shop_sm.client import Consistency
 from shop_sm.limits import PAGE_MAX
 from shop_sm.queries import ProductsQuery
 
-from .rendering import View
+from .request_handling import View
 
 SEARCHED_S = 1.0
 

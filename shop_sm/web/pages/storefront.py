@@ -47,7 +47,7 @@ from shop_sm.web.services.payments import (
 from shop_sm.web.services.retrying_client import WITHIN_S
 from shop_sm.web.urls import segment
 
-from .rendering import SESSION, View, problem_for
+from .request_handling import SESSION, View, problem_for
 from .search import find_products
 from .wording import explain, money
 

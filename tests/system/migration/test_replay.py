@@ -9,9 +9,9 @@ import pytest
 
 from replog import StateMachine
 from replog.apply.applier import Applier
-from replog.apply.replay import replay
+from replog.apply.offline_replay import replay
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import OpenSession
+from replog.apply.submission_format import OpenSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING

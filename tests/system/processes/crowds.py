@@ -26,7 +26,7 @@ import trio
 from msgspec.msgpack import encode
 
 from replog import LocalCluster, local_cluster
-from replog.apply.submissions import OpenSession, session_key
+from replog.apply.submission_format import OpenSession, session_key
 from replog.client import ask_status
 from replog.errors import ReplogError
 from replog.node.clients.registry import SESSIONS_A_LINK_MAX

@@ -15,7 +15,7 @@ import trio
 from replog.local_cluster import LocalCluster
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports
-from replog.sim.record_replay import replay_record
+from replog.sim.recording_replay import replay_record
 
 from .load import DEADLINE_S, MACHINE, check, load, status_of
 

@@ -476,7 +476,7 @@ async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monk
         await submit(payload, timeout=timeout)
         raise OutcomeUnknown("no answer in time")
 
-    monkeypatch.setattr("shop_sm.web.pages.rendering.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.pages.request_handling.WITHIN_S", 0.01)
     with monkeypatch.context() as patched:
         patched.setattr(town.log, "submit", losing)
         answer = await merchant.post(f"{where}/stock", **page | {"delta": "10", "reason": 'a "gift"'})
@@ -516,7 +516,7 @@ async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyP
             raise Unavailable("no leader")
         return await submit(payload, timeout=timeout)
 
-    monkeypatch.setattr("shop_sm.web.pages.rendering.WITHIN_S", 0.01)
+    monkeypatch.setattr("shop_sm.web.pages.request_handling.WITHIN_S", 0.01)
     with monkeypatch.context() as patched:
         patched.setattr(town.log, "submit", without_leader)
         answer = await ann.post("/cart", **form)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from replog.node.monitoring.admin_source import metrics, told
+from replog.node.monitoring.status_provider import metrics, told
 from replog.node.server import Node
 from tests.unit.node.stage import stage
 

@@ -9,7 +9,7 @@ import msgspec
 
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView

@@ -17,9 +17,9 @@ from replog.apply import executor
 from replog.apply.fixed_stack import warnings_never_raised
 from replog.apply.limits import FAILURE_BYTES_MAX
 from replog.apply.outcomes import Replies
-from replog.apply.submissions import Commands
+from replog.apply.submission_format import Commands
 from replog.errors import Lacking, StorageError, error_text
-from replog.process.resources import COMMAND_MEMORY_BYTES, has_memory
+from replog.process.resource_limits import COMMAND_MEMORY_BYTES, has_memory
 from replog.state_machine import Command, State, StateMachine
 
 from .running import KEY, Run

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.apply.fingerprint import check_fingerprint, fingerprint_of
+from replog.apply.code_fingerprint import check_fingerprint, fingerprint_of
 from replog.state_machine import StateMachine
 
 FILES = {

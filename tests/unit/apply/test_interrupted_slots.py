@@ -15,7 +15,7 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.outcomes import SessionOpened
-from replog.apply.submissions import CloseSession, Commands, OpenSession
+from replog.apply.submission_format import CloseSession, Commands, OpenSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateView

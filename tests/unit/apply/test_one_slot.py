@@ -17,7 +17,7 @@ from replog.apply.limits import (
 from replog.apply.metadata import write_settings
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView

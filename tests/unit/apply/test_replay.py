@@ -13,10 +13,10 @@ from replog.apply.applier import Applier
 from replog.apply.compatibility_parameters import python_tag
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import Meta, begin_new_timeline, write_meta
+from replog.apply.offline_replay import defer_interrupts, refuse_other_python, repeat_interrupts, replay
 from replog.apply.outcomes import SessionGone
-from replog.apply.replay import defer_interrupts, refuse_other_python, repeat_interrupts, replay
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import Commands, OpenSession, Submission
+from replog.apply.submission_format import Commands, OpenSession, Submission
 from replog.errors import Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
@@ -155,7 +155,7 @@ def test_a_replay_ends_at_its_slot_or_moment(through: Slot | None, until_ms: int
 
 def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends at the first that differs; until there it flushes as memory fills."""
-    monkeypatch.setattr("replog.apply.replay._UNFLUSHED_KEYS_MAX", 1)
+    monkeypatch.setattr("replog.apply.offline_replay._UNFLUSHED_KEYS_MAX", 1)
     theirs = run_under(SessionOptions(), [value for _, value in three_puts()[:3]]).digest.hex()
     assert replay(run_under(SessionOptions(), []), three_puts(), digests={Slot(3): theirs}).compared_through == 3
     applier = run_under(SessionOptions(), [])

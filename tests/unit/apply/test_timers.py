@@ -14,9 +14,9 @@ import structlog
 from replog.apply import state_access
 from replog.apply.applier import Applier
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
+from replog.apply.offline_replay import replay
 from replog.apply.outcomes import Replies
-from replog.apply.replay import replay
-from replog.apply.submissions import CloseSession, Commands, Tick
+from replog.apply.submission_format import CloseSession, Commands, Tick
 from replog.apply.tracebacks import TracebackLog
 from replog.apply.versions import founding_entry
 from replog.paxos.ballot import Slot

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from replog.apply import recent_results, verified_results
+from replog.apply import divergence_history, verified_results
 from replog.apply.applier import Applier
+from replog.apply.divergence_history import describe_difference
 from replog.apply.limits import OFFSET_BITS
-from replog.apply.recent_results import describe_difference
-from replog.apply.replay import replay
-from replog.apply.submissions import Certificate, CodeInForce, Commands, Guard, OpenSession, Submission
+from replog.apply.offline_replay import replay
+from replog.apply.submission_format import Certificate, CodeInForce, Commands, Guard, OpenSession, Submission
 from replog.apply.verified_results import Basis
 from replog.apply.versions import founding_entry
 from replog.errors import Refused
@@ -222,7 +222,7 @@ def test_the_first_command_that_differs_is_found(command: bytes, description: st
 
 
 def test_the_history_is_bounded_and_empty_while_the_code_is_in_force(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recent_results, "HISTORY_BYTES_MAX", 8_000)
+    monkeypatch.setattr(divergence_history, "HISTORY_BYTES_MAX", 8_000)
     log = Log()
     for _ in range(20):
         slot = log.add(b"same")

@@ -10,7 +10,7 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.metadata import begin_new_timeline, read_meta
 from replog.apply.outcomes import Replies, SessionOpened, SubmissionRefused
-from replog.apply.submissions import (
+from replog.apply.submission_format import (
     ActivateCluster,
     ActivateMachine,
     Commands,

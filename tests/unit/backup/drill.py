@@ -28,7 +28,7 @@ from shop_sm.answers import Totals, decode_answer
 from shop_sm.cli.audit import audit_all
 from shop_sm.queries import TotalsQuery, encode_query
 from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file
-from shop_sm.tools.importer import Loader, Progress
+from shop_sm.tools.cdnow_import import Loader, Progress
 
 MACHINE = "shop_sm:Shop"
 DEADLINE_S = 120.0

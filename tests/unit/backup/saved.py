@@ -12,7 +12,7 @@ from replog.apply.compatibility_parameters import compatibility_parameters
 from replog.apply.metadata import META_KEY, decode_meta
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.storage.state.backup_file import BackupFacts, BackupWriter

@@ -11,14 +11,14 @@ import pytest
 from crc32c import crc32c
 
 from replog.apply.metadata import read_meta
-from replog.backup.install import install_backup
+from replog.backup.node_state_restore import install_backup
 from replog.errors import Damaged, Refused
-from replog.node.driver.reconcile import reconcile
+from replog.node.driver.startup_reconciliation import reconcile
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.storage.datadir.genesis import note_genesis
+from replog.storage.datadir.cluster_fingerprint_file import note_genesis
 from replog.storage.datadir.layout import format_directory, open_directory
 from replog.storage.log.interface import LogStore
 from replog.storage.state.backup_file import BackupFile

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from replog.apply import replay
+from replog.apply import offline_replay
 from replog.apply.sessions import SessionOptions
 from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
-from replog.storage.datadir.genesis import GENESIS_FILE, note_genesis
+from replog.storage.datadir.cluster_fingerprint_file import GENESIS_FILE, note_genesis
 from replog.storage.datadir.inspection import read_genesis_of
 from tests.unit.node.machines import Ledger, Older
 
@@ -81,7 +81,7 @@ def test_another_python_than_the_backups_is_refused(
 ) -> None:
     """How deep a command may recurse depends on it."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
-    monkeypatch.setattr(replay, "python_tag", lambda: "cpython-399")
+    monkeypatch.setattr(offline_replay, "python_tag", lambda: "cpython-399")
     with pytest.raises(Refused, match="cpython-399 might compute a different state"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
 

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.submissions import ActivateCluster, Certificate
+from replog.apply.submission_format import ActivateCluster, Certificate
 from replog.apply.verified_results import Basis
 from replog.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot

@@ -11,7 +11,7 @@ from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import GAP_SLOTS, begin_new_timeline
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import OpenSession, session_key
+from replog.apply.submission_format import OpenSession, session_key
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership

@@ -8,14 +8,14 @@ import pytest
 from crc32c import crc32c
 
 from replog.backup.disaster_recovery import make_plan
-from replog.backup.salvage import survey
+from replog.backup.surviving_data_scan import survey
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, Batch, encode_value
-from replog.storage.datadir.genesis import note_genesis
+from replog.storage.datadir.cluster_fingerprint_file import note_genesis
 from replog.storage.state.interface import MEMBERSHIP_KEY
 
 from .saved import SECOND_MS, lived

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench.app import COMMANDS, build_app
-from bench.interpreter import build_of, chosen
+from bench.python_build import build_of, chosen
 
 ROOT = Path(__file__).parents[3]
 PLAIN = {"CONFIG_ARGS": "'--enable-shared'", "PGO_PROF_USE_FLAG": "-fprofile-use -fprofile-correction"}

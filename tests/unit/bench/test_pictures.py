@@ -12,8 +12,8 @@ import pytest
 matplotlib = pytest.importorskip("matplotlib")
 from matplotlib.figure import Figure  # noqa: E402
 
-from bench.interpreter import this_build  # noqa: E402
-from bench.peers.catalogue import PEERS  # noqa: E402
+from bench.peers.compared_systems import PEERS  # noqa: E402
+from bench.python_build import this_build  # noqa: E402
 from bench.replog_system import Replog  # noqa: E402
 from bench.report.charts import comparison, failover, soak  # noqa: E402
 from bench.report.charts.captions import rounds_line  # noqa: E402

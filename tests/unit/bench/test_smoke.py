@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from bench.peers.catalogue import PEERS
+from bench.peers.compared_systems import PEERS
 from bench.scenarios.failover import FAULT_KINDS, missing_fault
 
 ROOT = Path(__file__).parents[3]

@@ -9,8 +9,8 @@ import pytest
 
 from replog import BootstrapOptions, ConfigError, Refused, config_from_environment, load_config
 from replog.paxos.membership import Membership
-from replog.storage.datadir import candidate
-from replog.storage.datadir.candidate import is_blank, open_candidate, remove_candidate_file
+from replog.storage.datadir import bootstrap_marker
+from replog.storage.datadir.bootstrap_marker import is_blank, open_candidate, remove_candidate_file
 from replog.storage.datadir.layout import read_identity
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.conftest import replog as replog
@@ -74,7 +74,7 @@ def test_config_check_accepts_an_empty_directory_and_no_file(variables: pytest.M
     assert (done.code, "web-3=127.0.0.1:7101" in done.out) == (0, True), done
 
 
-def format_founder(directory: candidate.CandidateDirectory) -> None:
+def format_founder(directory: bootstrap_marker.CandidateDirectory) -> None:
     directory.format(node=1, cluster=bytes(16), membership=Membership(1, (1,)), genesis=b"g", peers=())
 
 

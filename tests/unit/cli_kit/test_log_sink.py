@@ -21,7 +21,7 @@ from replog.cli_kit import log_sink
 from replog.cli_kit.log_sink import LogSink
 from replog.client import ask_status
 from replog.ports import free_ports
-from replog.process.resources import losses
+from replog.process.resource_limits import losses
 from replog.wire.status import NodeStatus
 from tests.unit.cli.node.test_serve import DEADLINE_S, environment, format_data
 

@@ -6,7 +6,7 @@ import time
 from math import inf
 
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.submissions import OpenSession, decode_submission
+from replog.apply.submission_format import OpenSession, decode_submission
 from replog.client.core.session import ClientSession
 from replog.paxos.ballot import Slot
 

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.submissions import Commands, OpenSession, Submission, decode_submission
+from replog.apply.submission_format import Commands, OpenSession, Submission, decode_submission
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import ClientMessage, NodeMessage, Ping, Pong, Query, QueryAnswers, Submit

@@ -9,10 +9,10 @@ from replog.apply.applier import Applier
 from replog.apply.metadata import write_settings
 from replog.apply.outcomes import SubmissionRefused
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
-from replog.client.call import Call, CallGroup
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call, CallGroup
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView

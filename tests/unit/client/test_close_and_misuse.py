@@ -20,7 +20,7 @@ import trio
 
 import replog
 from replog import blocking
-from replog.apply.submissions import Commands, OpenSession, decode_submission
+from replog.apply.submission_format import Commands, OpenSession, decode_submission
 from replog.client import ClientOptions, connect
 from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import Slot

@@ -15,9 +15,9 @@ import trio.testing
 
 import replog
 from replog import blocking
-from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.client import ClientOptions, connect, decode_entry
-from replog.client.follow import CREDIT_SLOTS, through_outages
+from replog.client.log_subscription import CREDIT_SLOTS, through_outages
 from replog.errors import ClusterReplaced, Compacted, Unavailable
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership

@@ -9,10 +9,10 @@ from math import inf
 import pytest
 
 from replog.apply.outcomes import Replies
-from replog.client.call import Call
 from replog.client.core.queues import Backlog, Pending
 from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call
 from replog.errors import Overloaded
 from replog.paxos.ballot import Slot
 

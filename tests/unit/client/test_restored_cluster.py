@@ -9,11 +9,11 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import begin_new_timeline
-from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import AdminRequest, Read
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call
 from replog.errors import ClusterReplaced, OutcomeUnknown
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import StatusRequest, TransferRequest

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from replog.client import ClientOptions, connect, tracing
-from replog.client.call import Timing
+from replog.client.pending_submits import Timing
 from replog.client.tracing import PARTS, parts
 from replog.errors import CommandFailed
 from tests.unit.node.stage import stage

@@ -10,7 +10,7 @@ import structlog
 
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
-from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import StorageFull
 from replog.node.assembly import Origin, assemble_driver
@@ -24,7 +24,7 @@ from replog.node.interface.events import (
     SlotsRead,
     StateJobDone,
 )
-from replog.node.interface.ports import Ports
+from replog.node.interface.io_ports import Ports
 from replog.node.interface.state_store_jobs import Flush, Job
 from replog.node.recording.interceptors import DriverDependencies
 from replog.node.settings import NodeOptions

@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from replog.apply.applier import Applier
-from replog.apply.submissions import OpenSession, session_key
+from replog.apply.submission_format import OpenSession, session_key
 from replog.errors import StorageError
 from replog.node.server import Node
 from replog.paxos.ballot import Slot

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from replog.apply.outcomes import SessionOpened, SubmissionRefused
-from replog.apply.submissions import CloseSession, OpenSession, session_key
+from replog.apply.submission_format import CloseSession, OpenSession, session_key
 from replog.errors import Lacking
 from replog.node.clients.registry import SESSIONS_A_LINK_MAX
 from replog.node.driver.client_dispatch import HAND_OVER_INTERVAL_S

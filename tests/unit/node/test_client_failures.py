@@ -13,7 +13,7 @@ import trio
 
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
-from replog.apply.submissions import OpenSession, session_key
+from replog.apply.submission_format import OpenSession, session_key
 from replog.errors import Damaged, StorageError, error_text
 from replog.net.link import Link
 from replog.node.clients.position import NodePosition

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from replog.apply.outcomes import SessionGone, SubmissionRefused
-from replog.apply.submissions import CloseSession, Commands, OpenSession, Submission, session_key
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, Submission, session_key
 from replog.net.link import Link
 from replog.wire.client_messages import Submit
 from replog.wire.codec import Hello, Kind, encode_frame

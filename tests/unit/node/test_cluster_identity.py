@@ -18,7 +18,7 @@ from replog.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
 from replog.paxos.membership import Membership
-from replog.storage.datadir.genesis import copy_genesis_to_state
+from replog.storage.datadir.cluster_fingerprint_file import copy_genesis_to_state
 from replog.storage.datadir.layout import REJOIN_FILE, format_directory, open_directory
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore

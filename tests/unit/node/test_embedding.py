@@ -26,7 +26,7 @@ from replog.node.recording.recorder import Recorder
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.sim.record_replay import replay_record
+from replog.sim.recording_replay import replay_record
 from replog.state_machine import Command, State
 from replog.storage.datadir.layout import format_directory
 from tests.loop_clock import LoopClock

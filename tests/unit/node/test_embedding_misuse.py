@@ -19,7 +19,7 @@ import replog
 from replog.errors import Unavailable
 from replog.node.monitoring.event_loop_stalls import LongTurns
 from replog.ports import free_ports
-from replog.process.resources import LOG_LINES_LOST, losses
+from replog.process.resource_limits import LOG_LINES_LOST, losses
 
 from .machines import Ledger
 

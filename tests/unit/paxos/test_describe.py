@@ -7,8 +7,8 @@ from typing import get_args
 import pytest
 
 from replog.paxos.ballot import Slot
-from replog.paxos.describe import describe_message, describe_notice, describe_write
 from replog.paxos.effects import LogWrite, Notice, NoticeKind
+from replog.paxos.message_formatting import describe_message, describe_notice, describe_write
 from replog.paxos.messages import (
     Accept,
     Accepted,

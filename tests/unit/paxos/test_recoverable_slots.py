@@ -14,7 +14,7 @@ from crc32c import crc32c
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, ERA_ROUNDS, Ballot, NodeId, Slot
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recoverable_slots import SurvivingLog, has_quorum, judge, stranded
+from replog.paxos.quorum_loss_recovery import SurvivingLog, has_quorum, judge, stranded
 from replog.paxos.values import NO_OP, Batch, encode_value
 
 SLOTS = 8

@@ -21,8 +21,8 @@ from replog.node.monitoring import status
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
-from replog.process import resources
-from replog.process.resources import (
+from replog.process import resource_limits
+from replog.process.resource_limits import (
     ADDRESS_SPACE_MIN,
     COMMAND_MEMORY_BYTES,
     exhaustion_errno,
@@ -301,11 +301,11 @@ def test_a_process_that_can_not_run_every_command_says_so() -> None:
 
 def test_a_small_cgroup_limit_is_reported_but_explains_no_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a command that asks for an absurd amount would stop every node in a small container."""
-    monkeypatch.setattr(resources, "_last_memory_probe", None)
-    monkeypatch.setattr(resources, "memory_limit_bytes", lambda: 2**29)
+    monkeypatch.setattr(resource_limits, "_last_memory_probe", None)
+    monkeypatch.setattr(resource_limits, "memory_limit_bytes", lambda: 2**29)
     assert "cgroup memory limit (536,870,912 bytes)" in "".join(small_limits())
-    assert resources.has_memory(COMMAND_MEMORY_BYTES)
-    monkeypatch.setattr(resources, "memory_limit_bytes", lambda: 2**32)
+    assert resource_limits.has_memory(COMMAND_MEMORY_BYTES)
+    monkeypatch.setattr(resource_limits, "memory_limit_bytes", lambda: 2**32)
     assert "cgroup" not in "".join(small_limits())
 
 
@@ -313,7 +313,7 @@ def test_the_memory_probe_touches_no_memory_and_respects_the_data_limit() -> Non
     """The debug allocator of ``-X dev`` fills whatever it allocates, which shows as page faults."""
     program = """
 import resource
-from replog.process.resources import has_memory
+from replog.process.resource_limits import has_memory
 before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
 print(has_memory(2**30), resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before < 100)
 resource.setrlimit(resource.RLIMIT_DATA, (2**29, 2**29))
@@ -326,7 +326,7 @@ print(has_memory(2**30))
 async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node probes again once the result is older than the interval."""
     probes: list[int] = []
-    monkeypatch.setattr(resources, "has_memory", lambda size: probes.append(size) or True)
+    monkeypatch.setattr(resource_limits, "has_memory", lambda size: probes.append(size) or True)
     monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", float("inf"))
     format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     config = ReplicaConfig(data_dir=tmp_path / "data", members={NodeId(1): f"127.0.0.1:{free_ports(1)[0]}"})
@@ -400,9 +400,9 @@ def test_the_soft_limit_is_raised_and_never_lowered(monkeypatch: pytest.MonkeyPa
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (200, before[1]))
-        monkeypatch.setattr(resources, "is_process_dedicated", lambda: False)
+        monkeypatch.setattr(resource_limits, "is_process_dedicated", lambda: False)
         assert take_descriptors(300) == 200
-        monkeypatch.setattr(resources, "is_process_dedicated", lambda: True)
+        monkeypatch.setattr(resource_limits, "is_process_dedicated", lambda: True)
         assert take_descriptors(300) == 300
         assert take_descriptors(250) == 300
         assert resource.getrlimit(resource.RLIMIT_NOFILE) == (300, before[1])

@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 import replog
-from replog.apply.submissions import ActivateMachine, MigrateStep
+from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.service import migration
 from replog.testing import Sandbox
 

@@ -27,7 +27,7 @@ from replog import Client, LocalCluster, local_cluster
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import Commands, OpenSession
+from replog.apply.submission_format import Commands, OpenSession
 from replog.config import NodeOptions
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite

@@ -155,7 +155,7 @@ def test_a_repeat_changes_nothing_and_an_edit_is_reported_by_line(run_import: Im
 def test_failures_of_the_cluster_neither_lose_nor_double_an_order(
     run_import: Import, log: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shop_sm.tools.sending.BATCH_COMMANDS_MAX", 4)
+    monkeypatch.setattr("shop_sm.tools.concurrent_requests.BATCH_COMMANDS_MAX", 4)
     log.trouble = 0.4
     rows = "".join(f"{number % 30},2026-01-01,,S{number},1,0.01\n" for number in range(60))
     fields = run_import("order", SALES.partition("\n")[0] + "\n" + rows, "--json").fields

@@ -12,7 +12,7 @@ from shop_sm.client import ShopClient
 from shop_sm.commands import RegisterCustomer
 from shop_sm.order_status import Status
 from shop_sm.tools.cdnow_dataset import Import, KnownTotals, Purchase, read_purchases, sample_file, totals_of
-from shop_sm.tools.importer import Loader
+from shop_sm.tools.cdnow_import import Loader
 
 from .memory_log import MemoryLog
 from .shop_under_test import ShopUnderTest

@@ -9,9 +9,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from shop_sm.model.validation import is_identifier
-from shop_sm.tools.csv_files.findings import FileError
-from shop_sm.tools.csv_files.notation import Notation
-from shop_sm.tools.csv_files.text_cells import clean, customer_id, escaped, read_id, read_text
+from shop_sm.tools.csv_files.formula_escaping import clean, customer_id, escaped, read_id, read_text
+from shop_sm.tools.csv_files.import_diagnostics import FileError
+from shop_sm.tools.csv_files.number_and_date_parsing import Notation
 
 
 @pytest.mark.parametrize(

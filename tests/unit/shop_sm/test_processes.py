@@ -21,7 +21,7 @@ from shop_sm.answers import Totals
 from shop_sm.cli.audit import audit_all
 from shop_sm.commands import ShipOrder
 from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file, totals_of
-from shop_sm.tools.importer import Loader
+from shop_sm.tools.cdnow_import import Loader
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 

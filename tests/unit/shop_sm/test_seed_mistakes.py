@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 import shop_sm
-from replog.apply.submissions import Commands, OpenSession
+from replog.apply.submission_format import Commands, OpenSession
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.messages import Accepted, AcceptedSlot, Nack, Prepare, Promise

@@ -11,9 +11,9 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import Commands, OpenSession, Submission
-from replog.client.call import Call, Receipt
+from replog.apply.submission_format import Commands, OpenSession, Submission
 from replog.client.core.reads import Read
+from replog.client.pending_submits import Call, Receipt
 from replog.errors import (
     CommandTooLarge,
     OutcomeUnknown,

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from replog.apply.outcomes import Replies
-from replog.apply.submissions import Commands, decode_submission
+from replog.apply.submission_format import Commands, decode_submission
 from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError
@@ -29,9 +29,9 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Promise, SnapshotChunk
 from replog.paxos.replication.acceptor import Acceptor
 from replog.paxos.values import Batch, encode_value
-from replog.sim.host.disk_ports import SimLogPort
 from replog.sim.host.options import HostOptions
-from replog.sim.record_replay import RecordReplay, replay_record
+from replog.sim.host.storage_io import SimLogPort
+from replog.sim.recording_replay import RecordReplay, replay_record
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
 from replog.wire.client_messages import Query, Submit

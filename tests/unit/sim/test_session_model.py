@@ -7,7 +7,7 @@ import pytest
 
 from replog.apply.executor import Outcome
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
-from replog.apply.submissions import Commands, OpenSession, SessionSettings, Submission
+from replog.apply.submission_format import Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch
 from replog.sim.checkers.session_model import Place, Ran, SessionModel

@@ -24,7 +24,7 @@ from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import STATE_FOLDER, format_directory, open_directory
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.lmdb.environment import make_environment
-from replog.storage.lmdb.page_cache import FOLIO_BYTES_MAX, settle
+from replog.storage.lmdb.startup_fsync import FOLIO_BYTES_MAX, settle
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.system.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, Acknowledged, check_log
 from tests.system.faults.directories import formatted

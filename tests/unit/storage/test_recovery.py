@@ -6,7 +6,7 @@ from pathlib import Path
 
 import crc32c
 
-from replog.node.driver.reconcile import reconcile
+from replog.node.driver.startup_reconciliation import reconcile
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.cluster_identity import Lineage
 from replog.paxos.membership import Member, Membership

@@ -8,7 +8,7 @@ from typing import get_args
 import msgspec
 import pytest
 
-from replog.apply.submissions import Submission, decode_submission
+from replog.apply.submission_format import Submission, decode_submission
 from replog.paxos.ballot import BALLOT_ZERO
 from replog.paxos.messages import Heartbeat, HeartbeatReply, Message, Promise
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value

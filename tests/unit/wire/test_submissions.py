@@ -13,7 +13,7 @@ from rich.pretty import pretty_repr
 
 from replog.apply.limits import NUMBER_MAX, SUBMISSION_COMMANDS_MAX
 from replog.apply.outcomes import SubmissionRefused
-from replog.apply.submissions import (
+from replog.apply.submission_format import (
     Commands,
     MalformedSubmission,
     OpenSession,

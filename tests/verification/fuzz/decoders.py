@@ -27,7 +27,7 @@ import attrs
 import msgspec
 
 import replog
-from replog.apply.submissions import Certificate, CodeInForce, Guard, MalformedSubmission, Tick, decode_submission
+from replog.apply.submission_format import Certificate, CodeInForce, Guard, MalformedSubmission, Tick, decode_submission
 from replog.client.watch import decode_cursor, encode_cursor
 from replog.errors import Damaged
 from replog.net.tls.certificate import read_certificate

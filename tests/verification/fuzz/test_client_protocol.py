@@ -12,11 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replog.apply.outcomes import SessionOpened
-from replog.client.call import Call
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import AdminRequest, Read
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call
 from replog.wire.client_messages import NodeMessage, StatusRequest
 from replog.wire.codec import HEADER_BYTES, FrameError, Kind, decode_payload, encode_frame
 

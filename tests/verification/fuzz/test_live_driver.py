@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from replog.apply.submissions import CloseSession, Commands, OpenSession, session_key
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, session_key
 from replog.node.interface.events import PeerMessages
 from replog.node.interface.validation import check_client_messages, check_peer_messages
 from replog.paxos.messages import Message

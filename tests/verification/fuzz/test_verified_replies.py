@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from replog.apply.submissions import VerificationEntry
+from replog.apply.submission_format import VerificationEntry
 from replog.node.interface.events import PeerMessages
 from replog.node.interface.validation import check_peer_messages
 from replog.paxos.ballot import NodeId

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replog.apply.applier import Applier
-from replog.apply.submissions import (
+from replog.apply.submission_format import (
     ActivateCluster,
     ActivateMachine,
     FoundCluster,

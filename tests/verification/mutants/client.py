@@ -76,7 +76,7 @@ MUTANTS = (
     ),
     _mutant(
         "a caller is woken again by a late reply",
-        "client/call.py",
+        "client/pending_submits.py",
         "self.error, self.left = error, 0",
         "self.error = error",
     ),
@@ -87,7 +87,10 @@ MUTANTS = (
     ),
     _mutant("a caller joins a group that was split", PENDING, "CallGroup) or group.calls:", "CallGroup):"),
     _mutant(
-        "the calls of a sent group count as unsent", "client/call.py", "if self.first_sequence:", "if self.receipts:"
+        "the calls of a sent group count as unsent",
+        "client/pending_submits.py",
+        "if self.first_sequence:",
+        "if self.receipts:",
     ),
     _mutant("a hole in the numbers is closed", PENDING, "if sequence != first + len(run):", "if not run:"),
     _mutant(

@@ -24,7 +24,7 @@ TEACHER = "paxos/catch_up/responder.py"
 STANDING = "paxos/shared/local_state.py"
 ROLES = "paxos/replica.py"
 MEMBERS = "paxos/reconfiguration/change.py"
-DIVERGENCE = "paxos/replication/divergence.py"
+DIVERGENCE = "paxos/replication/state_digest_comparison.py"
 LOG_TIME = "paxos/replication/log_time.py"
 SESSIONS = "apply/sessions.py"
 DRIVER = "node/driver/driver.py"
@@ -36,7 +36,7 @@ SERVING = "node/driver/client_dispatch.py"
 CLIENT_INBOX = "node/clients/inbox.py"
 CLIENTS = "node/clients/registry.py"
 CLIENT_READS = "node/clients/reads.py"
-FOLLOWERS = "node/clients/subscriptions.py"
+FOLLOWERS = "node/clients/log_subscriptions.py"
 SILENCE = "node/driver/peer_handler.py"
 
 _NO_PROMISE_ASSERT = Change(ACCEPTOR, "        assert ballot >= self.promise, (ballot, self.promise)  # P2\n", "")
@@ -440,12 +440,12 @@ MUTANTS = (
     Mutant(
         "an empty log votes before it has tried the founders",
         19,
-        (Change("node/driver/identity_check.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
+        (Change("node/driver/wiped_disk_detection.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
     ),
     Mutant(
         "a node that is known by another incarnation votes",
         19,
-        (Change("node/driver/identity_check.py", "        self._replica.abstain(reason)\n", ""),),
+        (Change("node/driver/wiped_disk_detection.py", "        self._replica.abstain(reason)\n", ""),),
     ),
     Mutant(
         "a node whose disk was set back votes",
@@ -666,7 +666,13 @@ MUTANTS = (
     Mutant(
         "a restart believes its acceptances below a received state",
         13,
-        (Change("node/driver/reconcile.py", "if installed_through > recovered.compacted_through:", "if False:"),),
+        (
+            Change(
+                "node/driver/startup_reconciliation.py",
+                "if installed_through > recovered.compacted_through:",
+                "if False:",
+            ),
+        ),
     ),
     Mutant(
         "an acceptance is written below the floor of a state that is being installed",
@@ -754,7 +760,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "paxos/leader/fitness.py",
+                "paxos/leader/leader_health.py",
                 "return self._rounds_without_progress >= self._options.apply_stall_rounds",
                 "return False",
             ),

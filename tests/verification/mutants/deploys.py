@@ -6,8 +6,8 @@ from .planting import Change, Mutant
 
 LEDGER = "apply/verified_results.py"
 TALLY = "node/verification/digest_tally.py"
-CERTIFIER = "node/verification/certifier.py"
-VERIFIER = "node/verification/verifier.py"
+CERTIFIER = "node/verification/digest_certifier.py"
+VERIFIER = "node/verification/reply_verifier.py"
 RECOVERY = "node/verification/divergence_recovery.py"
 READS = "node/clients/reads.py"
 LEDGER_TESTS = ("tests/unit/apply/test_verified_results.py",)
@@ -21,7 +21,7 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = (
 MUTANTS = (
     _mutant(
         "V1: the fingerprint leaves out imported modules",
-        "apply/fingerprint.py",
+        "apply/code_fingerprint.py",
         "            waiting += imported\n",
         "",
         ("tests/unit/apply/test_fingerprint.py",),

@@ -139,7 +139,7 @@ MUTANTS = (
     ),
     _mutant(
         "a marked node stays connected to the previous release",
-        "node/runtime/link_handler.py",
+        "node/runtime/incoming_message_handler.py",
         "self.handshake.release_refusal(peer, link.profile) or ",
         "",
         NODE_TESTS,

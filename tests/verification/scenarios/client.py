@@ -7,14 +7,14 @@ import random
 from collections.abc import Callable
 
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.submissions import Commands, session_key
-from replog.client.call import Call
+from replog.apply.submission_format import Commands, session_key
 from replog.client.core.reads import PendingRequest, Read, Reads
 from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot, node_name
-from replog.sim.host.client_port import SimLink
+from replog.sim.host.client_connections import SimLink
 from replog.sim.host.host import Host
 from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import (

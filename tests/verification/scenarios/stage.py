@@ -16,16 +16,16 @@ import msgspec
 from crc32c import crc32c
 
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import Commands, Submission, decode_submission
+from replog.apply.submission_format import Commands, Submission, decode_submission
 from replog.apply.verified_results import CodeState
 from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.node.interface.events import PeerMessages
 from replog.node.settings import NodeOptions
 from replog.paxos import messages as message_types
 from replog.paxos.ballot import ERA_ROUNDS, Ballot, NodeId, Slot, node_name
-from replog.paxos.describe import describe_message
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
+from replog.paxos.message_formatting import describe_message
 from replog.paxos.messages import AcceptedSlot, Message, TransferLeadership
 from replog.paxos.options import PaxosOptions
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value

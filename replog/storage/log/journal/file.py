@@ -18,10 +18,10 @@ from typing import Final
 
 from replog.errors import Damaged, StorageError
 from replog.process.operating_system import fsync, has_volatile_drive_cache
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import create_private_file, fsync_directory
 from replog.storage.files.preallocation import NO_SPACE, write_zeros
-from replog.storage.lmdb.page_cache import settle
+from replog.storage.lmdb.startup_fsync import settle
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import JournalMark
 

@@ -25,7 +25,7 @@ from replog.config import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.ports import free_ports
-from replog.sim.record_replay import replay_record
+from replog.sim.recording_replay import replay_record
 from replog.storage.datadir.layout import format_directory
 from shop_sm import Shop
 

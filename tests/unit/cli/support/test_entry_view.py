@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from replog.apply.submissions import Commands, OpenSession
+from replog.apply.submission_format import Commands, OpenSession
 from replog.cli.support.entry_view import PREVIEW_CHARACTERS, entry_fields, entry_line, preview
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership

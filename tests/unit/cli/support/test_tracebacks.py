@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli.support.tracebacks import TracebackReader
+from replog.cli.support.node_log_tracebacks import TracebackReader
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.node.test_dev import dev, free_ports, healthy
 

@@ -10,7 +10,7 @@ from replog.cli.cluster.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
 from replog.client.admin.upgrade import upgrade_status_of
-from replog.wire.link_progress import HANGS
+from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import NodeVersions
 from tests.unit.cli.clusters import down, up
 

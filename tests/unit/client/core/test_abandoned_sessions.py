@@ -7,12 +7,12 @@ import random
 import pytest
 
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.submissions import CloseSession
-from replog.client.call import Call
+from replog.apply.submission_format import CloseSession
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.protocol import ClientProtocol
 from replog.client.core.reads import Read
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call
 from replog.errors import OutcomeUnknown, Refused
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import Query, Submit

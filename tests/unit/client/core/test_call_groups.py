@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from replog.apply.outcomes import SessionGone
-from replog.client.call import Receipt
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Receipt
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Unavailable
 from tests.unit.client.sessions import Bench, commands
 

@@ -15,7 +15,7 @@ from replog.client.options import ClientOptions
 from replog.client.waiters import Parked
 from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import NotLeader, Pong, Query, QueryAnswers, QueryRefused
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 OPTIONS = ClientOptions()

@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.apply.sessions import SessionOptions
-from replog.client.call import Call, CallGroup, Receipt
 from replog.client.core.queues import CommandPosition
+from replog.client.pending_submits import Call, CallGroup, Receipt
 from replog.errors import CommandTooLarge, OutcomeUnknown, Overloaded, Refused, SessionExpired, StorageFull
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Submit

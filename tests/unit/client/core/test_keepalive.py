@@ -8,7 +8,7 @@ import pytest
 
 from replog.client.core.keepalive import SLOWEST_TIMES, AdaptiveTimeout, IdleDetector, Verdict
 from replog.client.options import ClientOptions
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 
 OPTIONS = ClientOptions()
 STEP_S = OPTIONS.watch_interval_s

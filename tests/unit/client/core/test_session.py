@@ -8,11 +8,11 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import OpenSession, session_key
-from replog.client.call import Call, Receipt
+from replog.apply.submission_format import OpenSession, session_key
 from replog.client.core.session import ClientSession
 from replog.client.core.session_identity import PIECE_COMMANDS_MAX
 from replog.client.options import ClientOptions
+from replog.client.pending_submits import Call, Receipt
 from replog.errors import (
     CommandFailed,
     CommandTooLarge,

@@ -25,7 +25,7 @@ from replog.wire.client_messages import (
     QueryRefused,
     RequestRefused,
 )
-from replog.wire.link_progress import Flow
+from replog.wire.connection_byte_counters import Flow
 from replog.wire.version_negotiation import BASE_PROFILE, CLIENT_PROFILE, Profile
 from replog.wire.watch_messages import SNAPSHOT_EXPIRED, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from replog.apply.outcomes import Replies, SubmissionRefused
-from replog.apply.submissions import Commands, OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.node.clients.fair_queue import TURN_COST, FairQueue
 from replog.node.clients.quotas import BURST_S, MemoryQuota, Rates
 from replog.node.interface.events import ClientMessages

@@ -8,8 +8,8 @@ from typing import Any, cast
 import pytest
 
 from replog.apply.metadata import Restored
+from replog.node.clients.log_subscriptions import Subscriptions
 from replog.node.clients.position import NodePosition
-from replog.node.clients.subscriptions import Subscriptions
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
 from replog.paxos.ballot import BALLOT_ZERO, Slot

@@ -9,8 +9,8 @@ import pytest
 import structlog
 from crc32c import crc32c
 
-from replog.node.driver.identity_check import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
-from replog.node.driver.reconcile import reconcile
+from replog.node.driver.startup_reconciliation import reconcile
+from replog.node.driver.wiped_disk_detection import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
 from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId

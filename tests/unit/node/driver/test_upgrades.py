@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from structlog.testing import capture_logs
 
-from replog.apply.submissions import FoundCluster, OpenSession, decode_submission, session_key
+from replog.apply.submission_format import FoundCluster, OpenSession, decode_submission, session_key
 from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages, PeerClosed, PeerProfileChanged

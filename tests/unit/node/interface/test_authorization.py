@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 import replog
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.submissions import CloseSession, Commands, OpenSession, session_key
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, session_key
 from replog.net.link import Link
 from replog.node.driver import peer_handler
 from replog.node.driver.peer_handler import why_impossible

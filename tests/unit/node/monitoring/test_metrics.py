@@ -21,10 +21,10 @@ from replog.node.event_log import EventMemory
 from replog.node.monitoring import metrics as metrics_module
 from replog.node.monitoring import sampler
 from replog.node.monitoring import status as report_module
-from replog.node.monitoring.admin_source import metrics, told
 from replog.node.monitoring.health import live_checks, ready_checks
 from replog.node.monitoring.metrics import METRICS
 from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
+from replog.node.monitoring.status_provider import metrics, told
 from replog.paxos.effects import LogWrite
 from replog.paxos.replica import ReplicaStatistics
 from replog.process import operating_system

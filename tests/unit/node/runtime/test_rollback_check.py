@@ -18,7 +18,7 @@ from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
 from replog.node.interface.events import Event, PeerOpened, Remembered
-from replog.node.runtime.rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, RollbackCheck
+from replog.node.runtime.disk_rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, RollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark

@@ -10,8 +10,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from replog.node.interface.address_book import Route
+from replog.node.transport.connection_failure_log import LinkLog
 from replog.node.transport.dialer import PeerDialer
-from replog.node.transport.link_log import LinkLog
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports
 

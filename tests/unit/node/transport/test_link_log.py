@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replog.node.transport.link_log import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkLog
+from replog.node.transport.connection_failure_log import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkLog
 from replog.paxos.ballot import NodeId
 
 

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from replog.apply.compatibility_parameters import compatibility_parameters
 from replog.apply.outcomes import SessionOpened
 from replog.apply.sessions import SessionOptions
-from replog.apply.submissions import Commands, OpenSession, Submission, session_key
+from replog.apply.submission_format import Commands, OpenSession, Submission, session_key
 from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.net.dial import connected_socket
 from replog.net.link import Link, LinkClosed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import NoticeKind
-from replog.paxos.leader.fitness import Fitness
+from replog.paxos.leader.leader_health import Fitness
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.pending_writes import PendingWrites

@@ -16,7 +16,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP
-from replog.storage.datadir.genesis import read_genesis_file
+from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
 from replog.storage.datadir.layout import ORIGIN_FILE, STATE_FOLDER, format_directory, open_directory
 from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.storage.state.interface import BARE_KEY

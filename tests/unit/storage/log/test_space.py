@@ -23,7 +23,7 @@ from crc32c import crc32c
 
 from replog.cli_kit.runner import next_step
 from replog.errors import Lacking, Refused, StorageFull
-from replog.node.driver.reconcile import reconcile
+from replog.node.driver.startup_reconciliation import reconcile
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot

@@ -24,7 +24,7 @@ from replog.storage.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import DAMAGED_ROWS_SHOWN, open_records_read_only, read_genesis, verify_state
-from replog.storage.state.rows import DATA, RECORDS, is_sound, seal
+from replog.storage.state.row_checksums import DATA, RECORDS, is_sound, seal
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
 
 PAGE_BYTES = 4096

@@ -9,7 +9,7 @@ import pytest
 from replog.errors import Damaged
 from replog.paxos.ballot import Slot
 from replog.storage.state.lmdb_store import LmdbStateStore
-from replog.storage.state.rows import seal
+from replog.storage.state.row_checksums import seal
 from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, Body, End, Rows, decode_frame, encode_frame
 from tests.unit.storage.state_cases import STEP_BYTES, contents
 

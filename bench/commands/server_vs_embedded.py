@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from bench.child_process import python_command
-from bench.interpreter import command_for
+from bench.python_build import command_for
 from bench.replog_system import Replog, ReplogCluster
 from bench.run_options import Count, Names, RunOptions, with_own_defaults
 from bench.systems import Host

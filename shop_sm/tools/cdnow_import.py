@@ -17,9 +17,9 @@ from shop_sm.order_status import Status
 from shop_sm.results import AdjustmentDiffers, CustomerDiffers, RefundOwed, Refusal
 
 from .cdnow_dataset import Import, Purchase
-from .csv_files.findings import LineMessages
+from .concurrent_requests import Sender, batches, for_each
+from .csv_files.import_diagnostics import LineMessages
 from .order_import import Tally
-from .sending import Sender, batches, for_each
 
 OUTSTANDING = 256
 OUTSTANDING_MAX = 4_096

@@ -18,14 +18,14 @@ import msgspec
 
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId
-from replog.paxos.member_labels import RANDOM_BYTES, has_label, labelled_incarnation
 from replog.paxos.membership import Member, Membership
+from replog.paxos.stable_member_names import RANDOM_BYTES, has_label, labelled_incarnation
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.file_systems import entries_of
 from replog.storage.log.records import seal, unseal
 
+from .cluster_fingerprint_file import GENESIS_FILE, note_genesis
 from .create import FOUNDING_VERSION
-from .genesis import GENESIS_FILE, note_genesis
 from .known_peers import PEERS_FILE, KnownPeers
 from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE, create_log_and_identity, formatting, make_folder
 from .lock import LOCK_FILE, DirectoryLock

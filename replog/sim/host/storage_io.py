@@ -24,9 +24,9 @@ from replog.node.interface.events import (
 from replog.node.interface.state_store_jobs import BeginInstall, CompactState, Flush, Job, PrepareInstall, StoreChunk
 from replog.node.settings import inline_commit_limit_s
 from replog.paxos.ballot import Slot, node_name
-from replog.paxos.describe import describe_write
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
+from replog.paxos.message_formatting import describe_write
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.log.group_commit import (
     SPACE_RETRY_S,

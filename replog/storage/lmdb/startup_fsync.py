@@ -13,7 +13,7 @@ from typing import Final
 
 from replog.errors import Damaged, StorageError
 from replog.process.operating_system import evict_from_cache, fsync
-from replog.process.resources import lacking
+from replog.process.resource_limits import lacking
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.preallocation import exhaustion_error, is_disk_full_error
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from . import schema
+from . import schema_change_check
 from .class_members import Layout
 from .methods import Method, Request
 from .value_codecs import Choice, Record, Shape
@@ -43,7 +43,7 @@ def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
     except LookupError:
         return start
     pairs = [(shape, method.parameters[key]) for key, shape in before.parameters.items() if key in method.parameters]
-    if all(schema.is_extension(old, new) for old, new in (*pairs, (before.result, method.result))):
+    if all(schema_change_check.is_extension(old, new) for old, new in (*pairs, (before.result, method.result))):
         return max(running.oldest, compatible_since(running, name, start - 1))
     return start
 

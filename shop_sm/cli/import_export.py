@@ -18,13 +18,13 @@ from shop_sm.client import ShopClient
 from shop_sm.model.currencies import DECIMALS
 from shop_sm.results import NeedsUpgrade
 from shop_sm.tools import cdnow_dataset
+from shop_sm.tools.concurrent_requests import Sender
 from shop_sm.tools.csv_files import orders, products
 from shop_sm.tools.csv_files.order_spool import FileOrder, OrderSpool, open_spool
 from shop_sm.tools.csv_files.reader import Options, Reader
 from shop_sm.tools.csv_files.table import Format
 from shop_sm.tools.order_import import OrderImport, Tally
 from shop_sm.tools.product_import import ProductImport
-from shop_sm.tools.sending import Sender
 
 from .connection import with_shop
 from .import_report import ProgressBar, Report, order_sums, product_sums, reading

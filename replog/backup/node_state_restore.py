@@ -8,7 +8,7 @@ A recreated cluster has the same id as its predecessor. So a fingerprint of the 
 whether the backup belongs to this log. If none is recorded, the log's timestamps decide.
 
 This module never writes the log, which holds the node's promises. The next start reconciles the log with the state
-(``node.driver.reconcile``).
+(``node.driver.startup_reconciliation``).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 
 from replog.errors import Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.paxos.values import STAMPS_SLOTS, stamp_of
-from replog.storage.datadir.genesis import read_genesis_file
+from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
 from replog.storage.datadir.layout import open_directory, read_identity
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.preallocation import is_disk_full_error

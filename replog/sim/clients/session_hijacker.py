@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from replog.apply.outcomes import SessionGone, SubmissionRefused
-from replog.apply.submissions import CloseSession, Commands, OpenSession, SessionSettings, Submission, session_key
+from replog.apply.submission_format import CloseSession, Commands, OpenSession, SessionSettings, Submission, session_key
 from replog.paxos.ballot import NodeId
 from replog.sim.checkers.linearizability import History
 from replog.sim.checkers.protocol import Violation, ViolationFound
-from replog.sim.host.client_port import SimLink
+from replog.sim.host.client_connections import SimLink
 from replog.sim.host.host import Host
 from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit

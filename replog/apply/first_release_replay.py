@@ -33,7 +33,7 @@ from .limits import FAILURE_BYTES_MAX
 from .outcomes import Replies
 from .sessions import Session, SessionOptions, Sessions
 from .state_access import StagedState
-from .submissions import CloseSession, Commands, SessionSettings
+from .submission_format import CloseSession, Commands, SessionSettings
 from .time_slice import Pace
 
 SWITCH_KEY: Final = b"replog migration"

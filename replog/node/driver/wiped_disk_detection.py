@@ -8,7 +8,7 @@ situations:
 - A peer refuses a connection. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
 
 This module makes the decisions and does no I/O. ``identity_requester`` sends the requests in production, and
-``sim.host.peer_port`` sends them in the simulator.
+``sim.host.peer_connections`` sends them in the simulator.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import attrs
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
-from replog.node.interface.ports import LogPort
+from replog.node.interface.io_ports import LogPort
 from replog.paxos.ballot import BALLOT_ZERO, NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.paxos.shared.peers import GUESTS_MAX

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from shop_sm.model.currencies import DECIMALS
 
-from .findings import FileError
-from .text_cells import unescaped
+from .formula_escaping import unescaped
+from .import_diagnostics import FileError
 
 EPOCH = datetime.date(1970, 1, 1)
 DAY_MS = 86_400_000

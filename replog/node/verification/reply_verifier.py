@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from replog.apply.executor import Outcome
-from replog.apply.submissions import holds_only_verification
+from replog.apply.submission_format import holds_only_verification
 from replog.apply.verified_results import Basis, CodeState, Refutation
 from replog.errors import StateDiverged
 from replog.node.clients.position import NodePosition
@@ -33,7 +33,7 @@ from replog.paxos.messages import (
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 
-from .certifier import Certifier, Send
+from .digest_certifier import Certifier, Send
 from .divergence_recovery import Recovery
 
 CERTIFICATE_WAIT_S: Final = 0.005

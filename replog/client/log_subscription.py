@@ -31,7 +31,7 @@ from replog.wire.client_messages import (
     RequestRefused,
 )
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
-from replog.wire.link_progress import HANGS
+from replog.wire.connection_byte_counters import HANGS
 
 from .core.endpoints import Endpoints
 from .core.keepalive import AdaptiveTimeout, IdleDetector, Verdict

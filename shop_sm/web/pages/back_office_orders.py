@@ -32,7 +32,7 @@ from shop_sm.web.services.retrying_client import WITHIN_S
 from shop_sm.web.urls import segment
 
 from .back_office import desk
-from .rendering import View
+from .request_handling import View
 from .search import collect
 from .storefront import confirm, next_path, order_path, own_order, refund_words, show_order
 from .wording import counted, explain, money

@@ -18,7 +18,7 @@ import attrs
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.submissions import Certificate, CodeInForce, Guard, VerificationEntry
+from replog.apply.submission_format import Certificate, CodeInForce, Guard, VerificationEntry
 from replog.apply.verified_results import Basis, CodeState
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import BEFORE_LOG, NodeId

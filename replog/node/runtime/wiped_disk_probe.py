@@ -12,14 +12,19 @@ from contextlib import suppress
 import trio
 
 from replog.net.rpc import Answer, ask
-from replog.node.driver.identity_check import RETRY_INTERVAL_S, UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
+from replog.node.driver.wiped_disk_detection import (
+    RETRY_INTERVAL_S,
+    UNREACHABLE_WAIT_S,
+    UNRESPONSIVE_WAIT_S,
+    IdentityCheck,
+)
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
 from replog.node.transport.authentication import TlsPolicy
 from replog.paxos.ballot import NodeId, node_name
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
-from replog.wire.link_progress import HANGS
+from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import decode_status
 
 

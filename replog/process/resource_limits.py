@@ -17,8 +17,8 @@ from typing import Final
 from replog.errors import Lacking
 
 from .cgroup import memory_limit_bytes
-from .dedicated import is_process_dedicated
 from .operating_system import map_privately, open_descriptor_count, resource_limit, set_soft_limit
+from .process_ownership import is_process_dedicated
 
 FILES_RESERVE: Final = 64
 """Descriptors reserved for the stores, their jobs, DNS lookups, logging and recording, beyond those open at startup."""

@@ -22,8 +22,8 @@ from replog.node.interface.state_store_jobs import (
     requester_name,
 )
 from replog.paxos.ballot import NodeId
-from replog.paxos.describe import describe_message
 from replog.paxos.effects import NoticeKind
+from replog.paxos.message_formatting import describe_message
 from replog.wire.codec import HEADER_BYTES, Kind, decode_payload
 
 from .format import JobDone, RecordedEvent

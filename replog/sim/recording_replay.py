@@ -23,9 +23,9 @@ from replog.apply.executor import Outcome
 from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.events import Event, StateJobDone
-from replog.node.interface.ports import Ports
+from replog.node.interface.io_ports import Ports
 from replog.node.interface.state_store_jobs import CompactState, Job, OpenSnapshot, ReadChunk, Scrub
-from replog.node.recording.describe import event_line, stands_line
+from replog.node.recording.event_formatting import event_line, stands_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
 from replog.node.recording.interceptors import DriverDependencies, Jobs, WatchedValue, intercepted
 from replog.node.recording.recorder import NEWEST, OLDER

@@ -21,9 +21,9 @@ from replog.errors import Damaged, Refused, StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot, node_name
 from replog.paxos.membership import Membership, newest
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recoverable_slots import RecoverableLog, SurvivingLog, has_quorum, judge
+from replog.paxos.quorum_loss_recovery import RecoverableLog, SurvivingLog, has_quorum, judge
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
-from replog.storage.datadir.genesis import read_genesis_file
+from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
 from replog.storage.datadir.migration import refuse_first_release
 from replog.storage.log.interface import Identity

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from replog.node.driver.identity_check import RETRY_INTERVAL_S
+from replog.node.driver.wiped_disk_detection import RETRY_INTERVAL_S
 from replog.node.interface.address_book import Route
 from replog.node.interface.events import (
     IdentityAnswered,

@@ -16,7 +16,7 @@ from typing import Any, Literal
 import attrs
 
 from .load.latencies import Latencies
-from .load.measurement import Measurement
+from .load.window_results import Measurement
 
 CONFIDENCE = 0.95
 

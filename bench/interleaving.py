@@ -27,7 +27,7 @@ from .child_process import precise_cpu_s
 from .cluster_pool import Setup
 from .errors import ChildFailed
 from .load.burst_runner import SliceRunner, open_slice_runner
-from .load.measurement import Measurement, Series
+from .load.window_results import Measurement, Series
 from .partial_results import keep_partial_results
 from .progress import Step, progress
 from .rounds import Cell, Outcome

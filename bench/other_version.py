@@ -18,8 +18,8 @@ from .child_process import Child, python_command, started
 from .errors import BenchError, ChildFailed
 from .load.burst_runner import GeneratorCommand, open_slice_runner
 from .load.generator_events import During
-from .load.measurement import Measurement
 from .load.plan import LoadPlan
+from .load.window_results import Measurement
 from .load.workloads import state_machine_for
 from .replog_system import Replog, generator_args
 from .report.system_info import git_commit

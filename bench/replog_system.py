@@ -15,8 +15,8 @@ from .child_process import free_ports, python_command, started
 from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
-from .load.measurement import Measurement
 from .load.plan import WORKS, LoadPlan
+from .load.window_results import Measurement
 from .report.system_info import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
 

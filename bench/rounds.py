@@ -13,8 +13,8 @@ from replog.cli_kit import note
 
 from .cluster_pool import ClusterPool, Setup, open_cluster_pool
 from .errors import ChildFailed
-from .load.measurement import Measurement, Series
 from .load.plan import LoadPlan
+from .load.window_results import Measurement, Series
 from .partial_results import keep_partial_results
 from .progress import Step, progress
 

@@ -14,8 +14,8 @@ import attrs
 from .errors import BenchError
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During
-from .load.measurement import Measurement
 from .load.plan import LoadPlan
+from .load.window_results import Measurement
 
 
 @attrs.frozen

@@ -14,8 +14,8 @@ from bench.cluster_pool import Setup
 from bench.confidence_intervals import estimate_ratio, paired
 from bench.errors import BenchError
 from bench.interleaving import RAMP_S, Interleaved, measure_interleaved
-from bench.load.measurement import Series
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Series
 from bench.partial_results import INTERRUPTED, exit_code
 from bench.peers.compared_systems import ALL_PEERS, select_systems
 from bench.peers.generators import PUTS_AND_READS

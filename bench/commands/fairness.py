@@ -10,8 +10,8 @@ import trio
 
 import replog
 from bench.child_process import python_command, started
-from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement, Series
 from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import progress
 from bench.replog_system import Replog, ReplogCluster, ours

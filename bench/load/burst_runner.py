@@ -23,8 +23,8 @@ from bench.errors import ChildFailed
 
 from .generator_events import STARTING_S_MAX
 from .latencies import Latencies
-from .measurement import Measurement
 from .plan import LoadPlan
+from .window_results import Measurement
 
 _QUIET_CHECK_S = 0.025
 _QUIET_CORES = 0.15

@@ -16,8 +16,8 @@ from bench.child_process import Child, cpu_s
 from bench.errors import ChildFailed
 
 from .latencies import Latencies
-from .measurement import Measurement
 from .plan import LoadPlan
+from .window_results import Measurement
 
 STARTING_S_MAX = 30.0
 """The extra time that a load generator gets for connecting, creating keys and reporting its result."""

@@ -20,8 +20,8 @@ from bench.child_process import Child, free_ports, python_command, started
 from bench.errors import ChildFailed
 from bench.load.burst_runner import GeneratorCommand
 from bench.load.generator_events import During, follow_window
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.systems import Cluster, Host, System
 
 from .generators import PUTS_AND_READS, built_path, generator_command, missing_parts, package_version, program_version

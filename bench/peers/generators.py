@@ -12,8 +12,8 @@ from bench.child_process import started
 from bench.errors import ChildFailed
 from bench.load.burst_runner import GeneratorCommand
 from bench.load.generator_events import During, follow_window
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 
 INSTALLER = Path(__file__).parent / "install.sh"
 PREPARED_S_MAX = 60.0

@@ -18,8 +18,8 @@ import trio
 from bench.child_process import Child, free_ports, python_command, started
 from bench.errors import ChildFailed
 from bench.load.generator_events import During, follow_window
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.systems import Cluster, Host, System
 
 _START_S_MAX = 30.0

@@ -16,8 +16,8 @@ from bench.child_process import Child, free_ports, started
 from bench.errors import ChildFailed
 from bench.load.burst_runner import GeneratorCommand
 from bench.load.generator_events import During
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.systems import LOOPBACK, Cluster, Host, System
 
 from .generators import generator_command, measure_with, missing_parts, package_version, prepare_with

@@ -14,7 +14,7 @@ from typing import Any
 import attrs
 
 from bench.errors import BenchError
-from bench.load.measurement import Series
+from bench.load.window_results import Series
 from bench.python_build import this_build
 from replog.cli_kit import note
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from bench.load.measurement import Series
+from bench.load.window_results import Series
 from replog.cli_kit import new_table, note, print_json, print_table
 
 from .result_file import finite

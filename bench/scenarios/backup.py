@@ -20,8 +20,8 @@ import replog
 from bench.child_process import python_command
 from bench.cluster_pool import wait_until_settled
 from bench.errors import ChildFailed
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 
 from .membership_change import measured_by, rate, wait_until_healthy
 

@@ -17,8 +17,8 @@ import trio
 
 from bench.cluster_pool import wait_until_settled
 from bench.errors import ChildFailed
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.network_namespaces import Network, missing_namespaces, private_network
 from bench.partial_results import keep_partial_results
 from bench.progress import Step

@@ -19,8 +19,8 @@ import replog
 from bench.child_process import python_command
 from bench.cluster_pool import wait_until_settled
 from bench.errors import BenchError
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.replog_system import ReplogCluster
 
 from .prefill import fill_orders

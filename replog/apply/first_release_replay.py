@@ -101,7 +101,10 @@ class FirstReleaseReplay:
         self._sessions.evicts_unused_first = False
 
     def switch_entry(self) -> bytes:
-        """Return the log entry that a leader proposes to end the replay of first-release entries, or empty bytes."""
+        """Return the log entry after which all replicas use the current apply rules instead of the first release's.
+
+        A leader proposes it, so that the replicas switch at the same slot. Returns empty bytes if no switch is needed.
+        """
         if self._phase != REPLAYING:
             return b""
         return msgspec.msgpack.encode(msgspec.structs.replace(SessionSettings.of(self._options), key=SWITCH_KEY))

@@ -16,7 +16,7 @@ import trio
 from replog.admin_http.listener import AdminListener
 from replog.admin_http.routes import Routes, Source, is_name_of_this_machine
 from replog.bootstrap.blank_start import BlankStart
-from replog.bootstrap.membership_sync import check_identity, configured_addresses, keep_membership
+from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
 from replog.client.admin.status_poll import ask_part, look, report_fields
 from replog.errors import ConfigError, Lacking, SetBack, Unavailable
 from replog.net.resolver import describe_dns_error

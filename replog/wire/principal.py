@@ -43,8 +43,8 @@ def identity_mismatch(
 ) -> str:
     """Return why ``principal`` cannot be ``node``, or "" if it matches or is anonymous and cannot be checked.
 
-    A certificate that names a label matches the node that has this label, which the node's data directory id
-    (``incarnation``) or else its ``addresses`` show.
+    A certificate may name a label, a stable name such as ``web-0``, instead of a node id. The node's own label is
+    then taken from its data directory id (``incarnation``) or, failing that, from its ``addresses``.
     """
     if principal is ANONYMOUS or (principal.kind == "node" and principal.name == node_name(node)):
         return ""

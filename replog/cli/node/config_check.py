@@ -85,7 +85,7 @@ def _with_founders(config: ReplicaConfig) -> ReplicaConfig:
     """Return ``config`` with the members that a node in bootstrap mode would derive from its founders."""
     import attrs
 
-    from replog.bootstrap.membership_sync import configured_addresses
+    from replog.bootstrap.own_membership_updates import configured_addresses
 
     if config.bootstrap.is_enabled and (identity := _own_identity(config)):
         founders = {member.node: member.incarnation for member in _membership(config, identity).described}
@@ -174,7 +174,7 @@ def warnings_about(config: ReplicaConfig, unknown: Mapping[str, str]) -> Iterato
 
 
 def _about_directory(config: ReplicaConfig) -> Iterator[str]:
-    from replog.bootstrap.membership_sync import check_identity
+    from replog.bootstrap.own_membership_updates import check_identity
     from replog.storage.datadir.layout import IDENTITY_FILE, read_identity, refuse_unstartable
 
     path = config.data_dir

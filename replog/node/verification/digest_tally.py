@@ -74,7 +74,7 @@ def _agreements(base: Point, chains: Mapping[NodeId, DigestChain], reference: No
 
 
 def extends(chain: DigestChain, base: Point) -> bool:
-    """Return whether the node that reported ``chain`` is known to have computed the digest ``base``."""
+    """Return whether a node's reported state digests (``chain``) start from or contain ``base``, a slot's digest."""
     return chain.base == base.digest or chain.digests.get(base.slot) == base.digest
 
 

@@ -6,8 +6,8 @@ import attrs
 
 from bench.commands.compare_systems import _gaps, _ratios
 from bench.load.latencies import Latencies
-from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement, Series
 from bench.scenarios.failover import FailoverTrial
 
 

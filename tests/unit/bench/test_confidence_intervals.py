@@ -11,8 +11,8 @@ from bench import confidence_intervals
 from bench.confidence_intervals import Ratio, estimate_ratio, paired, t_critical
 from bench.interleaving import round_orders, split_rounds
 from bench.load.latencies import Latencies
-from bench.load.measurement import Measurement, Series
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement, Series
 from bench.report.ratios import describe
 
 PLAN = LoadPlan()

@@ -15,8 +15,8 @@ from bench.cluster_pool import Setup
 from bench.errors import BenchError, ChildFailed
 from bench.load.generator_events import During
 from bench.load.latencies import Latencies
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.load_runner import measure_and_show
 from bench.partial_results import INTERRUPTED, exit_code, keep_partial_results
 from bench.report.tables import print_facts

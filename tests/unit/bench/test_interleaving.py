@@ -19,8 +19,8 @@ from bench.errors import ChildFailed
 from bench.interleaving import Interleaved, measure_interleaved, round_orders, split_rounds
 from bench.load.burst_runner import GeneratorCommand, wait_until_quiet
 from bench.load.generator_events import During
-from bench.load.measurement import Measurement
 from bench.load.plan import LoadPlan
+from bench.load.window_results import Measurement
 from bench.rounds import Cell
 from bench.run_options import RunOptions
 from bench.systems import Cluster, Host, System

@@ -256,8 +256,8 @@ def _check_matches_log(ring: Ring, data: bytes, mark: JournalMark) -> None:
             raise Damaged(f"the journal is an older copy: it lacks record {mark.last}, which the log already has")
         case Anchor.LATER:
             raise Damaged(
-                f"the journal is newer than the log: a later record has overwritten record {mark.last}, "
-                "the last one that the log has checkpointed"
+                f"the log is an older copy than the journal, so writes may be missing: it ends at journal record "
+                f"{mark.last}, which the journal has since overwritten"
             )
         case Anchor.SOUND:
             pass

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.apply.metadata import read_safe
-from replog.client.admin.compaction import CompactionResult
+from replog.client.admin.file_compaction import CompactionResult
 from replog.errors import Refused, StorageFull
 from replog.paxos.ballot import node_name
 from replog.paxos.recovered_state import Recovered

@@ -3,7 +3,7 @@
 - ``decision`` chooses between founding, joining and waiting. It does no I/O.
 - ``blank_start`` runs that decision until a blank directory is formatted.
 - ``listener`` answers other nodes and health probes in the meantime.
-- ``membership_sync`` runs beside the node, and makes it the only member with its label, as a voter.
+- ``own_membership_updates`` runs beside the node, and makes it the only member with its label, as a voter.
 - ``requests`` sends the questions and the membership changes.
 
 docs/internals/bootstrap.md explains why this is safe.

@@ -22,8 +22,8 @@ import attrs
 import msgspec
 
 from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.member_labels import has_label, label_hash
 from replog.paxos.membership import Member, Membership
-from replog.paxos.stable_member_names import has_label, label_hash
 
 
 @attrs.frozen(kw_only=True)
@@ -94,7 +94,8 @@ class Format:
     """The decision to format the empty data directory for ``node``, with the initial ``membership``, and run the node.
 
     Attributes:
-        retired: The removed members to remember, so that the record outlives the nodes that met them (B5).
+        retired: The members that an operator removed. The new directory stores them, so that they stay known after
+            every node that saw the removal has been replaced (B5).
     """
 
     node: NodeId

@@ -8,7 +8,7 @@ from replog.errors import ConfigError
 from replog.node.server import Node
 from replog.node.settings import ReplicaConfig
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.stable_member_names import has_label, label_hash
+from replog.paxos.member_labels import has_label, label_hash
 from replog.storage.datadir.create import cluster_bytes
 from replog.storage.log.interface import Identity
 

@@ -20,7 +20,7 @@ from replog.client.members import LOST_TO_ANOTHER
 from replog.errors import ChangeRefused, ConfigError, OutcomeUnknown, Refused, Unavailable
 from replog.paxos.ballot import parse_node
 from replog.paxos.effects import NoChangeCode as Code
-from replog.paxos.stable_member_names import RANDOM_BYTES, has_label, is_label, labelled_incarnation
+from replog.paxos.member_labels import RANDOM_BYTES, has_label, is_label, labelled_incarnation
 from replog.wire.status import NodeStatus
 
 ATTEMPTS_MAX = 5

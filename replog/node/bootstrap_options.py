@@ -8,8 +8,8 @@ from typing import Any
 
 import attrs
 
+from replog.paxos.member_labels import check_label, host_label
 from replog.paxos.option_validation import SECONDS_MAX
-from replog.paxos.stable_member_names import check_label, host_label
 from replog.wire.addresses import check_member_address
 
 _text = attrs.validators.instance_of(str)

@@ -31,7 +31,7 @@ from replog.net.tls.certificate import identity_uri
 from replog.net.tls.credentials import FOLDER_FILES, certificate_in, check_key
 from replog.net.tls.pem_files import pem_in
 from replog.paxos.ballot import NODE_MAX
-from replog.paxos.stable_member_names import is_label
+from replog.paxos.member_labels import is_label
 from replog.storage.files.atomic import write_durably
 from replog.storage.files.file_systems import entries_of
 

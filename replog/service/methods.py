@@ -110,7 +110,9 @@ def decode_request(data: bytes) -> Request:
     try:
         return _decode_request(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ValueError(f"the bytes are not a call of a service ({error}); use client.call or `replog call`") from None
+        raise ValueError(
+            f"the request is not an encoded method call ({error}); use client.call or `replog call`"
+        ) from None
 
 
 def encode_rejection(rejection: Rejected, version: int) -> bytes:

@@ -8,7 +8,7 @@ from typing import Literal
 import attrs
 
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.stable_member_names import has_label, is_label
+from replog.paxos.member_labels import has_label, is_label
 
 
 @attrs.frozen

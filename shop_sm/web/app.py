@@ -33,8 +33,8 @@ from .pages.request_handling import error_page, page_endpoint
 from .preconditions import check_preconditions, etag_for
 from .problems import RETRY_AFTER_S, Problem
 from .services.authentication import Authenticator
+from .services.change_feed_follower import Feed
 from .services.event_watch import watch_events
-from .services.payment_settlement_feed import Feed
 from .services.payments import PaymentProvider
 from .services.retrying_client import RetryingShop
 from .urls import SegmentRoute, path_of

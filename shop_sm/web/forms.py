@@ -59,7 +59,9 @@ def parse_seen(form: Mapping[str, str], name: str) -> int:
 def parse_pieces(text: str) -> int:
     """Parse a signed stock change, such as 12 or -3."""
     if PIECES.fullmatch(text.strip()) is None:
-        raise Problem(422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write 12 or -3.")
+        raise Problem(
+            422, "InvalidField", f"{text[:20]!r} is not a valid quantity; write a whole number, such as 12 or -3."
+        )
     return int(text)
 
 

@@ -273,7 +273,7 @@ def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_
 
     from replog.client import Members, connect
     from replog.joining.membership_changes import labelled
-    from replog.paxos.stable_member_names import is_label
+    from replog.paxos.member_labels import is_label
 
     shown = next((row.holder.folder for row in rows if not row.problem), None)
     if shown is None:

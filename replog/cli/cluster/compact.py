@@ -17,7 +17,7 @@ from replog.errors import ConfigError, Refused
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from replog.client.admin.compaction import CompactionResult
+    from replog.client.admin.file_compaction import CompactionResult
     from replog.wire.status import NodeStatus
 
 
@@ -68,7 +68,7 @@ async def _compact_cluster(
 ) -> list[CompactionResult]:
     """Compact the members in turn, the leader last."""
     from replog.cli.support.progress import bytes_progress
-    from replog.client.admin.compaction import CompactionResult, compact_node
+    from replog.client.admin.file_compaction import CompactionResult, compact_node
     from replog.client.admin.requests import ask_cluster
 
     statuses = await ask_cluster(endpoints, timeout=min(timeout_s, 5.0))

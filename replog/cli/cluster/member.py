@@ -30,7 +30,7 @@ from replog.joining.membership_changes import (
     wait_until_retired,
 )
 from replog.paxos.ballot import node_name, parse_node
-from replog.paxos.stable_member_names import check_label, is_label
+from replog.paxos.member_labels import check_label, is_label
 from replog.wire.addresses import check_member_address
 
 if TYPE_CHECKING:

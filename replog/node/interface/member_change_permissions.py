@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.member_labels import has_label
 from replog.paxos.membership import Member, Membership, merge_member_info
-from replog.paxos.stable_member_names import has_label
 from replog.wire.client_messages import ChangeMembersRequest
 
 

@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 import trio
 
-from replog.paxos.stable_member_names import label_hash
+from replog.paxos.member_labels import label_hash
 
 from .node_view import NodeView
 

@@ -13,10 +13,10 @@ from replog.node.driver.apply_queue import COUNTED
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory
 from replog.paxos.ballot import BEFORE_LOG, NodeId, node_name
+from replog.paxos.member_labels import retired_members
 from replog.paxos.membership import Member
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
-from replog.paxos.stable_member_names import retired_members
 from replog.process.resource_limits import MEMORY_PROBE_INTERVAL_S, losses, small_limits
 from replog.wire.status import CompactionStatus, NodeStatus, NodeVersions, RestoredFrom, format_span
 from replog.wire.version_negotiation import RELEASE

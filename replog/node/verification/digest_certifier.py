@@ -369,5 +369,5 @@ class Certifier:
 
 
 def _has_taken_effect(entry: VerificationEntry, state: CodeState) -> bool:
-    """Return whether the log already reflects ``entry``, which holds back replies or names the code in force."""
+    """Return whether ``state`` already has the change of ``entry``: delay replies, or record the cluster's code."""
     return state.is_guarded if entry == Guard() else entry == CodeInForce(state.in_force, state.is_guarded)

@@ -18,8 +18,8 @@ import msgspec
 
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId
+from replog.paxos.member_labels import RANDOM_BYTES, has_label, labelled_incarnation
 from replog.paxos.membership import Member, Membership
-from replog.paxos.stable_member_names import RANDOM_BYTES, has_label, labelled_incarnation
 from replog.storage.files.atomic import fsync_directory, write_durably
 from replog.storage.files.file_systems import entries_of
 from replog.storage.log.records import seal, unseal

@@ -124,7 +124,7 @@ class Layout:
         position_key: The key of the record in the main tree that every transaction writes.
         transaction_of: Returns the transaction number stored in that record, or raises ``Damaged``.
         key_bytes: The size of every key in the sub-databases; None if sizes vary.
-        is_older_ours: Whether the older root page also points to a tree with that record, even in a new file.
+        is_older_ours: Whether both of LMDB's meta pages always lead to that record, so that both are checked.
     """
 
     trees: tuple[bytes, ...]

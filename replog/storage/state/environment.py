@@ -45,8 +45,8 @@ from replog.storage.lmdb.long_readers import oldest_reader
 from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
 from .errors import StateFile, UnknownFormat, rebuild
+from .preallocation import StateSpace
 from .row_checksums import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, first_damaged, is_sound
-from .space import StateSpace
 from .write_buffer import Row
 
 INCOMING_FOLDER: Final = "incoming"

@@ -2,7 +2,7 @@
 
 A payment's reference is derived from the order, the attempt and the amount. A double click, a reload, a second tab or
 a second web process therefore refers to the same payment, and other payments, such as bank transfers, are
-distinguishable. If a process dies before the capture, ``payment_settlement_feed`` completes it. The provider
+distinguishable. If a process dies before the capture, ``change_feed_follower`` completes it. The provider
 applies each reference only once.
 
 A released authorisation can never be captured, so its reference must never pay an order. An order refuses an amount

@@ -13,7 +13,7 @@ import trio.testing
 from shop_sm.commands import CancelLines, CancelOrder, OpenFeed, PayOrder, PlaceOrder, RegisterCustomer, Wanted
 from shop_sm.order_status import Status
 from shop_sm.web.app import event_lines
-from shop_sm.web.services.payment_settlement_feed import Feed
+from shop_sm.web.services.change_feed_follower import Feed
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
 from shop_sm.web.services.shop_version import expire_overdue

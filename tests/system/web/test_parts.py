@@ -442,7 +442,7 @@ async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The bank let the first one lapse, and says so in words of its own: later ones are taken all the same."""
-    monkeypatch.setattr("shop_sm.web.services.payment_settlement_feed.PAGE", 2)
+    monkeypatch.setattr("shop_sm.web.services.change_feed_follower.PAGE", 2)
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     shop = town.log.shop

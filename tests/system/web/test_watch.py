@@ -18,8 +18,8 @@ from shop_sm.answers import OrderAnswer
 from shop_sm.commands import OpenFeed
 from shop_sm.order_status import Status
 from shop_sm.web.services import event_watch, shop_version
+from shop_sm.web.services.change_feed_follower import Feed
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
-from shop_sm.web.services.payment_settlement_feed import Feed
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
 from tests.unit.node.stage import stage

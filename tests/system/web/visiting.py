@@ -22,8 +22,8 @@ from shop_sm.commands import SignUp, encode_command
 from shop_sm.web.api.dispatch import Service
 from shop_sm.web.app import web_app
 from shop_sm.web.services.authentication import Authenticator
+from shop_sm.web.services.change_feed_follower import Feed
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
-from shop_sm.web.services.payment_settlement_feed import Feed
 from shop_sm.web.services.payments import PaymentProvider, TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
 from shop_sm.web.services.shop_version import ShopVersion

@@ -20,8 +20,8 @@ from replog.bootstrap.decision import (
     next_change,
 )
 from replog.node.interface.member_change_permissions import label_refusal
+from replog.paxos.member_labels import has_label, labelled_incarnation, retired_members
 from replog.paxos.membership import Member, Membership
-from replog.paxos.stable_member_names import has_label, labelled_incarnation, retired_members
 from replog.wire.client_messages import ChangeMembersRequest
 from replog.wire.principal import Principal, identity_mismatch
 

@@ -35,8 +35,8 @@ from replog.bootstrap.decision import (
     shows_cluster,
 )
 from replog.paxos.ballot import NodeId
+from replog.paxos.member_labels import labelled_incarnation, members_with_label, retired_members
 from replog.paxos.membership import Member, Membership, merge_member_info
-from replog.paxos.stable_member_names import labelled_incarnation, members_with_label, retired_members
 
 SILENCE = NoAnswer("timed out")
 

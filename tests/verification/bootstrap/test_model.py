@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from replog.bootstrap.decision import Answer, Candidate, Format, Join, Placement, Running, Wait, decide
-from replog.paxos.stable_member_names import members_with_label
+from replog.paxos.member_labels import members_with_label
 
 from .model import Faults, Model, Violation
 

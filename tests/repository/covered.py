@@ -30,7 +30,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
     "what the session is made of": tuple(
         f"replog/client/{name}.py"
         for name in (
-            "call",
+            "pending_submits",
             "options",
             "core/connection_state",
             "core/session_identity",

@@ -20,7 +20,7 @@ ROLES = {
     f"replog.paxos.{name}"
     for name in (
         "replication.acceptor", "replication.proposer", "replication.learner", "replication.read_index",
-        "replication.divergence", "catch_up.requester", "catch_up.responder", "leader.election",
+        "replication.state_digest_comparison", "catch_up.requester", "catch_up.responder", "leader.election",
     )
 }  # fmt: skip
 SANS_IO = (

@@ -13,7 +13,7 @@ from .imports import ROOT, files, imported_modules, module_of
 
 LAYERS = (
     ("errors", "paxos", "admin_http", "histogram", "command_start"),
-    ("process", "state_machine", "text_input"),
+    ("process", "state_machine", "text_file_decoding"),
     ("storage", "ports"),
     ("apply",),
     ("wire",),
@@ -38,7 +38,8 @@ INNER_LAYERS = {
         ("runtime",), ("monitoring",), ("recording",), ("assembly",), ("server",),
     ),
     "replog.client": (
-        ("waiters", "options"), ("call",), ("core",), ("io_loop", "admin"), ("follow", "members"), ("client",),
+        ("waiters", "options"), ("pending_submits",), ("core",), ("io_loop", "admin"),
+        ("log_subscription", "members"), ("client",),
     ),
     "replog.sim": (
         ("service_workload",), ("scheduler", "disk", "workload"), ("checkers", "network"), ("host", "shrinking"),

@@ -22,7 +22,7 @@ APPLIED = [
     "shop",
     "handlers/orders",
     "handlers/expiry",
-    "handlers/first_release",
+    "handlers/first_release_commands",
     "model/context",
     "handlers/catalogue",
     "handlers/accounts",

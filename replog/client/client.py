@@ -143,7 +143,10 @@ class Client(AsyncCalls):
         index = len(group.payloads) - 1
         try:
             self._io_loop.on_queued()
-            await self._loop.park_in(group, index)
+            if not group.calls:
+                await self._loop.park_in(group, index)
+            elif group.calls[index].is_waited_for:  # Sending has split the group, so this call is woken on its own.
+                await self._loop.park(group.calls[index])
         except BaseException:
             group.leave(index)
             session.abandon_call(group.calls[index])

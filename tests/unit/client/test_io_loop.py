@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import anyio
 import anyio.from_thread
+import attrs
 import pytest
 import trio
 
@@ -128,3 +129,24 @@ def test_a_bug_in_a_callback_fails_only_that_client(run: Run, method: str, monke
 
     with node_in_thread(leads) as node:
         run(test)
+
+
+@pytest.mark.parametrize(
+    ("callers", "limit"), [(1, {"in_flight_bytes_max": 1}), (600, {"in_flight_commands_max": 100})]
+)
+def test_a_caller_whose_own_flush_splits_its_group_gets_its_reply(run: Run, callers: int, limit: dict) -> None:
+    receipts: list[replog.Receipt] = []
+
+    async def submit(client: replog.Client) -> None:
+        receipts.append(await client.submit(b"xx"))
+
+    async def test() -> None:
+        async with replog.connect([node.address], options=attrs.evolve(PATIENT, **limit)) as client:
+            for _ in range(5):
+                async with anyio.create_task_group() as tasks:
+                    for _ in range(callers):
+                        tasks.start_soon(submit, client)
+
+    with node_in_thread(leads) as node:
+        run(test)
+    assert sorted(receipt.sequence for receipt in receipts) == list(range(1, 5 * callers + 1))

@@ -135,7 +135,7 @@ def test_every_word_of_the_help_leads_to_a_command() -> None:
 
     for group, (_, words) in GROUPS.items():
         for word in words:
-            module = "files" if word in ("import", "export") else group
+            module = "import_export" if word in ("import", "export") else group
             assert callable(getattr(importlib.import_module(f"shop_sm.cli.{module}"), f"{word}_{group}"))
     for word in WORDS:
         assert callable(getattr(importlib.import_module(f"shop_sm.cli.{word}"), word))

@@ -84,7 +84,9 @@ ADMIN_ROUTES = (
     "/", "/page.css", "/page.js", "/charts.js", "/icon.svg", "/metrics", "/livez", "/livez?verbose", "/readyz",
     "/readyz?strict", "/status.json", "/history.json",
 )  # fmt: skip
-_VARIABLE_KEYS = re.compile(r"\.(faults|findings|events|links|unreachable|slow|slowest)(\.|\[)|\.counters\.link_")
+_VARIABLE_KEYS = re.compile(
+    r"\.(faults|findings|events|links|unreachable|slow|slowest|open_slots)(\.|\[)|\.counters\.link_"
+)
 """Keys that depend on what happened during a run. For example, a link counter appears with its first event."""
 
 

@@ -10,6 +10,7 @@ import pytest
 
 import replog.cli
 import replog.cli_kit
+from replog.backup.disaster_recovery import OpenSlot
 
 from .fixtures import fixture_path, unpack
 from .releases import TODAY
@@ -74,3 +75,8 @@ def test_the_shop_keeps_the_old_names_of_its_replica_checks() -> None:
     assert replicas.look_at_replicas is replicas.survey_replicas
     assert replicas.what_is_in_the_way is replicas.reason_to_wait
     assert replicas.HANGING_LOOKS == replicas.HANGING_POLLS_MAX
+
+
+def test_an_open_slot_of_a_recovery_plan_keeps_its_json_keys() -> None:
+    """``make compat`` cannot compare them, because a cluster that stops has an open slot only by chance."""
+    assert {"slot", "held_by", "value_bytes", "time_ms"} <= {*OpenSlot.__struct_encode_fields__}

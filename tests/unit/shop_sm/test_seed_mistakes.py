@@ -279,7 +279,7 @@ def test_10_when_the_coordinator_dies_another_goes_on() -> None:
     assert [order for _, order in orders_released(trio, trio.leader())] == [FIRST, SECOND]
 
 
-FOREIGN = {"event_feed.py", "payments.py"}
+FOREIGN = {"change_feed_follower.py", "payments.py"}
 """Where a payment provider's code runs, which may raise anything: it is logged, and tried again."""
 
 

@@ -22,7 +22,7 @@ def test_no_bytes_are_more_than_an_error(decoder: Decoder) -> None:
 def test_what_feeds_them_tells_the_bytes_that_did_it() -> None:
     """So that whoever sees it fail has them at once."""
     broken = Decoder("broken", lambda data: data.decode(), (), [b"text"])
-    with pytest.raises(AssertionError, match=r"broken: UnicodeDecodeError comes of [0-9a-f]+"):
+    with pytest.raises(AssertionError, match=r"broken: UnicodeDecodeError on the input [0-9a-f]+"):
         feed(broken, 1_000, seed=1)
 
 

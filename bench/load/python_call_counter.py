@@ -1,7 +1,7 @@
 """Count the Python calls and task steps of a process, for ``bench calls``.
 
 The benchmark installs this file as ``sitecustomize``, so it runs in every Python process that it starts. Each process
-listens on the Unix socket ``PID.sock`` beside the file, and sends its counts as JSON to whoever connects.
+listens on the Unix socket ``PID.sock`` beside the file, and sends its counts as JSON on each connection.
 """
 
 from __future__ import annotations

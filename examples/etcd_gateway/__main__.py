@@ -44,7 +44,7 @@ def parse_arguments() -> argparse.Namespace:
         "--host",
         type=ipaddress.ip_address,
         default="127.0.0.1",
-        help="the IP address to listen on (default: %(default)s); whoever can reach it can read and write every key",
+        help="the IP address to listen on (default: %(default)s); any client can read and write every key",
     )
     parser.add_argument("--port", type=int, default=2379, help="the port to listen on (default: %(default)s)")
     parser.add_argument("--advertise-url", help="this gateway's URL in the member list (default: http://HOST:PORT)")

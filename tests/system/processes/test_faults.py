@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import shutil
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import trio
 
 from replog import LocalCluster, local_cluster
-from replog.errors import Unavailable
+from replog.errors import ReplogError, Unavailable
 from replog.net.dial import dial
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import NodeId
@@ -111,10 +112,12 @@ async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: P
                 for link, questions in zip(links, asking, strict=True):
                     nursery.start_soon(link.drain_forever)
                     nursery.start_soon(questions.listen)
-                ask()
                 with trio.fail_after(DEADLINE_S):
-                    while not all(questions.answered for questions in asking):  # noqa: ASYNC110 - another process
-                        await trio.sleep(0.01)
+                    while not all(questions.answered for questions in asking):
+                        with suppress(ReplogError):  # an election may have replaced the leader meanwhile
+                            await the_load.client.transfer_leadership(leader)
+                        ask()
+                        await trio.sleep(0.05)
                 ballot = (await status_of(cluster, leader)).ballot
                 cluster.kill(leader, signal.SIGSTOP)
                 for _ in range(20):

@@ -13,6 +13,9 @@ command's own.
 Switching threads for each slot is slow, so a node's whole event loop normally runs on such a thread (``LoopThread``).
 Other callers, such as the simulator, hand their work to one shared thread (``in_thread``).
 
+One difference remains. CPython specializes code that runs often, which can save a level of recursion. A command that
+recurses to almost exactly the limit can therefore still diverge.
+
 The limit on the digits of integer-string conversion is also fixed, at Python's default.
 
 Both limits belong to the whole process, so other threads see them during a call. The previous values are restored when

@@ -63,7 +63,7 @@ async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path
         replog.local_cluster(replicas=1, state_machine=machine, data_dir=tmp_path / "served") as cluster,
         replog.connect(cluster.endpoints) as client,
     ):
-        for _ in range(3):  # code that has seldom run takes a little more
+        for _ in range(10):  # CPython specializes a function after eight calls, which can save a level
             depths = [offline(b"depth")[0]]
             depths += [(await node.submit(b"depth", timeout=DEADLINE_S)).reply for node in (replica, client)]
     assert depths == [depths[0]] * 3

@@ -325,7 +325,7 @@ class ImportProduct(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
     Attributes:
         product: The product. ``keeps_withdrawn`` is ignored.
         stock: The units on hand, or None to leave the stock alone. The figure of the previous import also leaves it
-            alone, so a repeat does not undo the sales since then.
+            alone, so a repeat does not undo later sales.
         revision: As in ``ChangeProduct``.
     """
 

@@ -1,7 +1,7 @@
 """Handlers for products and orders that come from another shop.
 
 An imported order is history. It keeps its own ID, prices, date and status, and counts in the totals. It moves no stock,
-because the imported stock figures already reflect it. It writes no event, because nobody must be charged or notified.
+because the imported stock figures already reflect it. It writes no event, so no customer is charged or notified.
 """
 
 from __future__ import annotations

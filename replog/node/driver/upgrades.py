@@ -161,7 +161,7 @@ class Upgrades:
             raise _too_new(applier)
 
     def _follow(self, applier: Applier) -> None:
-        """React to a change of the applier's versions: log it, schedule a flush and update what peers are told."""
+        """React to a change of the applier's versions: log it, schedule a flush and update the advertised versions."""
         before, versions, local = self._versions, applier.versions, applier.local_versions
         is_switched = (before.machine, before.oldest_machine) != (versions.machine, versions.oldest_machine)
         if is_switched or local.prepared > self._local.prepared:

@@ -68,7 +68,7 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
 class Certifier:
     """The leader's task of comparing the members' state digests and logging the agreed one (a certificate).
 
-    It also logs which code is in force, and whether replies must wait for certificates. It lives for one ballot.
+    It also logs which code is in force, and whether replies must wait for certificates. Each ballot has a new one.
     """
 
     def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, now_s: float) -> None:

@@ -140,10 +140,19 @@ async def test_limits_misuse_and_outages(tmp_path: Path) -> None:
             with pytest.raises(replog.Unavailable):
                 await anext(second)
             await cluster.start("n1")
+            await client.submit(script(("a", "2")))
+            # No reset is due if the watch had seen the last slot and came back before the node applied another.
             batch = await anext(patient)
-            assert (batch.reset, pairs(batch)) == (True, [(b"a", b"1")])
+            if pairs(batch) == [(b"a", b"1")]:
+                assert batch.reset
+                batch = await anext(patient)
+            assert pairs(batch) == [(b"a", b"2")]
+            await patient.aclose()
+            behind = client.watch(b"a", after=cursor)  # the restart lost the history after this cursor
+            batch = await anext(behind)
+            assert (batch.reset, pairs(batch)) == (True, [(b"a", b"2")])
         with pytest.raises(replog.Unavailable):
-            await anext(patient)
+            await anext(behind)
 
 
 async def run_command(*words: object) -> str:

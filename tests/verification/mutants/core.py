@@ -1158,7 +1158,7 @@ MUTANTS = (
     Mutant(
         "a read's number is given again while it waits",
         0,
-        (Change(CLIENT_READS, "        self._next_id += 1\n", "        self._next_id = len(self._asked)\n"),),
+        (Change(CLIENT_READS, "        self._next_id += 1\n", "        self._next_id = len(self._pending)\n"),),
     ),
     Mutant(
         "what a turn took from a client counts as waiting for ever",

@@ -132,6 +132,6 @@ MUTANTS = (
         TURNS,
         "            case Group() | InstallFloor() | Abstention():\n                try:\n",
         "            case Group() | InstallFloor() | Abstention():\n"
-        "                self._tell(work)\n                try:\n",
+        "                self._report_durable(work)\n                try:\n",
     ),
 )

@@ -159,7 +159,7 @@ MUTANTS = (
     Mutant(
         "a change forgets where the others are",
         0,
-        (Change(MEMBERS, "merge_member_info(current.described, updates, ", "merge_member_info((), told, "),),
+        (Change(MEMBERS, "merge_member_info(current.described, updates, ", "merge_member_info((), updates, "),),
     ),
     Mutant(
         "who has stayed at one node does not hear of newcomers",

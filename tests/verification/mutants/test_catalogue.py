@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-import ast
+import builtins
+import re
+import symtable
 from pathlib import Path
 
 import msgspec
@@ -14,16 +16,32 @@ from .judging import Verdict, judge
 from .planting import ROOT, UNCHECKED, Change, Mutant
 
 
+def undefined_names(text: str) -> set[str]:
+    """Return the global names and the private attributes of ``self`` that a module uses but never defines."""
+    module = symtable.symtable(text, "mutant", "exec")
+    used, tables = set(), [module]
+    for table in tables:
+        tables += table.get_children()
+        used |= {symbol.get_name() for symbol in table.get_symbols() if symbol.is_global()}
+    defined = {symbol.get_name() for symbol in module.get_symbols() if symbol.is_assigned() or symbol.is_imported()}
+    attributes = set(re.findall(r"\bself\.(_\w+)", text))
+    assigned = set(re.findall(r"(?:def |self\.)(_\w+)(?=\(self|\(\n|:|(?:, [\w.]+)* = )", text))
+    return (used - defined - set(vars(builtins))) | (attributes - assigned)
+
+
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name.replace(" ", "-"))
 def test_every_change_fits_exactly_once_and_still_parses(mutant: Mutant) -> None:
-    """A mutant whose text no longer matches would test nothing. The tests that it names must exist."""
+    """A mutant whose text no longer matches, or uses a name that is gone, would test nothing.
+
+    The tests that it names must exist.
+    """
     texts: dict[str, str] = {}
     for change in mutant.changes:
         text = texts.setdefault(change.path, (ROOT / "replog" / change.path).read_text())
         assert text.count(change.old) == 1, (change.path, change.old)
         texts[change.path] = text.replace(change.old, change.new)
-    for text in texts.values():
-        ast.parse(text)
+    for path, text in texts.items():
+        assert undefined_names(text) <= undefined_names((ROOT / "replog" / path).read_text())
     assert all((ROOT / tests).is_file() for tests in mutant.tests)
 
 

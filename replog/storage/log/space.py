@@ -260,7 +260,8 @@ class LogSpace:
         for wanted in (max(_ALLOCATION_BYTES, whole_pages(missing_bytes)), whole_pages(missing_bytes)):
             if self._limits.bytes_max is not None and self._file_bytes + wanted > self._limits.bytes_max:
                 continue
-            if allocate_blocks(self._descriptor, self._file_bytes, wanted, is_written=True):
+            # Zeroing shortens a commit's fsync, but costs a write. With the journal, no reply depends on that fsync.
+            if allocate_blocks(self._descriptor, self._file_bytes, wanted, is_written=not self._limits.journal):
                 self._file_bytes += wanted
                 self._spare_bytes += wanted
                 self._is_refused = False

@@ -73,7 +73,8 @@ class Overlay:
         return next((slot for slot in map(Slot, range(first, last + 1)) if slot in self.records), None)
 
 
-CHECKPOINT_AGE_S: Final = 0.05
+CHECKPOINT_AGE_S: Final = 0.25
+"""The delay before a checkpoint. Writes wait while one runs, so frequent checkpoints would slow a single caller."""
 CHECKPOINT_SHARE: Final = 20
 """The delay before a checkpoint is at least this many times the duration of the previous checkpoint."""
 

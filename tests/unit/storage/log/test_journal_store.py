@@ -144,7 +144,7 @@ def test_the_scrub_passes_over_a_slot_that_waits_to_be_written_over(directory: P
 def test_a_checkpoint_is_due_so_long_after_the_first_write_or_with_so_many_bytes(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At some 50 ms, or twenty times what the last one took; at once with about an eighth of the ring (J12)."""
+    """It is due after a delay or twenty times the last one's duration, and at once at an eighth of the ring (J12)."""
     with opened(directory) as store:
         now_s = [1000.0]
         store._clock = lambda: now_s[0]

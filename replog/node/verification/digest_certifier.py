@@ -115,8 +115,6 @@ class Certifier:
         """Ask just enough voters for a quorum for their state digests, because a new slot's replies wait for them.
 
         The voters that accepted the slot are asked, because they can apply it while the leader does.
-
-        Those that voted for the slot can apply it while the leader does.
         """
         replica = self._replica
         able = [
@@ -325,8 +323,6 @@ class Certifier:
         """Return whether to pause commands while voters that run the code in force fetch snapshots to recover.
 
         This leader runs other code. Its next command could give a different result, and invalidate their states again.
-
-        Otherwise this leader, whose code is not in force, would refute each of their snapshots with the next command.
         """
         is_short = census.needed is not None and census.needed < self._replica.membership.quorum_count
         if not (

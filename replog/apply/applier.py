@@ -73,6 +73,7 @@ from .verified_results import CodeState, Ledger, Refutation
 from .version_gate import VersionGate
 from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions, unsupported_machine
 
+_A = TypeVar("_A")
 _T = TypeVar("_T")
 
 
@@ -88,13 +89,14 @@ class ReadRunner:
         self.failure: StorageError | None = None
         self.misuse = ""
 
-    def read(self, ask: Callable[[Reader], _T]) -> _T:
-        """Call ``ask`` with a new read-only view of the state. The view is closed afterwards, so no scan outlives the
-        call.
+    def read(self, ask: Callable[[Reader, _A], _T], argument: _A) -> _T:
+        """Call ``ask`` with a new read-only view of the state and ``argument``.
+
+        The view is closed afterwards, so no scan outlives the call.
         """
         view = Reader(self._store)
         try:
-            return ask(view)
+            return ask(view, argument)
         finally:
             view.close()
             self.failure = self.failure or view.failure
@@ -476,11 +478,12 @@ class Applier:
 
     def query(self, request: bytes) -> bytes:
         """Run a query on the current state. Exceptions from the state machine propagate to the caller."""
-        self._refuse_after_failure()
+        if self._failure is not None or self._reads.failure is not None:
+            self._refuse_after_failure()
         assert self._current_steps is None, "a read inside a slot would see a part of it"
         limit = fixed_stack.get_limit()
         try:
-            return self._reads.read(lambda view: self._machine.query(view, request))
+            return self._reads.read(self._machine.query, request)
         except BaseException as error:
             if self._tracebacks is not None:
                 fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
@@ -504,7 +507,7 @@ class Applier:
 
     def violations(self) -> list[str]:
         """Run the state machine's invariant check, and return the violations that it reports."""
-        return self._reads.read(lambda view: _sentences(self._machine.violations(view)))
+        return self._reads.read(lambda view, machine: _sentences(machine.violations(view)), self._machine)
 
     @property
     def digest(self) -> bytes:

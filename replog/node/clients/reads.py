@@ -141,10 +141,10 @@ class ClientReads:
 
     def may_answer_now(self, min_slot: int) -> bool:
         """Return whether a stale read that must see slot ``min_slot`` can be answered at once, without being queued."""
-        position = self._position
-        if position.applier.is_inside_slot or position.applier.is_refuted:
+        applier = self._position.applier
+        if applier.is_inside_slot or applier.refutation is not None:
             return False
-        return min_slot <= position.applied_through <= position.verified_through
+        return min_slot <= applier.applied_through <= applier.verified_through
 
     def begin(self, caller: Caller, message: Query, now_s: float) -> int:
         """Register a linearizable read, and return its id."""

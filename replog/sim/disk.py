@@ -38,7 +38,7 @@ from replog.storage.log.journal.format import (
     encode_header,
     unframe,
 )
-from replog.storage.log.journal.store import JournaledLogStore
+from replog.storage.log.journal.store import CHECKPOINT_AGE_S, JournaledLogStore
 from replog.storage.log.memory_store import MemoryLogStore
 from replog.storage.log.records import JournalMark
 
@@ -149,10 +149,14 @@ class SimDisk(SimLogStore):
         self._durable: list[LogWrite] = []
         self._steps_left = math.inf
 
-    def open(self, *, is_journaled: bool, clock: Callable[[], float]) -> JournaledLogStore:
+    def open(
+        self, *, is_journaled: bool, clock: Callable[[], float], checkpoint_age_s: float = CHECKPOINT_AGE_S
+    ) -> JournaledLogStore:
         """Open the log store as a starting process does. Raise ``StorageError`` if the disk fails."""
         self.log.begin_anew()
-        return JournaledLogStore(self.log, self.file, is_wanted=is_journaled, clock=clock)
+        return JournaledLogStore(
+            self.log, self.file, is_wanted=is_journaled, clock=clock, checkpoint_age_s=checkpoint_age_s
+        )
 
     def emptied(self, incarnation: bytes) -> SimDisk:
         """Return an empty disk of the same size for the same node, with ``incarnation`` as its data directory id."""

@@ -19,6 +19,7 @@ from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
+from replog.storage.log.journal.store import CHECKPOINT_AGE_S
 
 from .clients.client import ClientParameters
 from .clients.links import LinkFaultParameters
@@ -212,6 +213,7 @@ def _draw_host(
         journal_rate=journal.choice((0.0, 0.5, 0.9)),
         journal_bytes=journal.choice((JOURNAL_BYTES_SMALL, JOURNAL_BYTES_LARGE)),
         start_cut_rate=journal.choice((0.0, 0.3)),
+        checkpoint_age_s=journal.choice((0.05, CHECKPOINT_AGE_S)),
     )
 
 

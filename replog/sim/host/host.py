@@ -58,7 +58,11 @@ class Recovery:
             disk.cut_after(self._random.randrange(2))
         is_pending = disk.file.records_pending > 0
         try:
-            log = disk.open(is_journaled=self._is_journaled, clock=lambda: host.scheduler.now_s)
+            log = disk.open(
+                is_journaled=self._is_journaled,
+                clock=lambda: host.scheduler.now_s,
+                checkpoint_age_s=host.options.checkpoint_age_s,
+            )
             host.running_code, host.machine = host.code, host.code.behaviour()
             applier = self._first_applier()
             recovered = reconcile(log, applier.applied_through, host.store.installed_through, applier.membership)

@@ -96,6 +96,8 @@ class HostOptions:
     """The probability of a crash between installing a snapshot and compacting the log up to it."""
     journal_rate: float = 0.0
     """The probability, at each start, that the process uses a write-ahead journal."""
+    checkpoint_age_s: float = 0.05
+    """The delay before a checkpoint of the journal. The default is short, so that more faults hit one."""
     journal_bytes: int = JOURNAL_BYTES_SMALL
     """The size of the write-ahead journal."""
     start_cut_rate: float = 0.0

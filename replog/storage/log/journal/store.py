@@ -89,6 +89,7 @@ class JournaledLogStore:
         log: The store behind the journal. Closing this store closes it too.
         is_wanted: Whether to write a journal. An existing journal is replayed either way.
         clock: Returns seconds, for scheduling checkpoints.
+        checkpoint_age_s: The shortest delay between a write and its checkpoint, before jitter.
         on_begun: Called after this process's first LMDB transaction, before any other write, and again after
             the LMDB file is replaced.
 
@@ -103,6 +104,7 @@ class JournaledLogStore:
         *,
         is_wanted: bool,
         clock: Callable[[], float] = time.perf_counter,
+        checkpoint_age_s: float = CHECKPOINT_AGE_S,
         on_begun: Callable[[], None] = lambda: None,
     ) -> None:
         self.identity: Identity = log.identity
@@ -114,7 +116,7 @@ class JournaledLogStore:
         self._on_begun = on_begun
         self._journal: Journal | None = None
         self._overlay = Overlay(log.position.compacted_through)
-        self._age_s = CHECKPOINT_AGE_S
+        self._age_s = self._age_s_min = checkpoint_age_s
         self.checkpoint_at_s = math.inf
         """When the next checkpoint is due: a delay after the first journaled write, or at once after 1 MiB (J12)."""
         self.lack = ""
@@ -215,7 +217,7 @@ class JournaledLogStore:
         self.log.commit(self._overlay.writes, self._journal.mark(is_open=is_open))
         self._journal.release()
         self._begin_overlay()
-        self._age_s = max(CHECKPOINT_AGE_S, CHECKPOINT_SHARE * (self._clock() - began_s))
+        self._age_s = max(self._age_s_min, CHECKPOINT_SHARE * (self._clock() - began_s))
 
     def _begin_overlay(self) -> None:
         """Empty the in-memory copy of journaled writes. Those writes must be in LMDB, where readers look next."""

@@ -31,7 +31,7 @@ class WarmStart:
     def __init__(self, timeout_s: int) -> None:
         self._timeout_s = timeout_s
         command = [sys.executable, "-P", "-m", __name__]
-        variables = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}  # the tree that is tested
+        variables = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}  # import the tree under test
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=variables
         )

@@ -322,7 +322,7 @@ def environment_rows() -> Iterator[Row]:
 def descriptor_rows() -> Iterator[Row]:
     for name, words in USUAL.items():
         for closed in ("<&-", ">&-", "2>&-", "<&- >&-", ">&- 2>&-", "<&- >&- 2>&-"):
-            is_told = "2>" not in closed and (name, ">&-" in closed) != ("status", True)  # its stderr is its result
+            is_told = "2>" not in closed and (name, ">&-" in closed) != ("status", True)  # status reports on stdout
             yield Row("descriptors", f"{name} {closed}", words, start=f'exec "$@" {closed}', is_told=is_told)
         for limit in (6, 8, 10, 14, 20):
             start = f'ulimit -n {limit}; exec "$@"'

@@ -77,7 +77,7 @@ def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: War
 
 def _run_cold(start: str, words: list[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, bytes, bytes]:
     """Run the command through a shell, in a fresh interpreter."""
-    command = [sys.executable, "-P", "-m", MODULES[words[0]], *words[1:]]  # as the installed command finds modules
+    command = [sys.executable, "-P", "-m", MODULES[words[0]], *words[1:]]  # -P: import as the installed command does
     shell = ["/bin/sh", "-c", start, "sh", *command]
     try:
         ended = subprocess.run(

@@ -37,7 +37,7 @@ BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+, \"(\\0)+\")")
 
 @cache
 def why_not() -> str:
-    """Why nothing can be injected on this machine; empty: it can."""
+    """Return why faults cannot be injected on this machine, or "" if they can."""
     strace = shutil.which("strace")
     if strace is None:
         return "no strace (Debian: strace)"
@@ -47,14 +47,14 @@ def why_not() -> str:
 
 @pytest.fixture(scope="module", params=[(), ("--journal",)], ids=["lmdb", "journal"])
 def words(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    """What the workload is told."""
+    """Provide the workload's extra arguments: none, or ``--journal``."""
     told: tuple[str, ...] = request.param
     return told
 
 
 @pytest.fixture(scope="module")
 def storage_calls(tmp_path_factory: pytest.TempPathFactory, words: tuple[str, ...]) -> list[str]:
-    """The names of the workload's storage calls in their order, which is the same every time."""
+    """Return the names of the workload's storage system calls, in order. The order is deterministic."""
     if why_not():
         pytest.skip(why_not())
     folder = tmp_path_factory.mktemp("unhurt")
@@ -66,7 +66,7 @@ def storage_calls(tmp_path_factory: pytest.TempPathFactory, words: tuple[str, ..
 def traced(
     directory: Path, injection: list[str], words: tuple[str, ...]
 ) -> tuple[subprocess.CompletedProcess[str], list[str]]:
-    """Run the workload with its storage calls traced, those of the data files and the journal alone."""
+    """Run the workload under strace, tracing only the calls on the LMDB data files and the journal."""
     trace = directory.with_suffix(".trace")
     strace = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", str(trace), "-e", f"trace={','.join(CALLS)}", *injection]
     for folder in ("log", "state"):
@@ -84,14 +84,17 @@ def traced(
 def test_a_storage_call_that_fails_ends_the_process_and_loses_nothing(
     quick_path: Path, storage_calls: list[str], words: tuple[str, ...], fault: str, first: int
 ) -> None:
-    """Whichever storage call fails, the process exits with code 5, or 3 for a full disk, and restarts whole."""
+    """A failed storage call makes the process exit with code 5, or 3 for a full disk.
+
+    Every acknowledged write survives, and the directory can be used again.
+    """
     names, effect = FAULTS[fault]
     places = [place for place, name in enumerate(storage_calls) if name in names][:COUNT]
     assert len(places) == COUNT
     original = formatted(quick_path / "original")
     for place in places[first : first + 10]:
         name = storage_calls[place]
-        nth = storage_calls[: place + 1].count(name)  # strace counts the calls of each name on their own
+        nth = storage_calls[: place + 1].count(name)  # strace counts each system call separately
         directory = quick_path / f"{place}-{name}-{nth}"
         shutil.copytree(original, directory)
         adopt(directory)
@@ -105,8 +108,8 @@ def _hurt(directory: Path, injection: str, words: tuple[str, ...]) -> None:
     is_without_journal = bool(words) and not (directory / "log" / JOURNAL_FILE).exists()
     is_full = "error=ENOSPC" in injection and is_without_journal and done.returncode == 0
     if is_full or ("error=EIO" not in injection and BLOCKS_AHEAD.match(injected[0])):
-        # Taking blocks ahead of use found none, or some only: no commit was tried, and it goes on with what there is.
-        # A journal that found no room while it was made is done without.
+        # A failed or partial preallocation is not a failed commit, so the workload continues with the space it has.
+        # If there is no space to create the journal, the workload runs without one.
         assert done.returncode == 0, done.stderr
     else:
         expected = Lacking if "error=ENOSPC" in injection else StorageError
@@ -121,7 +124,7 @@ def _hurt(directory: Path, injection: str, words: tuple[str, ...]) -> None:
 
 
 def _go_on(directory: Path, said: Acknowledged) -> None:
-    """The same directory serves again."""
+    """Check that the workload can append to the same directory after the fault."""
     held = open_directory(directory)
     more = directory.with_suffix(".said")
     try:

@@ -19,7 +19,7 @@ ROUNDS = 24
 def test_nothing_acknowledged_is_lost_when_the_process_is_killed_again_and_again(
     quick_path: Path, words: tuple[str, ...]
 ) -> None:
-    """After every SIGKILL each acknowledged record is there, no promise is forgotten, and state and position agree."""
+    """After each SIGKILL, all acknowledged records and promises survive, and the state matches its applied slot."""
     directory = formatted(quick_path / "node")
     chance = random.Random(3)
     said = Acknowledged()
@@ -45,5 +45,5 @@ def _work_until_killed(directory: Path, words: tuple[str, ...], *, lines: int) -
 
 
 def _lines(said: Acknowledged) -> str:
-    """What held before holds after: a later round may say less than an earlier one."""
+    """Format earlier acknowledgements as workload output, because a short round may not report every kind of write."""
     return f"promise {said.promise}\nslot {said.slot}\nstate {said.state}\n"

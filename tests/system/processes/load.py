@@ -23,7 +23,7 @@ STABLE_LEADER = {"paxos": {"election_rounds": 30}}
 
 
 class Load:
-    """Callers that submit unique ids until they are stopped."""
+    """Concurrent callers that submit unique ids until they are cancelled."""
 
     def __init__(self, client: Client) -> None:
         self.client = client

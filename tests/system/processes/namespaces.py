@@ -193,7 +193,7 @@ def run_inside(network: Network, program: Callable[[], Awaitable[None]]) -> None
             # node.
             THREAD_CACHE._idle_workers.clear()
 
-    # The first child creates the thread that starts all later ones. That thread must not be born in the namespace.
+    # The first start_child() creates the thread that spawns all children. Create that thread outside the namespace.
     start_child(["true"]).wait()
     thread = threading.Thread(target=run)
     thread.start()

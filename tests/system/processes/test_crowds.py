@@ -14,16 +14,18 @@ from . import crowds
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 MEMORY_MAX = 240 * 2**20
-"""A node has 165 MiB with any number of such clients, and an answer or two more under load. If it kept what is meant
-for each of 60 it would have 500."""
+"""A node uses 165 MiB with any number of such clients, plus one or two replies under load.
+
+It would use 500 MiB if it buffered the data of all 60 clients.
+"""
 
 
 def test_more_clients_than_descriptors_keep_nobody_out_who_matters(tmp_path: Path) -> None:
-    """A node whose limit can't be raised lets in as many as fit; a peer that restarts and who asks still get in."""
+    """A node at its hard open-file limit rejects excess clients, but accepts a restarted peer and status requests."""
     program = (
         "import trio; from pathlib import Path; from tests.system.processes import crowds; crowds.FILES = 256; "
         f"print(trio.run(lambda: crowds.idle(Path({str(tmp_path)!r}), hard=256, count=300)))"
-    )  # a process of its own, since a hard limit does not come back
+    )  # Use a subprocess, because an unprivileged process cannot raise its hard limit again.
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=120)
     assert done.returncode == 0, done.stderr
     assert all(50 < held < 256 for held in eval(done.stdout)), done.stdout
@@ -31,20 +33,20 @@ def test_more_clients_than_descriptors_keep_nobody_out_who_matters(tmp_path: Pat
 
 @pytest.mark.long
 def test_clients_beyond_the_soft_limit_are_let_in(tmp_path: Path) -> None:
-    """The node raises what it may."""
+    """With only a soft open-file limit of 1,024, which a node may raise, every node accepts all 300 clients."""
     assert trio.run(lambda: crowds.idle(tmp_path, hard=None, count=300)) == [300] * 3
 
 
 def test_probes_are_one_line(tmp_path: Path) -> None:
-    """However many they are."""
+    """500 connections that close immediately produce one log line in total."""
     assert sum(trio.run(lambda: crowds.probes(tmp_path, 500)).values()) == 1
 
 
 def test_clients_that_do_not_read_cost_a_bounded_amount_of_memory(tmp_path: Path) -> None:
-    """And hold up no one else's reads."""
+    """Clients that never read their replies use bounded memory and do not block other clients' reads."""
     assert trio.run(lambda: crowds.unread(tmp_path, 60)) < MEMORY_MAX
 
 
 def test_frames_that_do_not_end_cost_a_bounded_amount_of_memory(tmp_path: Path) -> None:
-    """The largest goes for the next one."""
+    """Incomplete frames use bounded memory, because the node closes the connections with the largest backlogs."""
     assert trio.run(lambda: crowds.begun(tmp_path, 60)) < MEMORY_MAX

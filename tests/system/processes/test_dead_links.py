@@ -16,22 +16,22 @@ from .namespaces import Network, namespace_cluster, run_inside
 pytestmark = [pytest.mark.processes, pytest.mark.network_namespace, pytest.mark.xdist_group("processes")]
 
 LONG_S = 8.0
-"""Longer than a silence may last; by then the kernel leaves ever longer pauses between its attempts."""
+"""A partition that outlasts the nodes' silence timeout. By its end, TCP retransmissions are backing off."""
 
 
 def peers_named(cluster: LocalCluster, number: int, event: str) -> list[str]:
-    """The peers of which a node has logged this, in order."""
+    """Return the peers about which a node has logged this event, in log order."""
     return [line["peer"] for line in said(cluster, f"n{number}") if line["event"] == event]
 
 
 async def all_linked(cluster: LocalCluster, network: Network) -> None:
-    """Wait for the last of them to start: a node misses nobody whom it has not met."""
+    """Wait until all nodes are connected. A node reports a silent peer only if it was connected to that peer."""
     for one, other in permutations(network.numbers, 2):
         await has_said(cluster, f"n{one}", "peer_connected", f"n{other}")
 
 
 def test_a_link_whose_packets_vanish_is_given_up_and_made_anew(tmp_path: Path, network: Network) -> None:
-    """By the node that notices first; the kernel alone would try for a quarter of an hour."""
+    """A node detects the dead connection, and the two reconnect. TCP alone would retransmit for about 15 minutes."""
 
     async def program() -> None:
         async with namespace_cluster(tmp_path, network) as cluster:
@@ -59,7 +59,7 @@ def test_a_link_whose_packets_vanish_is_given_up_and_made_anew(tmp_path: Path, n
     "is_client_cut", [pytest.param(False, marks=pytest.mark.long), True], ids=["nodes", "nodes and client"]
 )
 def test_after_a_long_cut_without_a_word_commands_go_on(tmp_path: Path, network: Network, is_client_cut: bool) -> None:
-    """All links are dead by then, and all are new when packets pass again."""
+    """Every node reports both peers as silent during a long partition, and commands resume when it heals."""
 
     async def program() -> None:
         async with namespace_cluster(tmp_path, network) as cluster:
@@ -78,7 +78,7 @@ def test_after_a_long_cut_without_a_word_commands_go_on(tmp_path: Path, network:
 
 
 def test_a_link_that_is_dead_one_way_is_closed_by_the_end_that_hears_nothing(tmp_path: Path, network: Network) -> None:
-    """The other end hears of it, and the link is made anew when it carries both ways again."""
+    """The node that receives nothing closes the connection, its peer notices, and they reconnect after the fault."""
 
     async def program() -> None:
         async with namespace_cluster(tmp_path, network) as cluster:

@@ -1,4 +1,4 @@
-"""Deploys of changed code to real replica processes take back no reply, read or watched change."""
+"""Deploying changed code to real replica processes never invalidates a reply, a read or a watched change."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ async def test_a_rolling_deploy_is_caught_at_the_first_node_and_takes_nothing_ba
         assert "results_differ" in cluster.log_path("n1").read_text()
         assert (await client.submit(b"50")).reply == b"10"
 
-        # The operator goes on regardless, and the last node with old code leads.
+        # The operator continues the deploy anyway, and the last node with the old code becomes leader.
         await deploy(cluster, "n2", NEW)
         await until_code_is(cluster, "n1", is_guarded=True)
         await until_ready(cluster, "n1")

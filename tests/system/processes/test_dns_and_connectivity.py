@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 async def looked(cluster: LocalCluster, until: Callable[[ClusterReport], bool]) -> ClusterReport:
-    """The first report that is as it should be, or the last one."""
+    """Poll the cluster, and return the first report that satisfies ``until``, or the last one at the deadline."""
     report = await survey(cluster.endpoints, timeout_s=2.0)
     with trio.move_on_after(DEADLINE_S):
         while not until(report):
@@ -37,7 +37,7 @@ def is_healthy(report: ClusterReport) -> bool:
 
 
 class NamedCluster(LocalCluster):
-    """Nodes that know each other by names."""
+    """A cluster whose members are configured with host names instead of IP addresses."""
 
     def _config_text(self, name: str) -> str:
         text = super()._config_text(name)
@@ -49,7 +49,7 @@ class NamedCluster(LocalCluster):
 
 @pytest.mark.long
 async def test_nodes_whose_names_are_looked_up_slowly_elect_a_leader(tmp_path: Path) -> None:
-    """A lookup takes longer than a dial; it is waited for all the same, and a lost leader is replaced without one."""
+    """The nodes connect and fail over although each DNS lookup takes longer than the connect timeout."""
     members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
     settings = {"transport": {"dial_timeout_s": SLOW_S / 4}}
     cluster = NamedCluster(tmp_path, members, "tests.system.processes.slow_names:Ledger", settings)
@@ -70,7 +70,10 @@ async def test_nodes_whose_names_are_looked_up_slowly_elect_a_leader(tmp_path: P
 
 
 async def test_a_missing_link_is_named_and_counted(tmp_path: Path) -> None:
-    """n1 and n3 have wrong addresses for each other: all are up, and only n2 could lead without one of the others."""
+    """The status report names a missing connection and counts it against fault tolerance.
+
+    n1 and n3 have wrong addresses for each other. All nodes are up, but losing n2 would stop writes.
+    """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         assert (await looked(cluster, is_healthy)).summary.endswith("writes OK, survives 1 failure")
         for name, other, nobody in zip(("n1", "n3"), ("n3", "n1"), free_ports(2), strict=True):
@@ -86,7 +89,7 @@ async def test_a_missing_link_is_named_and_counted(tmp_path: Path) -> None:
 
 
 async def test_a_node_that_was_formatted_anew_counts_as_down(tmp_path: Path) -> None:
-    """It answers, and the others refuse it; the verdict counts it out, with the reason."""
+    """A reformatted node responds, but its peers reject it. The status report counts it as down and says why."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"one", timeout=DEADLINE_S)

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 STOP_LIMIT_S = 5.0
 QUESTION_LINKS = 16
-"""So many that one of them is read before the peers tell the leader that it leads no more."""
+"""Enough connections that the resumed leader reads a query before it learns that it was replaced."""
 
 
 async def follower_of(cluster: LocalCluster) -> str:
@@ -36,7 +36,7 @@ async def follower_of(cluster: LocalCluster) -> str:
 
 @pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.long)])
 async def test_a_node_is_killed_and_comes_back(tmp_path: Path, role: str) -> None:
-    """Commands go on without it; it comes back on its directory and is like the others."""
+    """Commands commit while the node is down. It restarts from its data directory and reaches the same state."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             for _ in range(2):
@@ -50,7 +50,7 @@ async def test_a_node_is_killed_and_comes_back(tmp_path: Path, role: str) -> Non
 
 
 async def test_all_nodes_are_killed_together(tmp_path: Path) -> None:
-    """What was acknowledged is on disk; who waits for an answer gets it when they are back."""
+    """Acknowledged commands survive, and pending calls complete once the nodes have restarted."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             for _ in range(2):
@@ -66,7 +66,7 @@ async def test_all_nodes_are_killed_together(tmp_path: Path) -> None:
 
 
 class Questions:
-    """Linearizable reads sent to one node over one link, each with what it must at least see."""
+    """Linearizable reads on one connection to one node, each with the lowest total that it may return."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -79,7 +79,7 @@ class Questions:
         self._link.write(encode_frame(Kind.CLIENT, [Query(number, False, [b"total"])]))
 
     async def listen(self) -> None:
-        """Until the link ends: every answer is at least as new as its question."""
+        """Check until the connection closes that each reply includes all commands acknowledged before its query."""
         try:
             while True:
                 for _, payload in await self._link.receive():
@@ -97,7 +97,7 @@ class Questions:
 
 
 async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: Path) -> None:
-    """It wakes up believing that it leads; what it was asked meanwhile it must not answer from its old state."""
+    """A leader that resumes after SIGSTOP still believes that it leads, but must not serve reads from its old state."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             leader = await cluster.leader()
@@ -139,7 +139,7 @@ async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: P
 
 @pytest.mark.long
 async def test_every_node_is_restarted_in_turn(tmp_path: Path) -> None:
-    """SIGTERM hands over and ends with 0; a client that retries sees no failed call."""
+    """On SIGTERM a node hands over leadership and exits with 0. No client call fails during a rolling restart."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             first = await cluster.leader()
@@ -156,7 +156,7 @@ async def test_every_node_is_restarted_in_turn(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("tail_slots", [100_000, 50])
 async def test_a_node_that_was_away_catches_up_under_load(tmp_path: Path, tail_slots: int) -> None:
-    """From the peers' logs, or by fetching the state where they do not reach back any more."""
+    """The node catches up from its peers' logs, or from a snapshot if they have compacted the slots that it needs."""
     settings = {"node": {"log_tail_slots": tail_slots, "flush_interval_s": 0.05}}
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path, settings=settings) as cluster:
         async with load(cluster) as the_load:
@@ -175,11 +175,11 @@ async def test_a_node_that_was_away_catches_up_under_load(tmp_path: Path, tail_s
 
 
 async def test_a_directory_that_was_formatted_anew_is_refused(tmp_path: Path) -> None:
-    """Its promises are lost (P9): nobody lets it in, each log says why, and the others go on."""
+    """A reformatted node has lost its promises (P9). Its peers reject it and keep committing, and all nodes log why."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             victim = "n3"
-            for other in ("n1", "n2"):  # each knows the incarnation that it met first
+            for other in ("n1", "n2"):  # each peer remembers the first incarnation that it sees
                 await has_said(cluster, other, "peer_connected", victim)
             await cluster.stop(victim)
             reformat(cluster, victim, bytes.fromhex((tmp_path / "cluster-id").read_text()))
@@ -195,7 +195,7 @@ async def test_a_directory_that_was_formatted_anew_is_refused(tmp_path: Path) ->
 
 @pytest.mark.long
 async def test_a_node_of_another_cluster_is_refused(tmp_path: Path) -> None:
-    """An address that was mistaken for this cluster's harms neither, and both logs say it."""
+    """A node with another cluster id at a member's address is rejected. Both sides log why, and commands continue."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             victim = "n1"
@@ -219,7 +219,7 @@ def reformat(cluster: LocalCluster, name: str, cluster_id: bytes) -> None:
 
 @pytest.mark.long
 async def test_an_empty_directory_is_refused(tmp_path: Path) -> None:
-    """A lost disk never becomes an empty node by being started."""
+    """A node whose data directory is missing exits with code 4 instead of starting with an empty one."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             await cluster.stop("n2")
@@ -231,7 +231,7 @@ async def test_an_empty_directory_is_refused(tmp_path: Path) -> None:
 
 
 async def test_leadership_moves_under_load_without_a_failed_call(tmp_path: Path) -> None:
-    """On demand, again and again; digests stay equal."""
+    """Six leadership transfers under load fail no call, and the replicas' digests stay equal."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         loads: list[Load] = []
         async with load(cluster, name="first") as first, load(cluster, name="second") as second:

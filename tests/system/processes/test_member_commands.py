@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 class Operator:
-    """Somebody at a terminal: commands that are given the cluster's endpoints, each in a thread of this process."""
+    """Runs ``replog`` commands against the cluster's endpoints, each in a thread of this process."""
 
     def __init__(self, cluster: LocalCluster, replog: Replog) -> None:
         self._endpoints = ",".join(cluster.endpoints)
@@ -39,7 +39,7 @@ class Operator:
             return await trio.to_thread.run_sync(self._replog, *words, "--endpoints", self._endpoints)
 
     async def kill_when(self, holds: Callable[[], bool], *words: str) -> None:
-        """Start one as a process of its own, and kill it as soon as so much is done."""
+        """Run a command in a subprocess, and kill it as soon as ``holds()`` is true."""
         command = [sys.executable, "-m", "replog", *words, "--endpoints", self._endpoints]
         process = await trio.lowlevel.open_process(command)
         with trio.fail_after(DEADLINE_S):
@@ -49,14 +49,14 @@ class Operator:
         await process.wait()
 
     async def fields(self, *words: str) -> dict[str, Any]:
-        """The answer of one that succeeds."""
+        """Run a command with ``--json``, assert that it succeeds, and return its output."""
         done = await self(*words, "--json")
         assert done.code == 0, done
         return done.fields
 
 
 async def test_a_node_is_replaced_by_commands(tmp_path: Path, replog: Replog) -> None:
-    """Each change is tried first; a command that is given again is a success and changes nothing."""
+    """A learner replaces a voter. A dry run changes nothing, and a repeated command succeeds without a new change."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         listed = await operator.fields("member", "list")
@@ -84,7 +84,7 @@ async def test_a_node_is_replaced_by_commands(tmp_path: Path, replog: Replog) ->
 
 
 async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, replog: Replog) -> None:
-    """4: the cluster says no; 2: the words are wrong; nothing is done either way."""
+    """A refused change exits with 4 and invalid arguments exit with 2. Neither changes the membership."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         calls = [
@@ -109,13 +109,13 @@ async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, rep
 
 
 async def test_a_change_beside_a_dead_node(tmp_path: Path, replog: Replog) -> None:
-    """What would leave no quorum is refused, also when it is only tried; the dead one may go."""
+    """A removal that would leave no quorum is refused, even as a dry run. Removing the dead node is allowed."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         leader = await cluster.leader()
         dead, other = [name for name in cluster.nodes if name != leader]
         cluster.kill(dead)
-        await cluster.wait_ended(dead)  # until then the leader has heard nothing of it, and would go by what it knew
+        await cluster.wait_ended(dead)  # until the process exits, the leader still considers it up
         for words in (("--dry-run",), ("--timeout", "3")):
             done = await operator("member", "remove", other, *words)
             assert (done.code, "1 of the new voters can vote now, and a quorum needs 2" in done.err) == (4, True), done
@@ -125,7 +125,7 @@ async def test_a_change_beside_a_dead_node(tmp_path: Path, replog: Replog) -> No
 
 
 async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> None:
-    """Each plans anew from what the other one left; who names a version is told to look again."""
+    """Concurrent changes all succeed, each based on the latest membership. A stale ``if_version`` is refused."""
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
 
@@ -144,7 +144,7 @@ async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> 
 
 
 async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:
-    """From an empty directory to a vote in the place of another, interrupted at each step on the way."""
+    """Repeating ``replog join`` resumes it at each step, from an empty directory to replacing a voter."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         address = f"127.0.0.1:{free_ports(1)[0]}"
@@ -174,7 +174,10 @@ async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -
 
 
 async def test_a_command_that_is_killed_is_given_again(tmp_path: Path, replog: Replog) -> None:
-    """As soon as it has formatted the directory, and as soon as the members have changed: nothing is done twice."""
+    """A command that was killed midway can be repeated without applying its change twice.
+
+    ``join`` is killed after it has formatted the directory, and ``member remove`` after the membership has changed.
+    """
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         words = ("join", str(tmp_path / "new"), "--address", f"127.0.0.1:{free_ports(1)[0]}", "--learner")
@@ -188,7 +191,7 @@ async def test_a_command_that_is_killed_is_given_again(tmp_path: Path, replog: R
 
 
 async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:
-    """A node that can't trust its promise comes back under a new name, one that can keeps its own."""
+    """``rejoin`` gives a node with a corrupt promise a new id and can be repeated. An intact node keeps its id."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         words = ("rejoin", str(cluster.data_dir("n3")))
@@ -206,8 +209,11 @@ async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog)
 
 
 async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) -> None:
-    """Without its old name one of two voters would be a witness (M10), so that stays until the new one has caught up;
-    and nobody is told to wipe what the old one was."""
+    """In a cluster with a witness, a rejoining node's old id stays a voter until the new id has caught up.
+
+    Removing it earlier would leave two voters, one of them a witness (M10). The command does not list the old id as
+    safe to wipe, because the new id uses its directory.
+    """
     async with local_cluster(state_machine=MACHINE, replicas=2, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         await cluster.join(is_witness=True)
@@ -226,7 +232,7 @@ async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) 
 
 
 async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Over TLS a node does not start with that of its old name: `rejoin` says so before it changes anything."""
+    """With TLS, a new node id needs a new certificate. ``rejoin`` says so before it reports the new id."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "data", tls=True) as cluster:
         monkeypatch.setenv("REPLOG_TLS", cluster.variables["REPLOG_TLS"])
         operator = Operator(cluster, replog)
@@ -241,7 +247,10 @@ async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, mo
 
 
 async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog: Replog) -> None:
-    """And a learner that never ran moves, and goes, like any other; its name is not used again."""
+    """``join`` and ``rejoin`` refuse a directory with other files, or of another voter or cluster.
+
+    A learner that never ran can be moved and removed like any other member. Its id is not reused.
+    """
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         (tmp_path / "full").mkdir()
@@ -265,7 +274,7 @@ async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog
 
 
 async def test_two_members_that_got_each_others_address(tmp_path: Path, replog: Replog) -> None:
-    """One alone would have to be where the other one is said to be; both are put right in one step."""
+    """One ``set-address`` command can swap two addresses. Moving one member at a time would make them collide."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         n2, n3 = cluster.endpoint("n2"), cluster.endpoint("n3")
@@ -276,8 +285,10 @@ async def test_two_members_that_got_each_others_address(tmp_path: Path, replog: 
 
 
 async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) -> None:
-    """On the same machine, with an empty disk and the old address; one that was formatted as before, by hand, is none
-    of the old node's either. What is refused leaves nothing."""
+    """A node with a wiped disk joins at its old address under a new id, even if it was formatted with its old id.
+
+    A join that is refused because its address is in use leaves the directory empty.
+    """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         other_name = cluster.endpoint("n2").replace("127.0.0.1", "localhost")
@@ -285,7 +296,7 @@ async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) ->
         assert (taken.code, f"n2 already answers at {other_name}" in taken.err) == (4, True), taken.err
         assert not any((tmp_path / "new").iterdir())
         cluster.kill("n3")
-        assert await cluster.leader() != "n3"  # status says that nothing can be written while one is elected
+        assert await cluster.leader() != "n3"  # `status` would fail during an election
         directory, address = cluster.data_dir("n3"), cluster.endpoint("n3")
         shutil.rmtree(directory)
         members = [f"--member={name}={cluster.endpoint(name)}" for name in cluster.nodes]
@@ -298,7 +309,11 @@ async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) ->
 
 @pytest.mark.long
 async def test_a_directory_that_was_formatted_anew_is_none_to_trust(tmp_path: Path, replog: Replog) -> None:
-    """Nothing in it shows what its node has forgotten, and nobody remembers what that had: they know the directory."""
+    """``rejoin`` gives a reformatted directory a new id, because the peers remember its previous incarnation.
+
+    The directory itself shows no sign of data loss. The peers were restarted, so they no longer know how far its log
+    reached.
+    """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         cluster_id = (await operator.fields("status"))["cluster_id"]
@@ -315,7 +330,7 @@ async def test_a_directory_that_was_formatted_anew_is_none_to_trust(tmp_path: Pa
 
 
 async def test_two_join_at_once(tmp_path: Path, replog: Replog) -> None:
-    """Whoever comes second takes the next name; so does one whose formatting was interrupted."""
+    """Concurrent joins get distinct node ids. A join whose formatting was interrupted takes the next free id."""
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
         names: list[str] = []

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 async def change(cluster: LocalCluster, voters: list[str], learners: list[str]) -> None:
-    """A change that waits for newcomers to catch up."""
+    """Change the membership, waiting for new voters to catch up."""
     async with cluster.client() as client:
         await client.change_members(voters, learners, timeout=DEADLINE_S)
 
@@ -38,8 +38,10 @@ async def end(cluster: LocalCluster, *names: str) -> None:
 
 
 async def test_one_process_grows_to_five(tmp_path: Path) -> None:
-    """By two at a time, under load that never fails; a client that has stayed with its leader knows no newcomer, so
-    that one is not among the two that are lost."""
+    """The cluster grows by two voters at a time and then loses two followers, without a failed call.
+
+    The leader is not killed, because a client that has stayed connected to it does not know the new members.
+    """
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             voters = ["n1"]
@@ -57,7 +59,7 @@ async def test_one_process_grows_to_five(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_all_processes_are_replaced(tmp_path: Path) -> None:
-    """{1,2,3} -> {4,5,6} in one step; the client was given the founders, which are gone for good."""
+    """One change replaces voters n1 to n3 with n4 to n6. A client configured with only the founders keeps working."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             newcomers = [await cluster.join(is_learner=True) for _ in range(3)]
@@ -73,7 +75,7 @@ async def test_all_processes_are_replaced(tmp_path: Path) -> None:
 
 
 async def test_a_dead_process_is_replaced(tmp_path: Path) -> None:
-    """Its disk is lost: a newcomer takes its place in one step, and the cluster survives another loss."""
+    """A new node replaces the dead leader in one change, and the cluster then survives another failure."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             dead = await cluster.leader()
@@ -89,7 +91,7 @@ async def test_a_dead_process_is_replaced(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_a_process_that_distrusts_its_log_rejoins_with_its_state(tmp_path: Path) -> None:
-    """n3's promise is damaged: it comes back as n4, with no piece of a state fetched, and its vote is needed."""
+    """A node with a corrupt promise rejoins as n4 without fetching a snapshot, and then completes a quorum."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             await cluster.stop("n3")
@@ -113,7 +115,10 @@ async def test_a_process_that_distrusts_its_log_rejoins_with_its_state(tmp_path:
 
 @pytest.mark.long
 async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> None:
-    """A snapshot of n3 takes its place, as nothing on the disk shows; the others remember what it has voted for."""
+    """A node whose disk was rolled back exits with an error, and abstains after a restart.
+
+    Nothing on the disk shows the rollback. The peers detect it, because they remember what the node acknowledged.
+    """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "nodes") as cluster:
         async with load(cluster) as the_load:
             await cluster.stop("n3")
@@ -125,7 +130,7 @@ async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> 
             await cluster.stop("n3")
             shutil.rmtree(cluster.data_dir("n3"))
             shutil.copytree(tmp_path / "snapshot", cluster.data_dir("n3"))
-            (cluster.data_dir("n3") / ORIGIN_FILE).unlink()  # else it would say that this is a copy
+            (cluster.data_dir("n3") / ORIGIN_FILE).unlink()  # otherwise the node detects the copy by itself
             with suppress(ReplogError):
                 await cluster.start("n3")
             assert await cluster.wait_ended("n3") == SetBack.exit_code
@@ -138,8 +143,10 @@ async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> 
 
 @pytest.mark.long
 async def test_a_cluster_is_started_with_the_members_that_it_had(tmp_path: Path) -> None:
-    """One joined and one was removed since it was founded: who starts it again need not know. Whoever is down meanwhile
-    finds its port free."""
+    """``local_cluster`` restarts a directory with its current members, after one has joined and one was removed.
+
+    The port of a stopped node stays reserved, so that the node can bind it again.
+    """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         assert await cluster.join() == "n4"
         await cluster.stop("n4")
@@ -156,7 +163,10 @@ async def test_a_cluster_is_started_with_the_members_that_it_had(tmp_path: Path)
 
 
 async def test_a_witness_brings_back_what_only_a_dead_process_had(tmp_path: Path) -> None:
-    """n3 keeps the log and no state. n2 was away when n1 dies, and has all of it from n3; nobody else could lead."""
+    """A lagging voter recovers committed slots from a witness, which stores the log but no state.
+
+    n2 is down while n1 and the witness n3 commit. After n1 dies, n2 is the only node that can lead.
+    """
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         assert [await cluster.join(), await cluster.join(is_witness=True)] == ["n2", "n3"]
         async with load(cluster) as the_load:
@@ -169,7 +179,7 @@ async def test_a_witness_brings_back_what_only_a_dead_process_had(tmp_path: Path
             with pytest.raises(Unavailable, match="witness"):
                 await ask_query(cluster.endpoint("n3"), b"total")
             async with connect([cluster.endpoint("n3")]) as client:
-                acknowledged = len(the_load.acknowledged)  # it goes on while the answer is on its way
+                acknowledged = len(the_load.acknowledged)  # the count keeps growing during the query
                 assert int(await client.query(b"total", consistency="stale")) >= acknowledged
                 assert (await client.members()).witnesses == ("n3",)
             assert (await ask_status(cluster.endpoint("n3"))).role == "witness"
@@ -182,7 +192,7 @@ async def test_a_witness_brings_back_what_only_a_dead_process_had(tmp_path: Path
 
 
 async def checked(cluster: LocalCluster, the_load: Load) -> None:
-    """No call of the load has failed, and what it was told is so, on every process that runs."""
+    """Check that no call failed, and that every running replica applied each acknowledged command once."""
     errors: list[ReplogError] = the_load.errors
     assert not errors, errors[:3]
     acknowledged = Load(the_load.client)

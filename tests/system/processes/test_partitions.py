@@ -30,19 +30,19 @@ CUTS: dict[str, tuple[tuple[str, str], ...]] = {
     "the leader does not hear one follower": (("leader", "one"),),
     "one follower does not hear the leader": (("one", "leader"),),
 }
-"""Who does not hear whom: the leader, one follower, the other."""
+"""The partitions, as (receiver, sender) pairs whose packets are dropped. "one" and "other" are the followers."""
 FIRST = ("the leader from everybody", "the leader hears nobody", "one follower does not hear the leader")
-"""What ``make test`` looks at; ``make long`` at all."""
+"""The partitions that ``make test`` runs. ``make long`` covers the rest."""
 
 
 async def elections(cluster: LocalCluster) -> int:
-    """How often a node has come to lead, over all nodes."""
+    """Return the total number of times that any node has become leader."""
     return sum([(await status_of(cluster, name)).counters["times_leader"] for name in cluster.nodes])
 
 
 @pytest.mark.parametrize("cut", [pytest.param(cut, marks=() if cut in FIRST else pytest.mark.long) for cut in CUTS])
 def test_commands_go_on_while_a_quorum_can_be_reached(tmp_path: Path, network: Network, cut: str) -> None:
-    """No command is lost or doubled, leaders change a few times at most, and all are equal when it is healed."""
+    """No command is lost or applied twice, the leader changes at most three times, and the replicas converge."""
 
     async def program() -> None:
         async with namespace_cluster(tmp_path, network) as cluster:

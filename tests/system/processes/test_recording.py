@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 class RecordedCluster(LocalCluster):
-    """Each node records its life."""
+    """A cluster whose nodes each record an execution trace."""
 
     def record_path(self, name: str) -> Path:
         return self.folder / f"{name}.record"
@@ -34,7 +34,7 @@ class RecordedCluster(LocalCluster):
 
 @asynccontextmanager
 async def recorded_cluster(folder: Path, settings: Mapping[str, object] = {}) -> AsyncIterator[RecordedCluster]:
-    """Like ``local_cluster``."""
+    """Start three nodes like ``local_cluster``, with recording enabled."""
     members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
     cluster = RecordedCluster(folder, members, MACHINE, settings)
     cluster._format()
@@ -69,7 +69,7 @@ async def follow_some(cluster: LocalCluster, count: int = 50) -> None:
 
 
 async def lived_again(record: Path) -> list[str]:
-    """Without a difference; returns what it tells."""
+    """Replay a trace, assert that the replay matches the recording, and return the replay's output lines."""
     story: list[str] = []
     told = await trio.to_thread.run_sync(replay_record, record, story.append)
     assert told.difference is None, str(told.difference)
@@ -79,7 +79,7 @@ async def lived_again(record: Path) -> list[str]:
 
 
 async def test_a_failover_of_real_processes_is_lived_again(tmp_path: Path) -> None:
-    """The leader is killed under load; its record, its survivors' and that of its next life show no difference."""
+    """The traces of a killed leader, of its restart and of the surviving nodes all replay without a difference."""
     async with recorded_cluster(tmp_path) as cluster:
         async with load(cluster, callers=4) as the_load:
             leader = await cluster.leader()
@@ -106,7 +106,7 @@ async def test_a_failover_of_real_processes_is_lived_again(tmp_path: Path) -> No
 
 @pytest.mark.long
 async def test_a_node_that_fetched_the_state_is_lived_again(tmp_path: Path) -> None:
-    """It was away until the logs of its peers did not reach back to where it stood."""
+    """The trace of a node that fell behind its peers' compaction point and installed a snapshot replays exactly."""
     settings = {"node": {"log_tail_slots": 50, "flush_interval_s": 0.05}}
     async with recorded_cluster(tmp_path, settings) as cluster:
         async with load(cluster, callers=4) as the_load:

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 async def test_a_query_that_takes_longer_than_silence_is_borne_is_answered(
     tmp_path: Path, consistency: Consistency
 ) -> None:
-    """The client takes the node for hung, meets it again, and waits for longer; others are answered afterwards."""
+    """The client treats the node as hung, reconnects and waits longer. Later requests are still answered."""
     slow = b"%f" % (2 * replog.ClientOptions().hung_after_s)
     async with (
         replog.local_cluster(state_machine="tests.system.processes.slow_machine:Slow", data_dir=tmp_path) as cluster,

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 async def restart_with(cluster: LocalCluster, mode: str) -> None:
-    """One node after the other, as an operator does it."""
+    """Do a rolling restart that sets each node's TLS mode."""
     for name in cluster.nodes:
         path = cluster.folder / f"{name}.toml"
         lines = path.read_text().splitlines()
@@ -32,11 +32,14 @@ async def restart_with(cluster: LocalCluster, mode: str) -> None:
 
 @pytest.mark.long
 async def test_a_cluster_is_switched_to_tls_and_back(tmp_path: Path) -> None:
-    """A node at a time, through ``accept-both``, and no call fails; in between nobody is served without TLS."""
+    """Rolling restarts through ``accept-both`` enable and disable TLS without a failed call.
+
+    While TLS is required, the nodes reject plaintext clients.
+    """
     settings = {"tls": {"mode": "off"}}
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path, tls=True, settings=settings) as cluster:
         plain, secured = cluster.tls, evolve(cluster.tls, mode="required")
-        cluster.tls = evolve(cluster.tls, mode="accept-both")  # what the load's client takes, all the while
+        cluster.tls = evolve(cluster.tls, mode="accept-both")  # the load's client keeps this mode throughout
         async with load(cluster) as the_load:
             cluster.tls = plain
             await restart_with(cluster, "accept-both")
@@ -54,7 +57,7 @@ async def test_a_cluster_is_switched_to_tls_and_back(tmp_path: Path) -> None:
 
 
 async def read_again(cluster: LocalCluster, times: int) -> None:
-    """Tell every node that its files have changed, and wait until it has said so ``times``."""
+    """Send SIGHUP to each node, and wait until it has logged ``times`` certificate reloads in total."""
     for name in cluster.nodes:
         cluster.kill(name, signal.SIGHUP)
         with trio.fail_after(DEADLINE_S):
@@ -63,7 +66,7 @@ async def read_again(cluster: LocalCluster, times: int) -> None:
 
 
 async def test_an_authority_is_replaced_under_load(tmp_path: Path) -> None:
-    """No node is started again, no call fails, and what the old authority has signed is worth nothing at the end."""
+    """Rotating the CA needs no restart and fails no call. Afterwards, a client of the old CA cannot connect."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path, tls=True) as cluster:
         pids = dict(cluster.pids)
         authority = Authority(cluster.folder / "certificates")

@@ -37,7 +37,7 @@ def pairs(batch: replog.WatchBatch[object, object]) -> list[tuple[object, object
 
 
 async def snapshot_and_resume(client: replog.Client) -> None:
-    """A snapshot of several pages shows one moment, and a stored cursor resumes without a reset."""
+    """Check that a multi-page snapshot is consistent, and that a stored cursor resumes without a reset."""
     rows = [(f"big/{number:04}", "v" * 1000) for number in range(700)]
     await client.submit(script(*rows))
     async with client.watch(b"big/") as watch:
@@ -54,7 +54,7 @@ async def snapshot_and_resume(client: replog.Client) -> None:
 
 
 async def typed_with_timer(client: replog.Client) -> None:
-    """A cancelled step loses nothing, and a timer's write arrives like any other."""
+    """Check that cancelling ``anext`` loses no change, and that a watch delivers a timer's write."""
     watch = client.watch(Counts())
     assert pairs(await anext(watch)) == []
     with trio.move_on_after(0.05):
@@ -83,7 +83,7 @@ def in_threads(cluster: replog.LocalCluster) -> None:
 
 
 async def through_a_failover(cluster: replog.LocalCluster, client: replog.Client) -> None:
-    """The watch goes on without a reset, and the next leader fires the timer."""
+    """Check that a watch survives a failover without a reset, and that the new leader fires the pending timer."""
     async with client.watch(b"f/") as watch:
         await anext(watch)
         await client.submit(script(("f/1", "x"), ("timer", 1000, script(("f/timer", "x")))))
@@ -141,7 +141,7 @@ async def test_limits_misuse_and_outages(tmp_path: Path) -> None:
                 await anext(second)
             await cluster.start("n1")
             await client.submit(script(("a", "2")))
-            # No reset is due if the watch had seen the last slot and came back before the node applied another.
+            # The watch is not reset if it had seen the last slot and reconnected before the node applied another.
             batch = await anext(patient)
             if pairs(batch) == [(b"a", b"1")]:
                 assert batch.reset

@@ -1,4 +1,4 @@
-"""Mutants of the core, the driver and its host, for the scenarios, the roles' tests and the simulator.
+"""Mutants of the Paxos core, the driver and the simulated host, which the scenarios or the simulator must catch.
 
 If the core asserts against the same mistake, the mutant removes that assertion too, because an outside check must catch
 it.
@@ -51,7 +51,7 @@ _NO_CRC_ASSERT = Change(
 
 MUTANTS = (
     Mutant(
-        "accepts below its promise",
+        "an acceptor accepts below its promise",
         1,
         (
             Change(ACCEPTOR, "if message.ballot < self.promise:  # P2", "if False:"),
@@ -60,7 +60,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "quorum one too small",
+        "the quorum is one too small",
         2,
         (Change("paxos/membership.py", "return len(self.voters) // 2 + 1", "return max(1, len(self.voters) // 2)"),),
     ),
@@ -94,12 +94,12 @@ MUTANTS = (
         (Change(ACCEPTOR, "            self._outbox.store_promise(ballot)\n", ""),),
     ),
     Mutant(
-        "Promise leaves before the write",
+        "Promise is sent before it is durable",
         5,
         (Change(ACCEPTOR, "self._outbox.send_after_write(sender, piece)  # P1", "self._outbox.send(sender, piece)"),),
     ),
     Mutant(
-        "Accepted leaves before the write",
+        "Accepted is sent before the acceptance is durable",
         6,
         (
             Change(
@@ -128,7 +128,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "Prepare leaves before the own promise is durable",
+        "Prepare is sent before the candidate's own promise is durable",
         8,
         (
             Change(
@@ -139,12 +139,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "adopts the lowest reported ballot",
+        "a new leader adopts the value with the lowest reported ballot",
         9,
         (Change(PROMISES, "record.ballot > held.ballot", "record.ballot < held.ballot"),),
     ),
     Mutant(
-        "ignores what acceptors report",
+        "a new leader ignores the values that acceptors report",
         10,
         (
             Change(
@@ -155,7 +155,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "gaps are not filled",
+        "a new leader does not fill gaps with no-ops",
         11,
         (
             Change(
@@ -171,7 +171,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a candidate behind leads without learning first",
+        "a lagging candidate leads without catching up first",
         12,
         (
             Change(
@@ -182,7 +182,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "chosen_through is believed for any acceptance",
+        "a follower treats an acceptance of any ballot below chosen_through as chosen",
         13,
         (
             Change(
@@ -193,7 +193,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "releases past a gap",
+        "slots after a gap are released to be applied",
         14,
         (
             Change(
@@ -217,12 +217,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a read round's number is used again",
+        "a confirmation round's number is reused",
         18,
         (Change(READS, "        self._round += 1\n", "        self._round = 1\n"),),
     ),
     Mutant(
-        "takes over without reaching a quorum",
+        "a node starts an election without reaching a quorum",
         21,
         (
             Change(
@@ -244,12 +244,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "one stray refusal unseats the leader",
+        "a single Nack deposes the leader",
         23,
         (Change(PROPOSER, "if not membership.is_quorum(others):", "if len(others) < len(membership.voters):"),),
     ),
     Mutant(
-        "takes over although a neighbour is happy",
+        "a node starts an election although a peer has a working leader",
         23,
         (
             Change(
@@ -260,7 +260,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the leader counts its own vote before its write",
+        "the leader counts its own vote before it is durable",
         6,
         (
             Change(
@@ -271,12 +271,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "half a promise counts",
+        "a Promise counts before all its pieces have arrived",
         0,
         (Change(PROMISES, "return len(self.pieces) == self.piece_count", "return True"),),
     ),
     Mutant(
-        "any leader's chosen_through replaces the last one heard",
+        "a follower takes chosen_through from the leader of an older ballot",
         13,
         (
             Change(
@@ -285,8 +285,8 @@ MUTANTS = (
                 "        if ballot <= self._hint_ballot:\n",
             ),
         ),
-        "what an older ballot's leader knew chosen is what every later ballot proposes there (P5), so a record of the "
-        "later ballot holds the chosen value all the same",
+        "once a value is chosen in a slot, every later ballot proposes that value there (P5), so a record of the "
+        "later ballot still holds the chosen value",
     ),
     Mutant(
         "an acceptor confirms a deposed leader",
@@ -303,7 +303,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a new leader reads before its barrier",
+        "a new leader's read index does not include its barrier",
         17,
         (
             Change(
@@ -341,7 +341,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "taught slots are taken out of order",
+        "slots from catch-up are stored despite a gap before them",
         14,
         (
             Change(
@@ -352,7 +352,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a restarted acceptor forgets its unchosen tail",
+        "a restarted acceptor forgets the acceptances that are not yet chosen",
         3,
         (
             Change(
@@ -363,7 +363,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a leader that promised another ballot goes on",
+        "a leader keeps leading after it promised a higher ballot",
         1,
         (
             Change(
@@ -381,7 +381,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a proposal is written over a lesson",
+        "an Accept overwrites a chosen value from catch-up",
         0,
         (
             Change(
@@ -392,7 +392,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "sessions come back in another order",
+        "sessions are reloaded in a different LRU order",
         15,
         (
             Change(
@@ -403,7 +403,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "no memory of what a session has done",
+        "a retried command runs again",
         15,
         (
             Change("apply/session_handler.py", "        if repeated > 0:\n", "        if False:\n"),
@@ -411,12 +411,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a node runs the log under today's settings of sessions",
+        "a node uses its own session settings instead of those in the log",
         15,
         (Change("apply/metadata.py", "    if stored is None:\n        return S", "    if True:\n        return S"),),
     ),
     Mutant(
-        "a retry beside its first copy is not answered",
+        "a retry of a command that has already run gets no reply",
         16,
         (
             Change(
@@ -427,7 +427,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a wiped node is let in under its old id",
+        "peers accept a wiped node under its old id",
         19,
         (
             Change(
@@ -438,22 +438,22 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an empty log votes before it has tried the founders",
+        "a node with an empty log votes before it has asked the founders about its identity",
         19,
         (Change("node/driver/wiped_disk_detection.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
     ),
     Mutant(
-        "a node that is known by another incarnation votes",
+        "a node votes although its peers know it by another incarnation",
         19,
         (Change("node/driver/wiped_disk_detection.py", "        self._replica.abstain(reason)\n", ""),),
     ),
     Mutant(
-        "a node whose disk was set back votes",
+        "a node whose disk was rolled back votes",
         40,
         (Change("node/driver/peer_handler.py", "if had.lack_of(event.remembered):", "if False:"),),
     ),
     Mutant(
-        "a node votes while its memory is in doubt",
+        "a node votes while a rollback of its disk is suspected",
         40,
         (
             Change(
@@ -465,7 +465,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "more is remembered of a node than it has said",
+        "the leader records votes that a peer has not sent",
         40,
         (
             Change(
@@ -481,12 +481,12 @@ MUTANTS = (
         (Change("node/driver/driver.py", "min(self.applier.durable_through,", "min(self.applier.applied_through,"),),
     ),
     Mutant(
-        "a diverged state is never told",
+        "a node does not report that its state differs from a quorum's",
         24,
         (Change(DIVERGENCE, "if self._local_state.membership.is_quorum(against):", "if False:"),),
     ),
     Mutant(
-        "states without a majority are told to nobody",
+        "differing digests are not reported when no digest has a majority",
         24,
         (
             Change(
@@ -497,7 +497,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a minority that agrees hides a contradiction",
+        "agreement with a minority hides a digest mismatch",
         24,
         (
             Change(
@@ -508,7 +508,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an agreement from before a contradiction counts",
+        "agreement at an earlier slot hides a later digest mismatch",
         24,
         (Change(DIVERGENCE, "if peer.agreed_at >= first and peer.differs_at is None]", "if peer.agreed_at]"),),
     ),
@@ -525,7 +525,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "log time believes the leader's clock",
+        "log time follows the leader's clock instead of a quorum's",
         0,
         (
             Change(
@@ -536,12 +536,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "log time believes the clock that is furthest ahead",
+        "log time follows the clock that is furthest ahead",
         0,
         (Change(LOG_TIME, "        return known[-count] if", "        return known[-1] if"),),
     ),
     Mutant(
-        "a new leader's log time begins below the log",
+        "a new leader ignores the timestamps already in the log",
         0,
         (
             Change(REPLICA, "self._log_time.on_stamp(stamp_ms)", "pass"),
@@ -549,17 +549,17 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "log time stands still until the clocks arrive",
+        "log time stops while it is ahead of the clocks",
         0,
         (Change(LOG_TIME, "elapsed_ms * (1 - SLEW), lead_ms", "0, lead_ms"),),
     ),
     Mutant(
-        "a peer that fell silent is asked for ever",
+        "catch-up keeps asking a peer that does not respond",
         0,
         (Change(CATCH_UP, "        self._request.peer.is_silent = True\n", ""),),
     ),
     Mutant(
-        "damage is repaired from logs only",
+        "no snapshot is fetched for a corrupt slot that a peer's log lacks too",
         0,
         (
             Change(
@@ -571,7 +571,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the Applier does not compare keys",
+        "the applier does not check a session's key",
         0,
         (
             Change(
@@ -582,12 +582,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the door does not ask for the secret",
+        "a node admits a submission without checking the session's secret",
         0,
         (Change("wire/client_messages.py", "    if session_key(message.secret, name) != key and", "    if False and"),),
     ),
     Mutant(
-        "answers go to whoever named the session last",
+        "replies go to the last connection that used the session id, whatever its key",
         0,
         (
             Change(
@@ -604,7 +604,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a candidate names the leader that it deposed",
+        "a candidate still reports the previous leader",
         0,
         (
             Change(
@@ -615,7 +615,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a link that was left and is read late takes the answers",
+        "a late submission on an old connection redirects the session's replies to it",
         0,
         (
             Change(
@@ -626,12 +626,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "what was answered only in a state that came from a peer is never answered",
+        "clients are not asked to resend after a snapshot is installed",
         0,
         (Change(DRIVER, "        self.clients.request_resend()\n", ""),),
     ),
     Mutant(
-        "replies are let go before they are acknowledged",
+        "cached replies are dropped before the client acknowledges them",
         15,
         (
             Change(
@@ -647,7 +647,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an error's text decides how much is run",
+        "the length of an error text counts towards a slot's reply limit",
         24,
         (
             Change(
@@ -656,15 +656,15 @@ MUTANTS = (
                 "        run.weight += len(text)\n",
             ),
         ),
-        tests=("tests/unit/apply/test_one_slot.py",),  # the limits are MiB, and the same in every simulated life
+        tests=("tests/unit/apply/test_one_slot.py",),  # the simulator does not scale down these MiB-sized limits
     ),
     Mutant(
-        "replicas must agree on an error's text",
+        "the digest includes error texts",
         24,
         (Change("apply/digest.py", "_without_error_texts(message) if failed else ", ""),),
     ),
     Mutant(
-        "a restart believes its acceptances below a received state",
+        "a restarted node keeps the log entries that an installed snapshot replaced",
         13,
         (
             Change(
@@ -675,7 +675,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an acceptance is written below the floor of a state that is being installed",
+        "an acceptance is written to a slot that a snapshot being installed covers",
         0,
         (
             Change(
@@ -685,7 +685,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an install sets back what was taught",
+        "installing a snapshot discards later slots received by catch-up",
         0,
         (
             Change(
@@ -703,7 +703,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "teaches what is only accepted",
+        "a catch-up reply includes slots that are accepted but not chosen",
         13,
         (
             Change(
@@ -720,7 +720,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a slot is waited for after a state went over it",
+        "a node waits for the repair of a corrupt slot that a snapshot has replaced",
         0,
         (
             Change(
@@ -736,7 +736,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a full leader hands over once",
+        "an unfit leader does not repeat its leadership transfer",
         0,
         (
             Change(
@@ -745,7 +745,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "nobody leads a cluster that is full",
+        "no node may lead when every disk is full",
         0,
         (
             Change(
@@ -756,7 +756,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a leader that applies nothing keeps its role",
+        "a leader whose state machine is stuck keeps its role",
         0,
         (
             Change(
@@ -802,7 +802,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "pieces of two promises are joined",
+        "pieces of two different Promises are combined",
         12,
         (Change(PROMISES, "            or reported.chosen_through != message.chosen_through\n", ""),),
     ),
@@ -812,7 +812,7 @@ MUTANTS = (
         (Change(ACCEPTOR, "if not is_own and self._checksum(message.value) != message.crc:", "if False:"),),
     ),
     Mutant(
-        "a lesson's checksum is not checked",
+        "the checksums in a catch-up reply are not checked",
         0,
         (Change(LEARNER, "if self._checksum(record.value) != record.crc:", "if False:"),),
     ),
@@ -828,12 +828,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a state piece's checksum is not checked",
+        "a snapshot chunk's checksum is not checked",
         0,
         (Change(CATCH_UP, "if self._checksum(message.data) != message.crc:", "if False:"),),
     ),
     Mutant(
-        "refused as full, yet queued",
+        "a submission refused for full storage is queued anyway",
         0,
         (
             Change(
@@ -847,7 +847,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an answer of an earlier read round counts",
+        "a reply from an earlier confirmation round counts",
         18,
         (
             Change(
@@ -858,7 +858,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a position is forgotten with a turn that writes nothing",
+        "an unstored commit position is lost in an iteration without a write",
         0,
         (
             Change(
@@ -869,12 +869,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a chosen membership is followed and not stored",
+        "a chosen membership takes effect but is not stored",
         0,
         (Change(MEMBERS, "        self._outbox.store_membership(membership)\n", ""),),
     ),
     Mutant(
-        "an answer counts in its own round only",
+        "a heartbeat reply is ignored once the next round has begun",
         0,
         (
             Change(
@@ -885,7 +885,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a node that has stepped down calls itself the leader",
+        "a node that has stepped down reports itself as the leader",
         0,
         (
             Change(
@@ -899,7 +899,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a link that was closed once stays so",
+        "a peer still counts as disconnected after it reconnects",
         0,
         (Change("paxos/shared/peers.py", "        self.is_link_closed = False\n", ""),),
     ),
@@ -915,7 +915,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "what is taught counts as written",
+        "slots from catch-up count as learned before they are durable",
         14,
         (
             Change(
@@ -926,12 +926,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "suspicion is calmed by answers to earlier questions",
+        "a heartbeat reply from before the leader disconnected clears the suspicion",
         0,
         (Change(ELECTION, "        self._suspicious_from = self.round + 1\n", ""),),
     ),
     Mutant(
-        "a slot that was interrupted goes on from its beginning",
+        "a slot that is interrupted loses the replies collected so far",
         0,
         (
             Change(
@@ -943,7 +943,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a flush takes a part of a slot with it",
+        "a flush includes a partly applied slot",
         20,
         (
             Change(
@@ -952,7 +952,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a read is answered in the middle of a slot",
+        "a read is answered from a partly applied slot",
         17,
         (
             Change(
@@ -968,7 +968,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "messages that rest on a write leave beside it",
+        "the driver sends messages before the write that they depend on is durable",
         6,
         (
             Change(
@@ -979,7 +979,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "one durable write lets everything go that is held",
+        "one durable write releases the messages held for later writes",
         6,
         (
             Change(
@@ -990,12 +990,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "no flush begins while each turn ends inside a slot",
+        "no flush starts while every iteration ends in the middle of a slot",
         0,
         (Change(APPLYING, "            jobs.set_aside()  #", "            #"),),
     ),
     Mutant(
-        "slots are applied while a state is swapped in",
+        "slots are applied while a snapshot is being installed",
         0,
         (
             Change(
@@ -1005,7 +1005,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the core hears of an install before the floor is durable",
+        "the core is told of an installed snapshot before the compaction point is durable",
         0,
         (
             Change(
@@ -1017,17 +1017,17 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "what was kept for a spared peer is overtaken",
+        "new messages overtake those buffered for a peer",
         0,
         (Change(THRIFTY, "        kept = self._kept.pop(peer, None)\n", "        kept = None\n"),),
     ),
     Mutant(
-        "what was kept for a spared peer is never sent",
+        "messages buffered for a peer are never sent",
         0,
         (Change(THRIFTY, "            self._send(peer, messages)\n", "            messages.clear()\n"),),
     ),
     Mutant(
-        "a snapshot that was cut resumes behind what is here",
+        "an interrupted snapshot transfer resumes past the bytes received",
         0,
         (
             Change(
@@ -1038,7 +1038,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a peer whose snapshot is gone is given the middle of another one",
+        "a transfer whose snapshot is closed continues in the middle of another snapshot",
         0,
         (
             Change(
@@ -1049,7 +1049,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "released slots that found no room in memory are skipped",
+        "chosen slots that do not fit in the apply buffer are skipped",
         0,
         (
             Change(APPLYING, "RELEASED_SLOTS_MAX = 1024", "RELEASED_SLOTS_MAX = 2"),
@@ -1067,7 +1067,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the rest of a client's frame is lost when the turn's time is over",
+        "the rest of a client's frame is lost when the iteration runs out of time",
         0,
         (
             Change(
@@ -1078,7 +1078,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the rest of a client's frame waits behind the client's next one",
+        "the rest of a client's frame is queued behind that client's next frame",
         0,
         (
             Change(
@@ -1089,7 +1089,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a turn that takes too long loses the events behind it",
+        "an iteration that runs out of time drops the remaining events",
         0,
         (
             Change(
@@ -1100,7 +1100,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a flush that found the disk full is forgotten",
+        "a flush that failed on a full disk is not retried",
         0,
         (
             Change(
@@ -1111,12 +1111,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the log is compacted while a snapshot is being sent",
+        "compaction removes slots that a peer needs after its snapshot transfer",
         0,
         (Change(DRIVER, "if unneeded_through < through and not self._log_port.is_short():", "if False:"),),
     ),
     Mutant(
-        "the log is compacted past what a flush made durable",
+        "the log is compacted up to the applied slot, ignoring flushes and other members",
         0,
         (
             Change(
@@ -1127,7 +1127,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a client that reads slowly never gets the rest",
+        "a slow client never gets the messages that did not fit in its connection",
         0,
         (
             Change(
@@ -1139,7 +1139,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a flush that went well says that the log has room",
+        "a finished state job overwrites the flag that the log's disk is full",
         0,
         (
             Change(
@@ -1151,22 +1151,22 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a full log hides that the state's disk is full",
+        "only the log's disk counts for full storage, not the state's",
         0,
         (Change(DRIVER, "is_full = self._is_log_full or self.jobs.is_full", "is_full = self._is_log_full"),),
     ),
     Mutant(
-        "a read's number is given again while it waits",
+        "the id of a pending read is reused",
         0,
         (Change(CLIENT_READS, "        self._next_id += 1\n", "        self._next_id = len(self._pending)\n"),),
     ),
     Mutant(
-        "what a turn took from a client counts as waiting for ever",
+        "handled client requests are never subtracted from the inbox quota",
         0,
         (Change(CLIENT_INBOX, "            self._quota.add(tenant, -weight)\n", "            pass\n"),),
     ),
     Mutant(
-        "a follower of the log is told what is not applied",
+        "a log subscriber is sent slots that are not applied",
         0,
         (
             Change(
@@ -1177,12 +1177,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a follower of the log is told more than it asked for",
+        "a log subscriber is sent more slots than its credit allows",
         0,
         (Change(FOLLOWERS, "        subscription.credit -= len(records)\n", ""),),
     ),
     Mutant(
-        "a follower of the log is not told what did not fit into a piece",
+        "a log subscriber misses the slots that did not fit in one batch",
         0,
         (
             Change(
@@ -1193,12 +1193,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the Applier goes on over a state that was replaced",
+        "the old applier stays in use after a snapshot is installed",
         0,
         (Change(APPLYING, "        self.applier = self._make_applier()\n", ""),),
     ),
     Mutant(
-        "a transfer waits for ever on a full disk",
+        "a snapshot installation is not retried after a full disk",
         0,
         (
             Change(
@@ -1211,7 +1211,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "an answer whose client has gone goes to another one",
+        "a reply for a disconnected client goes to another client",
         0,
         (
             Change(
@@ -1223,7 +1223,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "after the first flush nobody begins another one",
+        "no flush is scheduled after the first one",
         0,
         (
             Change(
@@ -1239,27 +1239,27 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a follower of the log is told what lies below a floor that is missing",
+        "a log subscriber is sent entries that an installed snapshot has replaced",
         0,
         (Change(DRIVER, "(is_whole and self.clients.subscriptions.feed(", "(self.clients.subscriptions.feed("),),
     ),
     Mutant(
-        "a damaged slot is read for a follower again and again",
+        "a corrupt slot is read repeatedly for a log subscriber",
         0,
         (Change(DRIVER, "        if self.replica.is_damaged(first):\n            return []\n", ""),),
     ),
     Mutant(
-        "a follower waits for a slot that no log has any more",
+        "a log subscriber waits for a corrupt slot that no peer has",
         0,
         (Change("node/clients/position.py", "return slot if is_lost else", "return"),),
     ),
     Mutant(
-        "a state is fetched again and again for a damaged slot that is applied",
+        "snapshots are fetched repeatedly for a corrupt slot that is already applied",
         0,
         (Change(CATCH_UP, "            if slot <= self._local_state.applied_through:\n", "            if False:\n"),),
     ),
     Mutant(
-        "a client that finds no leader asks again at once",
+        "a client that finds no leader reconnects without a backoff",
         0,
         (
             Change(
@@ -1268,12 +1268,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a client says of what it sent that it is not done",
+        "a client reports a sent but unanswered command as certainly not applied",
         0,
         (Change("client/core/session.py", "    if call.is_sent:\n", "    if False:\n"),),
     ),
     Mutant(
-        "a client forgets a gap behind one that was closed meanwhile",
+        "a client ignores a new gap report while an earlier resend is due",
         0,
         (
             Change(
@@ -1284,7 +1284,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a client waits for a node that hangs",
+        "a client never disconnects from a node that hangs",
         0,
         (
             Change(
@@ -1295,7 +1295,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a client forgets its reads with their link",
+        "a client loses its unanswered reads when the connection closes",
         0,
         (
             Change(
@@ -1306,7 +1306,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "what may have run moves to a new session when the old one is gone",
+        "commands that may have run are resent in a new session after the old one expires",
         0,
         (
             Change(
@@ -1317,7 +1317,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a held batch waits until something else happens",
+        "a delayed batch sets no timer",
         0,
         (
             Change(
@@ -1328,7 +1328,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a held batch waits for ever",
+        "a delayed batch is never proposed",
         0,
         (
             Change(
@@ -1339,17 +1339,17 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a silent link is never closed",
+        "a silent peer connection is never reset",
         0,
         (Change(SILENCE, "        elif rounds - since >= self._rounds_max:\n", "        elif False:\n"),),
     ),
     Mutant(
-        "silence is never counted",
+        "the failure detector never counts missed heartbeat rounds",
         0,
         (Change(HEARING, "            peer.silent_quarters += 1 if peer.is_inside_message else quarters\n", ""),),
     ),
     Mutant(
-        "a value is sent again while its first copy may be on its way",
+        "a value is resent while its first copy may still be in transit",
         0,
         (
             Change(
@@ -1360,32 +1360,32 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a leader in the middle of a long message is silent",
+        "a leader counts as silent while its large message is still arriving",
         0,
         (Change(HEARING, "self._options.leader_patience_rounds, True", "0, False"),),
     ),
     Mutant(
-        "a leader counts only those that answer",
+        "a leader counts followers only by their replies, not by their heartbeats",
         0,
         (Change(PEERS, "return self.follows == ballot and self.follows_round == round_heard", "return False"),),
     ),
     Mutant(
-        "a link that brings bytes is closed",
+        "a peer connection is reset although it delivers bytes",
         0,
         (Change(SILENCE, "if rounds == 1 or received != before:", "if rounds == 1:"),),
     ),
     Mutant(
-        "a silent link is closed too early",
+        "a silent peer connection is reset too early",
         0,
         (Change(SILENCE, "rounds - since >= self._rounds_max", "rounds - since >= 1"),),
     ),
     Mutant(
-        "quick rounds of suspicion count in full",
+        "shortened heartbeat rounds count as full rounds of silence",
         0,
         (Change(ELECTION, "count_silence(1 if self._is_suspicious else QUARTERS)", "count_silence(QUARTERS)"),),
     ),
     Mutant(
-        "a command has the time of its session's last one",
+        "a command sees the session's previous timestamp instead of its slot's",
         0,
         (
             Change(
@@ -1401,12 +1401,12 @@ MUTANTS = (
         (Change(SESSIONS, "self.options.session_idle_max_s * 1000", "self.options.session_idle_max_s * 100"),),
     ),
     Mutant(
-        "a repeated answer says that other commands have failed",
+        "a cached reply to a retry marks the wrong commands as failed",
         0,
         (Change(SESSIONS, "[position - start for position in failed]", "[position for position in failed]"),),
     ),
     Mutant(
-        "a session that is asked for again keeps its place among the unused",
+        "reopening an unused session does not refresh its place in the eviction order",
         0,
         (
             Change(
@@ -1417,7 +1417,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a read joins a round that was asked before it came",
+        "a read joins a confirmation round that started before it arrived",
         18,
         (
             Change(
@@ -1428,7 +1428,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a scan inside a command loses what it has just written",
+        "a scan inside a command misses that command's own writes",
         0,
         (
             Change(
@@ -1439,7 +1439,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "the second moment without memory in a slot is its command's failure",
+        "a second command with a MemoryError in the same slot fails without a retry",
         0,
         (
             Change(
@@ -1450,46 +1450,46 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a late word of a leader that was replaced begins an election",
+        "a late transfer request from a deposed leader starts an election",
         0,
         (Change(LEADERSHIP, "is_late = message.ballot < self._acceptor.promise or is_superseded", "is_late = False"),),
     ),
     Mutant(
-        "a follower without clients gathers for ever",
+        "a follower without clients delays applying without a time limit",
         0,
         (Change("node/driver/apply_queue.py", "now_s < self._until_s and ", ""),),
     ),
     Mutant(
-        "what has gathered asks for no turn",
+        "a follower that delays applying sets no timer",
         0,
         (Change(APPLYING, "            self.deadline_s = self._delay.deadline_s\n", ""),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),
     ),
     Mutant(
-        "slots gather while a client waits",
+        "a follower delays applying although it has clients",
         0,
         (Change("node/driver/apply_queue.py", " and not self._clients", ""),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),
     ),
     Mutant(
-        "a vote waits until all that has gathered is applied",
+        "applying the delayed slots takes a full-length iteration and holds up votes",
         0,
         (Change(APPLYING, "min(SHORT_TURN_S, self._options.turn_s_max)", "self._options.turn_s_max"),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),
     ),
     Mutant(
-        "a peer is spared for longer though nothing is chosen without it",
+        "the leader keeps deferring Accepts to a peer although the previous slot is not chosen",
         0,
         (Change("node/driver/peer_sender.py", " and self._is_chosen(Slot(slot - 1))", ""),),
         tests=("tests/unit/node/driver/test_peer_sender.py",),
     ),
     Mutant(
-        "a candidate goes on standing beside a leader above it",
+        "a candidate keeps campaigning after it hears a leader with a higher ballot",
         0,
         (Change(LEADERSHIP, "if self._proposer.is_candidate and ballot > self._proposer.ballot:", "if False:"),),
     ),
     Mutant(
-        "a full disk keeps the only state to itself",
+        "a node with a full disk keeps closing the snapshot that a peer is fetching",
         0,
         (
             Change(
@@ -1498,22 +1498,22 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a state that does not come is waited for though a log has what is missing",
+        "a node waits for a stalled snapshot although a peer's log has the missing slots",
         0,
         (Change("paxos/catch_up/requester.py", "if heard or transfer.failures", "if transfer.failures"),),
     ),
     Mutant(
-        "the error of a query is told as its answer",
+        "a query's error is returned as a successful answer",
         0,
         (Change(CLIENT_READS, "failed.append(len(answers))", "pass"),),
     ),
     Mutant(
-        "the first query of a frame fails for another",
+        "a query's failure is attributed to the first query of its message",
         0,
         (Change(CLIENT_READS, "failed.append(len(answers))", "failed.append(0)"),),
     ),
     Mutant(
-        "a node that stops waits an interval for its last flush",
+        "a stopping node waits a flush interval before its last flush",
         0,
         (Change(STATE_JOBS, "self._flush_at_s = self._flush_after_s = 0.0", "self._flush_at_s = 0.0"),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),

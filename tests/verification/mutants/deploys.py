@@ -47,13 +47,13 @@ MUTANTS = (
         "applier.durable_through >= slot)",
     ),
     _mutant(
-        "V3: a reply in a guarded slot leaves at once",
+        "V3: a reply in a guarded slot is sent without a certificate",
         VERIFIER,
         "        if slot <= verified_through:\n",
         "        if True:\n",
     ),
     _mutant(
-        "V3: the next batch leaves without the certificate of the previous one",
+        "V3: the next batch does not wait for the previous batch's certificate",
         VERIFIER,
         "self._replica.delay_next_batch(now_s + CERTIFICATE_WAIT_S)",
         "pass",
@@ -71,7 +71,7 @@ MUTANTS = (
         "            if is_guarded and self._code and before.in_force != self._code:\n",
     ),
     _mutant(
-        "V3: a result does not wait for earlier ones",
+        "V3: a result is released before earlier unverified results",
         LEDGER,
         "if self._unverified else slot\n",
         "if self._unverified and is_guarded else slot\n",
@@ -132,7 +132,7 @@ MUTANTS = (
         "if applier.is_bare:",
     ),
     _mutant(
-        "V6: a divergence under the same code is repaired in silence",
+        "V6: a divergence under the same code is repaired instead of raising an error",
         VERIFIER,
         "        if not refutation.is_explained:\n",
         "        if False:\n",
@@ -168,7 +168,7 @@ MUTANTS = (
         "and True)",
     ),
     _mutant(
-        "V8: flushed results survive a certificate for unverifiable slots",
+        "V8: flushed state is kept although a certificate of unverifiable slots contradicts it",
         LEDGER,
         "is_forgotten = slot < self._known_from and",
         "is_forgotten = slot <= self._known_from or slot < self._known_from and",
@@ -181,7 +181,7 @@ MUTANTS = (
         "needed = max(1, quorum - stateless)",
     ),
     _mutant(
-        "V9: a certificate always needs a quorum of states",
+        "V9: a certificate always needs a quorum of voters that store state",
         CERTIFIER,
         "needed = min(quorum, running - stateless)",
         "needed = quorum",

@@ -10,7 +10,7 @@ from .planting import Change, Mutant
 JOURNALED, TURNS = "storage/log/journal/store.py", "storage/log/group_commit.py"
 READING = "storage/log/journal/recovery.py"
 LOG_DISK = ("tests/unit/sim/test_log_disk.py",)
-"""Where commands are too short to make what is wrong show."""
+"""Tests for a mutant that only large commands expose. The simulator's commands are too small."""
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = ()) -> Mutant:
@@ -19,70 +19,75 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = (
 
 MUTANTS = (
     _mutant(
-        "a checkpoint releases what the log has not",
+        "a checkpoint frees a journaled write without copying it to LMDB",
         JOURNALED,
         "        self.log.commit(self._overlay.writes, self._journal.mark(is_open=is_open))\n",
         "        self.log.commit(self._overlay.writes[1:], self._journal.mark(is_open=is_open))\n",
     ),
     _mutant(
-        "recover forgets what the journal held",
+        "recovery does not replay the journal",
         JOURNALED,
         "        writes = [write for body in found.bodies for write in decode_body(body)]\n",
         "        writes: list[LogWrite] = []\n",
     ),
     _mutant(
-        "recover says what the log held, without the journal",
+        "recovery returns the Paxos state from before the journal's replay",
         JOURNALED,
         "        recovered = self.log.recover() if writes or found.damage else recovered\n",
         "",
     ),
     _mutant(
-        "a start goes on from a journal that its log does not name",
+        "a start with an empty journal does not store the journal's position in LMDB",
         JOURNALED,
         "        self.log.commit(writes, mark)  #",
         "        if writes or found.damage:\n            self.log.commit(writes, mark)  #",
     ),
     _mutant(
-        "a node that is told to write no journal does not look into one",
+        "a node with the journal disabled does not replay an existing journal",
         JOURNALED,
         "        opened, self._opened = self._opened, None\n        found = opened.found\n",
         "        opened, self._opened = self._opened, None\n        found = opened.found\n"
         "        if not self._is_wanted:\n            return recovered\n",
     ),
-    _mutant("a damaged journal does not cost the vote", JOURNALED, "        self.log.distrust_if(found.damage)\n", ""),
     _mutant(
-        "reads miss what waits in the journal",
+        "a node keeps voting after it finds its journal corrupt",
+        JOURNALED,
+        "        self.log.distrust_if(found.damage)\n",
+        "",
+    ),
+    _mutant(
+        "reads miss the slots that are only in the journal",
         JOURNALED,
         "            for record in self._records(overlay, from_slot, last, bytes_max):\n",
         "            for record in self.log.read(from_slot, last, slots_max=slots_max, bytes_max=bytes_max):\n",
     ),
     _mutant(
-        "a floor is installed in front of what waits",
+        "a snapshot's compaction point is installed without a checkpoint first",
         JOURNALED,
         '``LmdbLogStore.install_floor``."""\n        self.checkpoint()\n',
         '``LmdbLogStore.install_floor``."""\n',
     ),
     _mutant(
-        "slots go in front of what waits",
+        "the log is compacted without a checkpoint first",
         JOURNALED,
         '``LmdbLogStore.compact``."""\n        self.checkpoint()\n',
         '``LmdbLogStore.compact``."""\n',
     ),
     _mutant(
-        "a large group goes in front of what waits",
+        "a large group commit is written to LMDB without a checkpoint first",
         JOURNALED,
         "        self.checkpoint()\n        self.log.write(writes)\n",
         "        self.log.write(writes)\n",
         LOG_DISK,
     ),
     _mutant(
-        "a clean stop says that the log has everything",
+        "a clean stop closes the journal without copying its writes to LMDB",
         JOURNALED,
         "            self._checkpoint(is_open=False)\n",
         "            self.log.commit([], self._journal.mark(is_open=False))\n",
     ),
     Mutant(
-        "a full disk holds a promise up",
+        "a full disk blocks the write of a promise",
         0,
         (
             Change(
@@ -98,37 +103,37 @@ MUTANTS = (
         ),
     ),
     _mutant(
-        "after a torn record the node abstains",
+        "a node abstains after a torn journal record",
         READING,
         "        if _Sector.OLD in self._kinds(place, blocks_for(length)):\n",
         "        if False:\n",
     ),
     _mutant(
-        "what is damaged in the journal is taken for its end",
+        "recovery treats a corrupt record as the end of the journal",
         READING,
         '        return f"{name} is corrupt"\n',
         '        return ""\n',
     ),
     _mutant(
-        "a full disk is taken for one that has written",
+        "a write that failed on a full disk is reported as durable",
         TURNS,
         "                    return False\n                self.is_waiting_for_space = False\n",
         "                self.is_waiting_for_space = False\n",
     ),
     _mutant(
-        "a group that found no room is dropped",
+        "a group commit that failed on a full disk is dropped",
         TURNS,
         "                    self.is_waiting_for_space = True\n                    return False\n",
         "                    self.is_waiting_for_space = True\n                    return True\n",
     ),
     _mutant(
-        "the last of a group is not told",
+        "only the first write of a group commit is reported as durable",
         TURNS,
         "            self._on_durable(work.submitted[-1].ticket)\n",
         "            self._on_durable(work.submitted[0].ticket)\n",
     ),
     _mutant(
-        "a write is told before the disk has it",
+        "a write is reported as durable before it is written",
         TURNS,
         "            case Group() | InstallFloor() | Abstention():\n                try:\n",
         "            case Group() | InstallFloor() | Abstention():\n"

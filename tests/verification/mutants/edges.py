@@ -12,7 +12,7 @@ from .planting import Change, Mutant
 
 @attrs.frozen
 class Place:
-    """Where mistakes are planted, and who is to notice."""
+    """A source file to mutate, and the test files that must catch its mutants."""
 
     path: str
     tests: tuple[str, ...]
@@ -57,37 +57,45 @@ MUTANTS = (
     _planted(IDENTITY, "a reformatted node votes after a restart", "        if is_permanent:", "        if False:"),
     _planted(IDENTITY, "a paused founder counts as unreachable", "if event.is_listening else", "if False else"),
     _planted(
-        IDENTITY, "a leftover of another cluster stops a node", " and self._is_about_this_history(event, now_s)", ""
+        IDENTITY,
+        "a leftover node of another cluster makes a node abstain",
+        " and self._is_about_this_history(event, now_s)",
+        "",
     ),
     _planted(SURVEY, "reformatted nodes outvote the node with the data", " if status.chosen_through]", "]"),
-    _planted(GRAPH, "a link that one end hears is a link", "{node: why for node, why in reasons.items() if why}", "{}"),
+    _planted(
+        GRAPH, "quorum analysis ignores broken links", "{node: why for node, why in reasons.items() if why}", "{}"
+    ),
     _planted(
         GRAPH,
-        "a leader counts voters that it does not hear",
+        "quorum analysis counts voters that the leader cannot reach",
         "len(neighbours[hub] - lost) >=",
         "len(neighbours) - len(lost) >=",
     ),
     _planted(
         GRAPH,
-        "what has failed may lead",
+        "quorum analysis lets a failed node lead",
         " for hub in hubs if hub not in lost)",
         " for hub in hubs)",
     ),
     _planted(
         GRAPH,
-        "one failure fewer is looked at",
+        "quorum analysis tests one failure fewer than it reports",
         "combinations(neighbours, count + 1)",
         "combinations(neighbours, max(0, count))",
     ),
     _planted(
-        NAMES, "each dial begins a lookup of its own", "            if lookup is None:\n", "            if True:\n"
+        NAMES,
+        "concurrent dials do not share a DNS lookup",
+        "            if lookup is None:\n",
+        "            if True:\n",
     ),
     _planted(
-        NAMES, "a failed lookup forgets what the name stood for", "            if found:\n", "            if True:\n"
+        NAMES, "a failed DNS lookup clears the cached addresses", "            if found:\n", "            if True:\n"
     ),
     _planted(
         NAMES,
-        "a name that is known waits for the resolver",
+        "a dial waits for a slow DNS lookup although the name is cached",
         "with suppress(UnknownHost), anyio.move_on_after(FRESH_S):",
         "with suppress(UnknownHost):",
     ),
@@ -96,156 +104,208 @@ MUTANTS = (
     ),
     _planted(
         DIALLING,
-        "whoever takes a connection counts as found",
+        "an address is preferred after a TCP connect, before its handshake succeeds",
         "    NAMES.put_last(host, address)\n    return sock, took_s",
         "    NAMES.put_first(host, sock)\n    return sock, took_s",
     ),
     _planted(
         PLACES,
-        "clients take the guests' places",
+        "the client connection limit ignores the file descriptor limit",
         "clients=max(1, min(clients_wanted, left - guests)),",
         "clients=clients_wanted,",
     ),
     _planted(
         PLACES,
-        "the newest guest goes for the oldest",
+        "the newest connection is closed at the limit instead of the oldest",
         "        oldest = next(iter(links))\n",
         "        oldest = next(reversed(links))\n",
     ),
     _planted(
         PLACES,
-        "nobody but clients is let in when all places are taken",
+        "one-shot connections get no extra slot when the client slots are full",
         "            if is_visitor:\n",
         "            if False:\n",
     ),
     _planted(
         PLACES,
-        "one who has as many as anybody gives a place up",
+        "a new client evicts a connection of a client that is within its fair share",
         "above=self._clients.count(owner) + 1)",
         "above=0)",
     ),
     _planted(
         ACCESS,
-        "a client may do what it has no role for",
+        "a client's request is allowed without the required role",
         "        return role in self.roles or role is Role.ANYBODY\n",
         "        return role is not None\n",
     ),
     _planted(
-        ACCESS, "a client's certificate makes it a node", "() if principal.kind else (Role.PEER,)", "(Role.PEER,)"
+        ACCESS, "a client's certificate gets the peer role", "() if principal.kind else (Role.PEER,)", "(Role.PEER,)"
     ),
-    _planted(PRINCIPAL, "a node's certificate is good for every node", " and principal.name == node_name(node)", ""),
-    _planted(SESSIONS, "a session is of whoever has its secret, whatever his name", "if name:", "if False:"),
+    _planted(
+        PRINCIPAL, "a node's certificate is accepted for any node id", " and principal.name == node_name(node)", ""
+    ),
+    _planted(SESSIONS, "a session's key does not depend on the client's identity", "if name:", "if False:"),
     _planted(
         SUBMITTED,
-        "a client says what holds for all sessions",
+        "a client may change the cluster's session settings",
         "if isinstance(submission, SessionSettings):",
         "if isinstance(submission, SessionSettings) and submission.key != session_key(message.secret, name):",
     ),
-    _planted(TURNS, "who comes waits behind everybody", "move_to_end(tenant, last=False)", "move_to_end(tenant)"),
-    _planted(TURNS, "nobody owes anything", "                queue.credit -= cost\n", ""),
-    _planted(SHARES, "one may keep all there is", "held > self.bytes_max - self.bytes", "held > self.bytes_max"),
     _planted(
-        SHARES, "a tenant's rate is everybody's", "self._full_at_s.pop(tenant, now_s)", 'self._full_at_s.pop("", now_s)'
+        TURNS,
+        "a newly active tenant goes to the back of the fair queue",
+        "move_to_end(tenant, last=False)",
+        "move_to_end(tenant)",
+    ),
+    _planted(
+        TURNS, "the fair queue does not charge a tenant for its items", "                queue.credit -= cost\n", ""
+    ),
+    _planted(
+        SHARES,
+        "one tenant may use the whole memory quota",
+        "held > self.bytes_max - self.bytes",
+        "held > self.bytes_max",
+    ),
+    _planted(
+        SHARES,
+        "a tenant's rate limit is read from a shared token bucket",
+        "self._full_at_s.pop(tenant, now_s)",
+        'self._full_at_s.pop("", now_s)',
     ),
     _planted(
         INTAKE,
-        "the core is given all there is at once",
+        "all queued submissions are passed to the core at once",
         "self._left -= cost\n                self._submit",
         "self._submit",
     ),
-    _planted(PLACES, "a client that left keeps its place", "        self._clients.discard(link)\n", ""),
+    _planted(
+        PLACES, "a closed client connection still counts towards the limit", "        self._clients.discard(link)\n", ""
+    ),
     _planted(
         BUDGET,
-        "what was kept before is counted again",
+        "the memory budget counts a connection's buffered bytes again on each update",
         "held_bytes - share.held_bytes\n        share",
         "held_bytes\n        share",
     ),
-    _planted(BUDGET, "the smallest goes", "self._close(max(self._shares", "self._close(min(self._shares"),
     _planted(
-        BUDGET, "a link that moves is closed for standing still", "if moved_bytes == share.moved_bytes:", "if True:"
+        BUDGET,
+        "the memory budget closes the connection with the smallest buffer",
+        "self._close(max(self._shares",
+        "self._close(min(self._shares",
     ),
     _planted(
-        SINK, "what finds no room waits all the same", "self._waiting_bytes + len(data) > self._bytes_max", "False"
+        BUDGET,
+        "a connection that transfers bytes is closed as stalled",
+        "if moved_bytes == share.moved_bytes:",
+        "if True:",
     ),
-    _planted(SINK, "lost lines are not counted", "        losses[LOST] += count\n", ""),
+    _planted(
+        SINK, "the log sink buffers without a limit", "self._waiting_bytes + len(data) > self._bytes_max", "False"
+    ),
+    _planted(SINK, "the log sink does not count lost lines", "        losses[LOST] += count\n", ""),
     _planted(
         SINK,
-        "an error is tried again at once",
+        "the log sink retries a failed write without a pause",
         "                if error and not self._is_ending:\n",
         "                if False:\n",
     ),
     _planted(
         SINK,
-        "a reader that has gone ends the writer with an error",
+        "a broken pipe crashes the log sink's writer",
         "            except OSError as error:\n                with self._changed:",
         "            except BlockingIOError as error:\n                with self._changed:",
     ),
     _planted(
-        DOOR, "text is a command", "if not isinstance(payload, bytes):", "if not isinstance(payload, bytes | str):"
+        DOOR,
+        "a str is accepted as a payload",
+        "if not isinstance(payload, bytes):",
+        "if not isinstance(payload, bytes | str):",
     ),
-    _planted(DOOR, "nan is a time", "    if not timeout >= 0.0:\n", "    if timeout < 0.0:\n"),
+    _planted(DOOR, "NaN is accepted as a timeout", "    if not timeout >= 0.0:\n", "    if timeout < 0.0:\n"),
     _planted(
         FOLLOWED,
-        "a log that began otherwise is read on",
+        "a log subscription continues on a log with a different genesis",
         'if self.genesis not in ("", reported):\n',
         "if not reported:\n",
     ),
-    _planted(DOOR, "a truth is a slot", " or isinstance(value, bool):", ":"),
+    _planted(DOOR, "a bool is accepted as a slot", " or isinstance(value, bool):", ":"),
     _planted(
         KINDS,
-        "a truth is a number",
+        "a bool is accepted as a numeric option",
         "if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):",
         "if not isinstance(value, types):",
     ),
     _planted(
-        PATIENCE, "a slow node is left again and again", "        if address in self._left:\n", "        if False:\n"
-    ),
-    _planted(
-        PATIENCE, "patience is for ever", "return self._times if now_s < self._until_s else 1", "return self._times"
+        PATIENCE,
+        "the ping timeout does not grow for a slow node",
+        "        if address in self._left:\n",
+        "        if False:\n",
     ),
     _planted(
         PATIENCE,
-        "patience has no end",
+        "an increased ping timeout never returns to normal",
+        "return self._times if now_s < self._until_s else 1",
+        "return self._times",
+    ),
+    _planted(
+        PATIENCE,
+        "the ping timeout grows without a limit",
         "min(SLOWER_TIMES * self.times(now_s), SLOWEST_TIMES)",
         "SLOWER_TIMES * self.times(now_s)",
     ),
     _planted(
-        KEPT, "the least recent goes, whatever it keeps", "(-each.kept_bytes, each.last_slot,", "(each.last_slot,"
+        KEPT,
+        "the reply cache evicts the least recently used session instead of the largest",
+        "(-each.kept_bytes, each.last_slot,",
+        "(each.last_slot,",
     ),
     _planted(
         KEPT,
-        "what is acknowledged counts for ever",
+        "acknowledged replies still count towards the reply cache's limit",
         "session.kept_bytes - session.counted_bytes\n",
         "max(0, session.kept_bytes - session.counted_bytes)\n",
     ),
     _planted(
         KEPT,
-        "a replica that starts has kept nothing",
+        "a restarted replica does not count its stored replies towards the cache's limit",
         "        for session in sessions:\n            self._count(session)\n",
         "",
     ),
-    _planted(PRINTING, "a note may end a command", "    except (OSError, MemoryError):", "    except MemoryError:"),
     _planted(
         PRINTING,
-        "what was done is undone where it can't be told",
+        "an OSError while printing a note fails the command",
+        "    except (OSError, MemoryError):",
+        "    except MemoryError:",
+    ),
+    _planted(
+        PRINTING,
+        "a command that took effect fails if its result cannot be printed",
         "        if error.filename != STDOUT:\n",
         "        if True:\n",
     ),
-    _planted(PRINTING, "columns are believed", "and int(text) in SIZES", ""),
-    _planted(SHOWN, "the direction of writing is turned", "\\u2028-\\u202e", "\\u2028-\\u2029"),
+    _planted(PRINTING, "an out-of-range terminal size from the environment is accepted", "and int(text) in SIZES", ""),
+    _planted(SHOWN, "bidirectional control characters are printed unescaped", "\\u2028-\\u202e", "\\u2028-\\u2029"),
     _planted(
-        HOSTS, "a resolver that hangs holds the command up", "trio.move_on_after(LOOK_UP_S)", "trio.move_on_after(60.0)"
+        HOSTS,
+        "a hanging DNS lookup blocks the configuration check",
+        "trio.move_on_after(LOOK_UP_S)",
+        "trio.move_on_after(60.0)",
     ),
-    _planted(HOSTS, "an unknown host is no problem", "problems[address] = str(error)", "del problems[address]"),
+    _planted(
+        HOSTS,
+        "the configuration check does not report an unknown host",
+        "problems[address] = str(error)",
+        "del problems[address]",
+    ),
     _planted(
         ADMISSION,
-        "who does not know its cluster hears two of one name",
+        "a node without a genesis accepts peers of two clusters with the same name",
         "        if not self._lineage.genesis:\n",
         "        if False:\n",
     ),
     _planted(
         JOINING,
-        "a newcomer is not told how its cluster began",
+        "a joining node does not store its cluster's genesis",
         "                note_genesis(directory, bytes.fromhex(status.genesis))\n",
         "                pass\n",
     ),

@@ -101,7 +101,7 @@ MUTANTS = (
         WATCH_TESTS,
     ),
     _mutant(
-        "a watch misses the writes that the digest has folded",
+        "a watch misses the writes that were hashed into the digest in the middle of a slot",
         "apply/digest.py",
         "xxhash.xxh3_128_digest(self._folded + written)\n",
         "xxhash.xxh3_128_digest(self._folded + written)\n        self.writes.clear()\n",

@@ -1,6 +1,6 @@
 """Mutants of the journal, which the storage tests must catch.
 
-Most show in the files. Only a power cut reveals an omitted fsync.
+Most are visible in the files' contents. Only a power cut reveals an omitted fsync.
 """
 
 from __future__ import annotations
@@ -32,57 +32,60 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = T
 
 
 MUTANTS = (
-    _mutant("stamps are not checked", READING, "if crc != ring.stamp_crc(found):", "if False:"),
+    _mutant("the checksums of sector stamps are not checked", READING, "if crc != ring.stamp_crc(found):", "if False:"),
     _mutant(
-        "a number is used twice",
+        "a record's sequence number is reused after recovery",
         READING,
         "used_through = max(self._sequence, self._highest)",
         "used_through = self._sequence - 1",
     ),
     _mutant(
-        "a start journals before the log names its journal",
+        "a start appends to the journal before LMDB records the journal's position",
         JOURNALED,
         "        self.log.commit(writes, mark)  #",
         "        if writes or found.damage:\n            self.log.commit(writes, mark)  #",
     ),
     _mutant(
-        "the log is not synced",
+        "LMDB commits are not fsynced",
         "storage/lmdb/environment.py",
         "        sync=True,\n",
         "        sync=False,\n",
         POWER_CUTS,
     ),
     _mutant(
-        "the journal is not synced",
+        "journal writes are not fsynced",
         FILE,
         "os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC",
         "os.O_WRONLY | os.O_CLOEXEC",
         POWER_CUTS,
     ),
-    _mutant("the journal is not settled at a start", OPENING, "    file.settle()\n", "", POWER_CUTS),
+    _mutant("the journal is not fsynced before it is read at startup", OPENING, "    file.settle()\n", "", POWER_CUTS),
     _mutant(
-        "blocks are free before the log has what is in them",
+        "journal blocks are freed before their records are checkpointed",
         FILE,
         "        self.pending_bytes += len(data)\n",
         "        self._blocks_taken = 0\n",
     ),
     _mutant(
-        "the log says that it covers what it has not",
+        "a direct write to LMDB marks journaled writes as checkpointed without copying them",
         JOURNALED,
         "        self.checkpoint()\n        self.log.write(writes)\n",
         "        assert self._journal is not None\n        self.log.commit(writes, self._journal.mark(is_open=True))\n",
     ),
     _mutant(
-        "a body's checksum is not compared",
+        "a record body's checksum is not checked",
         READING,
         "if self._ring.body_crc(self._sequence, body) != crc:",
         "if False:",
     ),
     _mutant(
-        "a head's checksum is not compared", READING, "if crc != head_crc(self._sequence, length, body_crc) or", "if"
+        "a record header's checksum is not checked",
+        READING,
+        "if crc != head_crc(self._sequence, length, body_crc) or",
+        "if",
     ),
     _mutant(
-        "two writes are in flight",
+        "an inline write runs during a checkpoint",
         "storage/log/writer.py",
         "        if not self._write_lock.acquire(blocking=False):\n"
         "            return False  # a checkpoint is under way\n",
@@ -95,26 +98,26 @@ MUTANTS = (
         "    return _encode([msgspec.structs.replace(write, promise=None) for write in writes])\n",
     ),
     _mutant(
-        "what is below the floor comes back",
+        "records at or below the compaction point are written back to LMDB",
         "storage/log/write_batch.py",
         "    return MergedWrites(_newest_above(floor, writes),",
         "    return MergedWrites(_newest_above(BEFORE_LOG, writes),",
     ),
     _mutant(
-        "what is below the floor is shown",
+        "journaled records at or below the compaction point are visible to readers",
         "storage/log/journal/store.py",
         " for record in write.slots if record.slot > self._floor}",
         " for record in write.slots}",
     ),
     _mutant(
-        "readers lose what waits before the log has it",
+        "a checkpoint hides journaled writes from readers before LMDB has them",
         JOURNALED,
         "        self.log.commit(self._overlay.writes, self._journal.mark(is_open=is_open))\n",
         "        writes = self._overlay.writes\n        self._begin_overlay()\n"
         "        self.log.commit(writes, self._journal.mark(is_open=is_open))\n",
     ),
     _mutant(
-        "readers look into the log first",
+        "a read looks in LMDB before it looks at the journaled writes",
         JOURNALED,
         "            record = overlay.records.get(first)\n",
         "            stored = self.log.read(first, first, slots_max=1, bytes_max=bytes_max)\n"
@@ -122,19 +125,19 @@ MUTANTS = (
         "            if record is None:\n                return\n",
     ),
     _mutant(
-        "no room is reserved",
+        "no space is reserved in LMDB for journaled writes",
         JOURNALED,
         "        return self.log.reserve(records, append_above=append_above)\n",
         "        return records is not None and append_above >= 0\n",
     ),
     _mutant(
-        "the format is not raised",
+        "the log's format version is not upgraded",
         "storage/log/environment.py",
         "        if has_older_format(stored):\n",
         "        if False:\n",
     ),
     _mutant(
-        "the file of identity does not follow",
+        "the identity file's format version is not upgraded",
         "storage/datadir/layout.py",
         "        if has_older_format((path / IDENTITY_FILE).read_bytes()):\n",
         "        if False:\n",
@@ -145,34 +148,57 @@ MUTANTS = (
         "_ZEROS[: -len(payload) % BLOCK_PAYLOAD_BYTES]",
         "_ZEROS[: -len(payload) % SECTOR_PAYLOAD_BYTES]",
     ),
-    _mutant("a later record means nothing", READING, "if self._highest > self._sequence:", "if False:"),
     _mutant(
-        "a damaged head is an end",
+        "a later record is not taken as evidence that an earlier one is corrupt",
+        READING,
+        "if self._highest > self._sequence:",
+        "if False:",
+    ),
+    _mutant(
+        "a corrupt record header is treated as the end of the journal",
         READING,
         '            return f"the head of {name} is corrupt"\n',
         '            return ""\n',
     ),
-    _mutant("a damaged record is an end", READING, '        return f"{name} is corrupt"\n', '        return ""\n'),
     _mutant(
-        "a torn record is damage",
+        "a corrupt record body is treated as the end of the journal",
+        READING,
+        '        return f"{name} is corrupt"\n',
+        '        return ""\n',
+    ),
+    _mutant(
+        "a torn record is treated as corruption",
         READING,
         "        if _Sector.OLD in self._kinds(place, blocks_for(length)):\n",
         "        if False:\n",
     ),
     _mutant(
-        "a record whose padding is torn is whole",
+        "a record whose padding is torn is treated as complete",
         READING,
         "        if _Sector.OLD in self._kinds(place, blocks):\n",
         "        if False:\n",
     ),
-    _mutant("damage does not cost the vote", JOURNALED, "        self.log.distrust_if(found.damage)\n", ""),
     _mutant(
-        "an older journal is taken", OPENING, "    match check_anchor(ring, data, mark):\n", "    match Anchor.SOUND:\n"
+        "journal corruption does not mark the log as untrusted",
+        JOURNALED,
+        "        self.log.distrust_if(found.damage)\n",
+        "",
     ),
-    _mutant("a lost journal is begun anew", OPENING, "        if not mark.is_open:\n", "        if True:\n"),
-    _mutant("a short write is a success", FILE, "    if written != len(data):\n", "    if written == 0:\n"),
     _mutant(
-        "a failed write is tried again",
+        "an older copy of the journal is accepted",
+        OPENING,
+        "    match check_anchor(ring, data, mark):\n",
+        "    match Anchor.SOUND:\n",
+    ),
+    _mutant(
+        "a lost journal is silently replaced with an empty one",
+        OPENING,
+        "        if not mark.is_open:\n",
+        "        if True:\n",
+    ),
+    _mutant("a short write counts as a success", FILE, "    if written != len(data):\n", "    if written == 0:\n"),
+    _mutant(
+        "a failed journal write does not block later writes",
         JOURNALED,
         "            raise self.log.failure.of(journal.path, error) from error\n",
         "            from ..errors import StorageError\n            raise StorageError(str(error)) from error\n",
@@ -184,19 +210,19 @@ MUTANTS = (
         "            self._checkpoint(is_open=True)\n",
     ),
     _mutant(
-        "what waits is dropped with old slots",
+        "compaction drops journaled writes that are not yet checkpointed",
         JOURNALED,
         'compact``."""\n        self.checkpoint()\n        compacted_through',
         'compact``."""\n        compacted_through',
     ),
     _mutant(
-        "a lone write is checkpointed at once",
+        "a single write is checkpointed at once",
         JOURNALED,
         "            self.checkpoint_at_s = self._clock() + self._age_s * journal.spread\n",
         "            self.checkpoint_at_s = self._clock()\n",
     ),
     _mutant(
-        "beside a writer the first look counts",
+        "a read-only open reports corruption without checking for a concurrent writer",
         "storage/log/read_only.py",
         "        self._is_sure = not (self.journal.damage or self.journal.refusal) or (\n",
         "        self._is_sure = True or (\n",

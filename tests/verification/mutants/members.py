@@ -1,4 +1,4 @@
-"""Mutants of membership changes, for the scenarios, the roles' tests and simulations with changing members."""
+"""Mutants of membership changes. Those without ``tests`` must be caught by the scenarios or the simulator."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PREFLIGHT = "paxos/reconfiguration/preflight.py"
 
 MUTANTS = (
     Mutant(
-        "a leader goes on at its ballot after the change, and the newest set counts its votes",
+        "a leader keeps its ballot after a membership change and counts the new voters",
         0,
         (
             Change(
@@ -37,7 +37,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "of two changes with one version both have an effect",
+        "two membership changes with the same version both take effect",
         0,
         (
             Change(
@@ -53,7 +53,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "what is reported above a change is adopted",
+        "a new leader adopts values reported after a membership change",
         0,
         (
             Change(
@@ -64,7 +64,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a change is adopted below a value of a higher ballot",
+        "a new leader adopts a membership change although a later slot has a higher ballot",
         0,
         (
             Change(
@@ -75,7 +75,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "reads are served after the stop",
+        "a leader serves reads after a membership change has ended its ballot",
         0,
         (
             Change(
@@ -87,12 +87,12 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "reads are confirmed by the old voters though a change was found",
+        "the old voters confirm reads although phase 1 found a membership change",
         0,
         (Change(REPLICA, " and not proposer.has_adopted_stop:  # M13", ":"),),
     ),
     Mutant(
-        "commands are proposed above an open change",
+        "commands are proposed after a pending membership change",
         0,
         (
             Change(PROPOSER, "            and not self.stop_slot\n", ""),
@@ -105,7 +105,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a candidate takes a later era, and acceptors vote in one they have not learned",
+        "candidates and acceptors use ballots of a configuration epoch that they have not learned",
         0,
         (
             Change(ELECTION, " and ballot.round < self._local_state.rounds_end:", ":"),
@@ -119,7 +119,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "any change that is asked for is proposed",
+        "a membership change is proposed although the leader's checks refuse it",
         0,
         (
             Change(
@@ -141,12 +141,12 @@ MUTANTS = (
         (Change(PREFLIGHT, "        if abstaining:\n", "        if False:\n"),),
     ),
     Mutant(
-        "a directory that the members do not know has a vote",
+        "a node votes although the membership records another data directory for it",
         0,
         (Change(STANDING, "self._damaged_reason or self._foreign_reason", "self._damaged_reason"),),
     ),
     Mutant(
-        "links do not follow the members",
+        "peer connections are not updated after a membership change",
         0,
         (
             Change(
@@ -157,43 +157,43 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a change forgets where the others are",
+        "a membership change drops the addresses of the other members",
         0,
         (Change(MEMBERS, "merge_member_info(current.described, updates, ", "merge_member_info((), updates, "),),
     ),
     Mutant(
-        "who has stayed at one node does not hear of newcomers",
+        "connected clients are not told of new members",
         0,
         (Change("node/driver/driver.py", "for link in clients.links:", "for link in ():"),),
         tests=("tests/unit/node/test_members.py",),
     ),
     Mutant(
-        "a question that came before its era is forgotten",
+        "a Prepare of a newer configuration epoch is dropped instead of deferred",
         0,
         (Change(MEMBERS, "        self._deferred_prepare = sender.node, message\n", ""),),
     ),
     Mutant(
-        "a removed node ends while the new voters may need it",
+        "a removed node is told to exit while the new voters may need it",
         0,
         (Change(MEMBERS, "        if self.is_settled and sender", "        if sender"),),
     ),
     Mutant(
-        "a member ends at one word",
+        "a member exits on a Removed message that its own log does not confirm",
         0,
         (Change(MEMBERS, "        if self._local_state.node not in membership.members:\n", "        if True:\n"),),
     ),
     Mutant(
-        "a removed node is never told",
+        "a removed node is never told to exit",
         0,
         (Change(MEMBERS, "                    self._release(sender)\n", ""),),
     ),
     Mutant(
-        "learners hear of slots by heartbeats only",
+        "learners find out about chosen slots only from heartbeats",
         0,
         (Change(REPLICA, "        self._responder.on_released(released)\n", ""),),
     ),
     Mutant(
-        "a node that rejoins keeps what its old name promised",
+        "a node that rejoins under a new id keeps its old log and promise",
         0,
         (
             Change(
@@ -213,13 +213,13 @@ MUTANTS = (
         tests=("tests/unit/storage/datadir/test_rejoin.py",),
     ),
     Mutant(
-        "a node starts from a directory that is becoming another's",
+        "a node starts from a directory with an unfinished rejoin or restore",
         0,
         (Change("storage/datadir/layout.py", "        _refuse_unfinished(path)\n", ""),),
         tests=("tests/unit/storage/datadir/test_rejoin.py",),
     ),
     Mutant(
-        "who receives a state does not hear who votes there",
+        "the core is not given the membership of an installed snapshot",
         0,
         (
             Change(
@@ -230,7 +230,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "nobody teaches who is no member",
+        "catch-up requests from non-members are ignored",
         0,
         (
             Change(
@@ -239,23 +239,23 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a candidate and a leader stop for good at a change",
+        "a candidate or leader does not continue after a membership change",
         0,
         (Change(MEMBERS, "            self._ended = self._ended or role\n", ""),),
     ),
     Mutant(
-        "who has no vote listens without end while its disk is slow",
+        "a non-voter keeps requesting slots while too many await their fsync",
         0,
         (Change("paxos/catch_up/requester.py", " or not self._has_capacity:", ":"),),
     ),
     Mutant(
-        "who was cut off refuses all that came since",
+        "a node that missed a membership change refuses connections from the new members",
         0,
         (Change("node/interface/address_book.py", " or version > self._membership.version)", ")"),),
         tests=("tests/unit/node/interface/test_address_book.py",),
     ),
     Mutant(
-        "a node names new members before it knows where they are",
+        "a status reply lists new members before their addresses are known",
         0,
         (
             Change(
@@ -267,13 +267,13 @@ MUTANTS = (
         tests=("tests/unit/node/driver/test_driver.py",),
     ),
     Mutant(
-        "who is told that its change was lost does not look",
+        "a joining node whose change was reported lost does not check whether it was added",
         0,
         (Change("joining/join.py", "if members.incarnations.get(name) != incarnation:", "if True:"),),
         tests=("tests/unit/node/test_members.py",),
     ),
     Mutant(
-        "a held batch that has no room calls for turn after turn",
+        "a delayed batch causes a busy loop while the proposal window is full",
         0,
         (
             Change(
@@ -284,7 +284,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a witness lets go of what another one's state lacks",
+        "a witness compacts slots that a full voter still needs",
         0,
         (
             Change(
@@ -297,7 +297,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a log lets go of what a witness lacks and another one's state, too",
+        "a full voter compacts slots that both a witness and another full voter lack",
         0,
         (
             Change(
@@ -308,13 +308,13 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "a witness gets its vote below a floor that is older than itself",
+        "a witness becomes a voter before it has caught up to the leader's barrier",
         0,
         (Change(PREFLIGHT, "        if early:\n", "        if False:\n"),),
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
     ),
     Mutant(
-        "a witness goes on at a floor that nobody vouches for",
+        "a witness skips to a compaction point that the full voters have not reached",
         0,
         (Change(RETENTION, "    return floor if is_held else BEFORE_LOG\n", "    return floor\n"),),
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
@@ -325,7 +325,7 @@ MUTANTS = (
         (Change(STANDING, "return self.is_voting and not self.is_witness", "return self.is_voting"),),
     ),
     Mutant(
-        "whoever was removed goes before all states have come so far",
+        "a removed node exits before every full voter has adopted the change",
         0,
         (
             Change(
@@ -337,19 +337,19 @@ MUTANTS = (
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
     ),
     Mutant(
-        "a witness joins that begins above what a state lacks",
+        "a witness is added although its log lacks slots that a full voter needs",
         0,
         (Change(PREFLIGHT, "            if late:\n", "            if False:\n"),),
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
     ),
     Mutant(
-        "a removed witness lets go of what is still needed",
+        "a removed witness compacts slots that the cluster still needs",
         0,
         (Change(RETENTION, "    if local_state.node not in local_state.membership.members:\n", "    if False:\n"),),
         tests=("tests/unit/paxos/reconfiguration/test_witnesses.py",),
     ),
     Mutant(
-        "a change may name another directory for a voter",
+        "a membership change may set a voter's incarnation",
         0,
         (Change("paxos/reconfiguration/preflight.py", "if member.incarnation != known and (", "if False and ("),),
     ),

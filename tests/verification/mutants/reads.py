@@ -78,7 +78,7 @@ MUTANTS = (
         tests=("tests/unit/client/core/test_reads.py",),
     ),
     Mutant(
-        "a term's fence is counted by each node",
+        "a term's fencing token is a per-node counter",
         0,
         (
             Change(

@@ -74,7 +74,7 @@ def test_the_cores_own_checks_can_be_switched_off() -> None:
     ],
 )
 def test_a_witness_fails_with_the_bug_and_only_with_it(tmp_path: Path, holds: str, first: str, is_caught: bool) -> None:
-    """A test is no witness if it always fails, never fails, or fails only on a missing name."""
+    """A test does not catch a mutant if it always fails, never fails, or fails only on an undefined name."""
     (tmp_path / "replog").mkdir()
     (tmp_path / "replog/__init__.py").write_text("QUORUM = 2\n")
     (tmp_path / "test_quorum.py").write_text(f"from replog import QUORUM\ndef test_it(): assert {holds}\n")

@@ -20,7 +20,7 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...]) ->
 
 MUTANTS = (
     _mutant(
-        "the state records the program's cluster version",
+        "a flush stores the release's newest cluster version instead of the prepared one",
         "apply/applier.py",
         "version = self._gate.local.prepared\n",
         "version = CLUSTER_VERSION_10\n",
@@ -33,16 +33,18 @@ MUTANTS = (
         ")",
         APPLIER_TESTS,
     ),
-    _mutant("any batch may found the cluster", GATE, "is_first and before", "before", APPLIER_TESTS),
     _mutant(
-        "a mark counts as durable although the flush began before it",
+        "a FoundCluster entry takes effect after the first batch", GATE, "is_first and before", "before", APPLIER_TESTS
+    ),
+    _mutant(
+        "a prepared version counts as durable although the flush began before it",
         GATE,
         "durable=self._flushing_version)",
         "durable=self.local.prepared)\n        self.local = replace(self.local, durable=self.local.prepared)",
         APPLIER_TESTS,
     ),
     _mutant(
-        "a change of version stays out of the digest",
+        "the digest omits a version change",
         GATE,
         "run.digest.note(",
         "max(0, 0) and run.digest.note(",
@@ -63,12 +65,12 @@ MUTANTS = (
         "version != before.machine",
         APPLIER_TESTS,
     ),
-    _mutant("a paused migration goes on", GATE, "or progress.error or", "or", APPLIER_TESTS),
+    _mutant("a migration continues after a failed step", GATE, "or progress.error or", "or", APPLIER_TESTS),
     _mutant(
         "code that is too old applies the activation", GATE, "        self.check(run.slot, after)\n", "", APPLIER_TESTS
     ),
     _mutant(
-        "code may drop a version while its rows are migrated",
+        "code may drop a machine version while its rows are still being migrated",
         GATE,
         "self.versions.oldest_machine <",
         "self.versions.machine <",
@@ -82,21 +84,21 @@ MUTANTS = (
         APPLIER_TESTS,
     ),
     _mutant(
-        "a marked node accepts the previous release",
+        "a node prepared for the new cluster version accepts the previous release",
         PROFILE,
         "self.cluster_version, self.prepared_version)",
         "self.cluster_version)",
         PROFILE_TESTS,
     ),
     _mutant(
-        "Python versions mix before the upgrade is finalized",
+        "different Python versions may connect before the upgrade is finalized",
         PROFILE,
         "version >= CLUSTER_VERSION_10",
         "version >= BASE_CLUSTER_VERSION",
         PROFILE_TESTS,
     ),
     _mutant(
-        "the cluster version is activated before every mark is durable",
+        "the cluster version is activated before every member has durably prepared it",
         UPGRADES,
         "one.prepared_version < target",
         "one.cluster_max < target",
@@ -138,7 +140,7 @@ MUTANTS = (
         NODE_TESTS,
     ),
     _mutant(
-        "a marked node stays connected to the previous release",
+        "a node prepared for the new cluster version stays connected to the previous release",
         "node/runtime/incoming_message_handler.py",
         "self.handshake.release_refusal(peer, link.profile) or ",
         "",

@@ -201,7 +201,7 @@ MUTANTS = (
         "a failed journal write does not block later writes",
         JOURNALED,
         "            raise self.log.failure.of(journal.path, error) from error\n",
-        "            from ..errors import StorageError\n            raise StorageError(str(error)) from error\n",
+        "            from replog.errors import StorageError\n            raise StorageError(str(error)) from error\n",
     ),
     _mutant(
         "a clean stop leaves the journal open",

@@ -34,7 +34,8 @@ _SEEDS_S_MAX = 1_800.0
 _MEMORY_BYTES_MAX = 4 * 2**30
 _PYTEST_OPTIONS = ("-q", "-x", "-p", "no:cacheprovider", "-p", "no:replog", "--assert=plain", "--tb=line")
 _OUT_OF_DATE = re.compile(
-    r"NameError|AttributeError: (?!'NoneType')|TypeError: .*(keyword argument|positional argument|not callable)"
+    r"NameError|ImportError|ModuleNotFoundError|AttributeError: (?!'NoneType')"
+    r"|TypeError: .*(keyword argument|positional argument|not callable)"
 )
 """Errors from a mutant that uses a name which no longer exists. They do not count as catching it."""
 _SIMULATE = """

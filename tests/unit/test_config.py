@@ -31,7 +31,7 @@ MEMBERS = '[members]\nn1 = "10.0.0.1:7101"\nn2 = "10.0.0.2:7101"\nn3 = "10.0.0.3
 
 @pytest.fixture(autouse=True)
 def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Settings of the person who runs the tests are none of theirs."""
+    """Remove all ``REPLOG_`` variables, so that the developer's environment does not affect the tests."""
     for name in list(os.environ):
         if name.startswith("REPLOG_"):
             monkeypatch.delenv(name)
@@ -48,30 +48,30 @@ def loaded(file: Path, text: str, overrides: Mapping[str, object] = {}) -> Repli
 
 
 def problems(file: Path, text: str, overrides: Mapping[str, object] = {}) -> list[str]:
-    """The lines of the error, without the file's folder."""
+    """Return the lines of the ``ConfigError``, with the file's directory removed."""
     with pytest.raises(ConfigError) as caught:
         loaded(file, text, overrides)
     return str(caught.value).replace(f"{file.parent}/", "").splitlines()
 
 
-# --- what is read ------------------------------------------------------------------------------------------
+# --- valid settings ----------------------------------------------------------------------------------------
 
 
 def test_a_small_file_is_enough(file: Path) -> None:
-    """Directory and members; everything else has a default."""
+    """Only ``data_dir`` and ``members`` are required. Every other setting has a default."""
     config = loaded(file, TOP + MEMBERS)
     assert config.members == {NodeId(1): "10.0.0.1:7101", NodeId(2): "10.0.0.2:7101", NodeId(3): "10.0.0.3:7101"}
     assert config == ReplicaConfig(data_dir=file.parent / "data", members=config.members)
 
 
 def test_members_may_be_one_line_and_are_put_in_order(file: Path) -> None:
-    """An inline table is a table; the order of its keys means nothing."""
+    """``members`` may be an inline table, and its entries are sorted by node id."""
     config = loaded(file, TOP + 'members = {n2 = "b:1", n1 = "[::1]:1"}\n')
     assert list(config.members.items()) == [(1, "[::1]:1"), (2, "b:1")]
 
 
 def test_every_setting_can_be_set_in_the_file(file: Path) -> None:
-    """Each key of each table takes the value it has by default, written as TOML."""
+    """A file that sets every key of every table to its default gives the default configuration."""
     default = loaded(file, TOP + MEMBERS)
     lines = []
     for table in TABLES:
@@ -82,7 +82,7 @@ def test_every_setting_can_be_set_in_the_file(file: Path) -> None:
 
 
 def test_later_wins(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The environment over the file, what the caller passes over both; None was not passed."""
+    """The environment overrides the file, and the caller overrides both. An override of None is ignored."""
     text = TOP + 'bind = "0.0.0.0:1"\nstate_machine = "file:File"\n' + MEMBERS
     monkeypatch.setenv("REPLOG_BIND", "0.0.0.0:2")
     monkeypatch.setenv("REPLOG_STATE_MACHINE", "env:Env")
@@ -91,7 +91,7 @@ def test_later_wins(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_every_setting_has_a_variable(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Numbers, paths, tables: each is read from its variable as it would be from the file."""
+    """Every setting has an environment variable, and numbers, paths and tables are parsed from their variables."""
     monkeypatch.setenv("REPLOG_DATA_DIR", "elsewhere")
     monkeypatch.setenv("REPLOG_MEMBERS", "n1=h:1, n2=h:2")
     monkeypatch.setenv("REPLOG_PAXOS_HEARTBEAT_INTERVAL_S", "2")
@@ -106,7 +106,7 @@ def test_every_setting_has_a_variable(file: Path, monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_node_that_is_named_twice_has_no_address(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither of the two is taken, wherever they stand."""
+    """A node that appears twice in ``members`` is an error, both in the file and in the environment."""
     assert problems(file, TOP + 'members = {n1 = "h:1", 1 = "h:2"}') == [
         "replica.toml: members names n1 twice; name each node once."
     ]
@@ -115,20 +115,23 @@ def test_a_node_that_is_named_twice_has_no_address(file: Path, monkeypatch: pyte
 
 
 def test_a_caller_may_set_anything(file: Path) -> None:
-    """By dotted key or by table."""
+    """An override may be a dotted key or a nested table."""
     config = loaded(file, TOP + MEMBERS, {"paxos.window_slots": 8, "node": {"apply_slots_max": 3}})
     assert (config.paxos.window_slots, config.node.apply_slots_max) == (8, 3)
 
 
 def test_a_relative_directory_belongs_to_the_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the process is started does not decide which data it uses; an absolute path stays."""
+    """A relative ``data_dir`` in the file is resolved against the file's directory, not the working directory.
+
+    An absolute path is unchanged. A relative override is resolved against the working directory.
+    """
     assert loaded(file, TOP + MEMBERS).data_dir == file.parent / "data"
     assert loaded(file, 'data_dir = "/var/lib/replog"\n' + MEMBERS).data_dir == Path("/var/lib/replog")
     assert loaded(file, TOP + MEMBERS, {"data_dir": Path("here")}).data_dir == Path("here").absolute()
 
 
 def test_origins_tell_file_from_environment(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever wonders why a setting has its value is told where it came from."""
+    """``setting_origins`` names the file or the environment variable that each value came from."""
     file.write_text(TOP + MEMBERS + "[paxos]\nwindow_slots = 8\nelection_rounds = 4\n")
     monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOTS", "9")
     assert setting_origins(file) == {
@@ -139,7 +142,7 @@ def test_origins_tell_file_from_environment(file: Path, monkeypatch: pytest.Monk
     }
 
 
-# --- what is refused ---------------------------------------------------------------------------------------
+# --- invalid settings --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -171,7 +174,7 @@ def test_origins_tell_file_from_environment(file: Path, monkeypatch: pytest.Monk
     ],
 )
 def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem: str) -> None:
-    """Unknown, misplaced, of another type, out of range: the sentence says which and what would be right."""
+    """The error for an unknown, misplaced, mistyped or out-of-range key names the key and the fix."""
     assert problems(file, TOP + MEMBERS + text) == [f"replica.toml: {problem}"]
 
 
@@ -217,7 +220,7 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
     ],
 )
 def test_a_mistake_at_the_top_is_named_by_its_key(file: Path, text: str, problem: str) -> None:
-    """Missing keys come with a line that can be copied; addresses are checked before anything listens."""
+    """The error for a missing key includes an example line, and addresses are validated when the file is loaded."""
     assert problems(file, text) == [f"replica.toml: {problem}"]
 
 
@@ -232,13 +235,13 @@ def test_a_mistake_at_the_top_is_named_by_its_key(file: Path, text: str, problem
     ],
 )
 def test_settings_that_contradict_each_other_are_both_named(file: Path, text: str, named: list[str]) -> None:
-    """Each alone is possible, together they are not."""
+    """When two settings are valid alone but conflict, the error names both."""
     (problem,) = problems(file, TOP + MEMBERS + text)
     assert all(name in problem for name in named), problem
 
 
 def test_every_mistake_is_named_at_once(file: Path) -> None:
-    """Nobody mends a file one start at a time."""
+    """One error lists every mistake, so that the user need not fix them one restart at a time."""
     text = TOP + "colour = 3\n" + MEMBERS
     text += "[paxos]\nwindow_slots = 0\nelection_rounds = 0\n[log]\nmap_step_bytes = 'big'\n"
     assert [line.split(" must ")[0].split(" is ")[0] for line in problems(file, text)] == [
@@ -250,7 +253,7 @@ def test_every_mistake_is_named_at_once(file: Path) -> None:
 
 
 def test_a_mistake_in_a_variable_or_a_flag_is_blamed_on_it(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The file is innocent, so it is not named."""
+    """The error names the variable or override that holds the bad value, and not the file."""
     monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOTS", "many")
     assert sorted(problems(file, TOP + MEMBERS, {"data_dir": "", "node.idle_timeout_s": -1})) == [
         "--data-dir: data_dir must be a path in quotes, like \"/var/lib/replog\", not ''.",
@@ -269,7 +272,7 @@ def test_a_mistake_in_a_variable_or_a_flag_is_blamed_on_it(file: Path, monkeypat
     ],
 )
 def test_an_override_that_fits_nowhere_is_named(file: Path, overrides: dict[str, object], said: str) -> None:
-    """Also where a table, or another override, is there already."""
+    """An invalid override is reported by name, even if it collides with a table or with another override."""
     text = TOP + MEMBERS + "[paxos]\nwindow_slots = 5\n"
     assert any(line.startswith(said) for line in problems(file, text, overrides))
 
@@ -278,7 +281,7 @@ def test_an_override_that_fits_nowhere_is_named(file: Path, overrides: dict[str,
     ("arguments", "named"), [((None,), "path"), (("",), "path"), (("a", None), "overrides"), (("a", "b"), "overrides")]
 )
 def test_what_is_no_path_or_no_mapping_is_named(arguments: tuple[Any, ...], named: str) -> None:
-    """Before anything is read."""
+    """``load_config`` checks the types of its arguments before it reads anything."""
     with pytest.raises(TypeError, match=named):
         load_config(*arguments)
 
@@ -292,7 +295,7 @@ def test_a_file_saved_on_windows_gives_the_same_settings(file: Path, encoding: s
 
 
 def test_a_file_that_is_none_is_named(file: Path) -> None:
-    """Absent, no TOML, no text, a folder: the file and the reason."""
+    """The error for a missing file, invalid TOML, invalid UTF-8 or a directory gives the reason."""
     with pytest.raises(ConfigError, match=r"replica\.toml does not exist; name the configuration file"):
         load_config(file)
     assert problems(file, "data_dir = \n")[0].startswith("replica.toml is not TOML: Invalid value (at line 1")
@@ -308,7 +311,7 @@ def test_a_file_that_is_none_is_named(file: Path) -> None:
 
 
 class Echo(StateMachine):
-    """The smallest there is."""
+    """A minimal state machine that echoes its input."""
 
     def apply(self, state: State, command: Command) -> bytes:
         return command.payload
@@ -318,7 +321,7 @@ class Echo(StateMachine):
 
 
 class Demanding(Echo):
-    """One that can't be made by name."""
+    """A state machine that cannot be loaded by name, because its constructor needs an argument."""
 
     def __init__(self, needed: int) -> None:
         self.needed = needed
@@ -331,7 +334,7 @@ def test_a_state_machine_is_made_by_its_name() -> None:
 
 @pytest.mark.parametrize("key", [key for key, kind in settings() if kind in (int, int | None)])
 def test_a_number_beyond_all_numbers_is_refused(file: Path, key: str) -> None:
-    """By its key, and not by C when the node is made."""
+    """A huge integer is rejected by its key at load time, before it can overflow in C code when the node starts."""
     table, _, name = key.rpartition(".")
     (said,) = problems(file, f"{TOP}{MEMBERS}[{table}]\n{name} = 1{'0' * 400}\n")
     assert f"[{table}] {name} is above 9,007,199,254,740,992" in said or f"{name} must be" in said
@@ -353,6 +356,6 @@ def test_a_number_beyond_all_numbers_is_refused(file: Path, key: str) -> None:
     ],
 )
 def test_what_is_no_state_machine_is_refused_by_name(name: str, reason: str) -> None:
-    """A wrong name, a class of another kind and one that wants arguments are told apart."""
+    """A wrong name, a class of the wrong type and a constructor that needs arguments each get their own error."""
     with pytest.raises(ConfigError, match=reason):
         load_state_machine(name)

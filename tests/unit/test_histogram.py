@@ -22,7 +22,7 @@ def histogram_of(some: list[int]) -> Histogram:
 
 @given(st.lists(values, min_size=1, max_size=50), st.floats(0.0, 1.0))
 def test_a_quantile_is_off_by_four_percent_at_most(some: list[int], quantile: float) -> None:
-    """The value at a rank lies in the bucket that is found for it."""
+    """A reported quantile is within 4% of the exact value at that rank."""
     exact = sorted(some)[max(1, ceil(quantile * len(some))) - 1]
     found = histogram_of(some).quantiles()
     assert abs(found.at(quantile) - exact) <= ERROR_MAX * exact
@@ -31,17 +31,17 @@ def test_a_quantile_is_off_by_four_percent_at_most(some: list[int], quantile: fl
 
 @given(st.integers(VALUE_MAX + 1, 2**70))
 def test_what_is_beyond_its_range_counts_as_its_largest_value(value: int) -> None:
-    """Memory is fixed, so somewhere it ends; nothing is lost."""
+    """A value above the histogram's fixed range is counted as the maximum value instead of being dropped."""
     assert abs(histogram_of([value]).quantiles().at(0.5) - VALUE_MAX) <= ERROR_MAX * VALUE_MAX
 
 
 def test_nothing_has_no_quantile() -> None:
-    """A writer that has written nothing yet says 0."""
+    """An empty histogram reports 0 for a quantile."""
     assert Histogram().quantiles().at(0.99) == 0
 
 
 def test_what_was_read_stands() -> None:
-    """Counts that go on change no earlier answer."""
+    """The result of ``quantiles`` is a snapshot that later additions do not change."""
     histogram = histogram_of([1])
     before = histogram.quantiles()
     histogram.add(1000)

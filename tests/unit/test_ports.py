@@ -13,7 +13,10 @@ from replog.ports import free_ports, held, is_free
 
 
 def test_programs_that_are_seeded_alike_choose_different_ports() -> None:
-    """As parallel tests are; and their own numbers stay what they would be."""
+    """Programs with the same random seed, such as parallel tests, get different ports.
+
+    ``free_ports`` does not change the state of the global random generator.
+    """
     chosen = []
     for _ in range(2):
         random.seed(42)
@@ -24,7 +27,7 @@ def test_programs_that_are_seeded_alike_choose_different_ports() -> None:
 
 
 def test_a_port_is_held_for_whoever_is_to_listen_there() -> None:
-    """Nobody else holds it, and others who look for a free one pass it by, before he listens and after."""
+    """A server can listen on a reserved port, but the port is not free and cannot be reserved a second time."""
     (port,) = free_ports(1)
     with held(port):
         assert not is_free(port)
@@ -39,7 +42,7 @@ def test_a_port_is_held_for_whoever_is_to_listen_there() -> None:
 
 
 def test_a_child_that_stays_holds_no_port() -> None:
-    """It outlives whoever held the port, which is to be held again."""
+    """A forked child does not keep its parent's reservation, so the port can be reserved again while it lives."""
     (port,) = free_ports(1)
     here, there = socket.socketpair()
     with here, there:

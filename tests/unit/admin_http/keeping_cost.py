@@ -1,8 +1,9 @@
-"""What keeping the metrics takes of the CPU of three replicas under load. Run by hand:
-``python -m tests.unit.admin_http.keeping_cost``.
+"""Measure the CPU cost of collecting metrics on three replicas under load.
 
-The replicas are processes of their own, and their state machine brings the clocks: importing it wraps all that is done
-for metrics alone. Each answers a query with what it has spent on that, and with its CPU time.
+Run it by hand: ``python -m tests.unit.admin_http.keeping_cost``.
+
+Each replica is a separate process that imports this module for its state machine. The import wraps every metrics-only
+method in a timer. A replica answers any query with the time spent in those methods and its total CPU time.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ CALLERS, CONNECTIONS = 256, 16
 SCRAPES, SCRAPED_EACH_S = 200, 15
 WARM_UP_S, SPAN_S, SPANS = 4.0, 5.0, 5
 INTERRUPTED_S = 2e-4
-"""Nothing that is done for a slot takes so long: the thread had to wait for a core, which is no work of its own."""
+"""A longer sample means that the thread was preempted, because no per-slot work takes this long. It is discarded."""
 EACH_SLOT = ("on_arrived", "on_proposed", "on_written", "on_chosen", "on_applied", "on_inbox_empty")
 EACH_SPAN = ("_sample_apply_lag", "_sample_disk", "_counts", "_between")
 
@@ -43,7 +44,7 @@ drivers: list[Driver] = []
 
 
 def _timed(owner: type, name: str, part: str, clock: Callable[[], float], longest_s: float) -> None:
-    """From now on the time inside this method is added up, less what looking at the clock takes."""
+    """Wrap a method so that its duration, minus the cost of reading the clock, is added to ``spent_s[part]``."""
     work = getattr(owner, name)
     empty_s = min(-clock() + clock() for _ in range(1000))
 
@@ -59,7 +60,7 @@ def _timed(owner: type, name: str, part: str, clock: Callable[[], float], longes
 
 
 def _excluded(owner: type, name: str, part: str) -> None:
-    """This method is called inside one that is timed, and is no work for metrics."""
+    """Subtract a method's duration from ``spent_s[part]``, because a timed method calls it for non-metrics work."""
     work, clock = getattr(owner, name), time.perf_counter
 
     def excluded(*arguments: Any) -> Any:
@@ -82,15 +83,15 @@ def _excluded(owner: type, name: str, part: str) -> None:
 
 
 class Measured(PutMachine):
-    """Puts, as the comparison makes them; any query is answered with what the node has spent."""
+    """The benchmark's put machine, which answers any query with the node's measured times."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
-        spent_s["events"] = sum(drivers[-1].told.values()) * _addition_s  # too short for a clock of its own
+        spent_s["events"] = sum(drivers[-1].told.values()) * _addition_s  # estimated; too short to time directly
         return json.dumps({**spent_s, "cpu": time.process_time()}).encode()
 
 
 def _time_of_an_addition() -> float:
-    """What it takes to count one event of the driver."""
+    """Return the time that counting one driver event takes."""
     counts, began_s = defaultdict[type, int](int), time.perf_counter()
     for _ in range(100_000):
         counts[type(began_s)] += 1
@@ -124,12 +125,12 @@ def _load(endpoints: list[str], seconds: float) -> subprocess.Popen[bytes]:
 
 
 async def _spent(cluster: replog.LocalCluster) -> dict[str, dict[str, float]]:
-    """By node; ``cpu`` is of the whole process."""
+    """Return the measured times by node. ``cpu`` is the CPU time of the whole process."""
     return {name: json.loads((await ask_query(cluster.endpoint(name), b"")).reply) for name in cluster.nodes}
 
 
 async def _scrape_s(cluster: replog.LocalCluster, name: str) -> float:
-    """CPU that one look at ``/metrics`` takes, through HTTP."""
+    """Return the CPU time that one HTTP request for ``/metrics`` costs the node."""
     address = (await ask_status(cluster.endpoint(name))).admin_address
     idle_s = (await _spent(cluster))[name]["cpu"]
     await trio.sleep(1.0)

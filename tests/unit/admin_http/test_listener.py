@@ -26,7 +26,7 @@ class Question:
 
 @attrs.define
 class Node:
-    """What the listener asks, with answers that a test sets."""
+    """A fake node for the listener, with answers that a test sets."""
 
     problem: str = ""
     asked: int = 0
@@ -62,7 +62,7 @@ class Node:
 
 @asynccontextmanager
 async def listening(node: Node) -> AsyncIterator[str]:
-    """The address of a listener that runs in the block."""
+    """Run a listener during the block, and yield its address."""
     addresses: list[str] = []
     there = trio.Event()
 
@@ -80,7 +80,7 @@ async def listening(node: Node) -> AsyncIterator[str]:
 
 
 async def asked(address: str, *lines: str, method: str = "GET") -> tuple[int, dict[str, str], bytes]:
-    """Ask for one path on a connection of its own."""
+    """Request one path on a new connection, and return the status, the headers and the body."""
     path, *headers = lines
     host, port = address.split(":")
     stream = await trio.open_tcp_stream(host, int(port))
@@ -94,7 +94,7 @@ async def asked(address: str, *lines: str, method: str = "GET") -> tuple[int, di
 
 
 async def test_each_address_answers_what_it_should() -> None:
-    """Metrics, probes, the page and its parts; a sentence where there is nothing."""
+    """The listener serves metrics, probes and the status page's files, and rejects other paths and methods."""
     node = Node()
     async with listening(node) as address:
         assert (await asked(address, "/metrics"))[2] == b"replog_is_leader 1\n"
@@ -111,7 +111,7 @@ async def test_each_address_answers_what_it_should() -> None:
 
 
 async def test_a_body_is_answered_unread() -> None:
-    """With what there is to say, and the end of the link: nothing that is shown takes one."""
+    """The listener replies and closes the connection without reading a request body, because no route takes one."""
     async with listening(Node()) as address:
         host, port = address.split(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
@@ -120,14 +120,14 @@ async def test_a_body_is_answered_unread() -> None:
 
 
 async def test_head_has_no_body() -> None:
-    """But the length that there would be."""
+    """A HEAD response has no body, but has the ``Content-Length`` of the GET response."""
     async with listening(Node()) as address:
         status, headers, body = await asked(address, "/metrics", method="HEAD")
         assert (status, headers["content-length"], body) == (200, "19", b"")
 
 
 async def test_the_cluster_is_asked_once_for_all_who_want_to_know() -> None:
-    """However many pages are open."""
+    """Concurrent requests for ``/status.json`` share one status query."""
     node = Node()
     async with listening(node) as address, trio.open_nursery() as nursery:
         for _ in range(5):
@@ -136,7 +136,7 @@ async def test_the_cluster_is_asked_once_for_all_who_want_to_know() -> None:
 
 
 async def test_a_page_from_elsewhere_can_not_read_a_listener_on_loopback() -> None:
-    """A name that somebody made lead to 127.0.0.1 comes with the request, and gives it away."""
+    """A loopback listener rejects a foreign ``Host`` header, which prevents DNS rebinding."""
     async with listening(Node()) as address:
         host, port = address.split(":")
         async with await trio.open_tcp_stream(host, int(port)) as stream:
@@ -149,7 +149,7 @@ async def test_a_page_from_elsewhere_can_not_read_a_listener_on_loopback() -> No
     [("localhost:7180", True), ("127.0.0.1", True), ("[::1]:7180", True), ("", True), ("a.example:80", False)],
 )
 def test_names_of_this_machine(host: str, is_own: bool) -> None:
-    """With a port or without."""
+    """Local host names are recognized with or without a port."""
     assert is_name_of_this_machine(host) is is_own
 
 
@@ -167,7 +167,7 @@ def test_names_of_this_machine(host: str, is_own: bool) -> None:
     ids=["tls", "a long line", "many headers", "a length below 0", "a body", "zeros", "nothing"],
 )
 async def test_garbage_ends_its_own_link(garbage: bytes) -> None:
-    """It is answered with 4xx or not at all, and the next one is served."""
+    """A malformed request gets a 4xx response or none, and the listener serves the next connection."""
     async with listening(Node()) as address:
         host, port = address.split(":")
         stream = await trio.open_tcp_stream(host, int(port))
@@ -183,7 +183,7 @@ async def test_garbage_ends_its_own_link(garbage: bytes) -> None:
 
 
 async def test_silent_links_give_way() -> None:
-    """Whoever takes all places and says nothing keeps nobody out."""
+    """Idle connections that fill the connection limit do not lock out a new client."""
     async with listening(Node()) as address:
         host, port = address.split(":")
         silent = [await trio.open_tcp_stream(host, int(port)) for _ in range(2 * LINKS_MAX)]
@@ -194,7 +194,7 @@ async def test_silent_links_give_way() -> None:
 
 @pytest.mark.parametrize("failure", [RuntimeError("on purpose"), FileNotFoundError("/proc/self/statm")], ids=repr)
 async def test_a_mistake_of_ours_costs_one_answer(failure: Exception) -> None:
-    """Whoever asked is told so, and so is the log; the next question is answered."""
+    """An exception in a handler gives a 500 response and a log event, and the listener serves the next request."""
     node = Node(failure=failure)
     async with listening(node) as address:
         for path in ("/metrics", "/history.json"):
@@ -204,7 +204,7 @@ async def test_a_mistake_of_ours_costs_one_answer(failure: Exception) -> None:
 
 
 async def test_what_others_can_cause_fills_no_log() -> None:
-    """A failure is told once a minute, with how many there were; what is no address is no failure."""
+    """Handler failures are logged at most once a minute, and a malformed URL is not logged as a failure."""
     node = Node(failure=RuntimeError("on purpose"))
     async with listening(node) as address:
         for _ in range(5):
@@ -216,7 +216,7 @@ async def test_what_others_can_cause_fills_no_log() -> None:
 
 
 async def test_a_listener_that_is_killed_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Under the same address, whatever took its socket."""
+    """A listener whose socket is closed logs the failure and listens again at the same address."""
     monkeypatch.setattr(listener_module, "AGAIN_AFTER_S", 0.01)
     node = Node()
     made = AdminListener(Routes(node, is_local=True), node)
@@ -236,7 +236,7 @@ async def test_a_listener_that_is_killed_comes_back(monkeypatch: pytest.MonkeyPa
 
 
 async def test_a_port_that_is_taken_is_told_and_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The replica starts all the same."""
+    """If its port is in use, the listener logs that once and retries until the port is free, without raising."""
     monkeypatch.setattr(listener_module, "AGAIN_AFTER_S", 0.01)
     node = Node()
     addresses: list[str] = []

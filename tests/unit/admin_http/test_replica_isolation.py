@@ -15,7 +15,7 @@ GARBAGE = (b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 50, b"\xff" * 1
 
 
 async def pester(address: str, what: bytes) -> None:
-    """Again and again, without reading what comes."""
+    """Send ``what`` on new connections forever, without reading the responses."""
     host, port = address.split(":")
     while True:
         try:
@@ -29,7 +29,7 @@ async def pester(address: str, what: bytes) -> None:
 
 
 async def test_a_flood_of_nonsense_harms_no_command() -> None:
-    """Twenty who never stop ask the leader's listener; it keeps its leadership, and every command is answered."""
+    """While twenty tasks flood the leader's admin listener, it keeps its leadership and answers every command."""
     async with local_cluster(
         state_machine="tests.system.processes.ledger_machine:Ledger", settings=SETTINGS
     ) as cluster:

@@ -22,14 +22,17 @@ from tests.unit.node.machines import Ledger
 
 
 class Ending(replog.LocalCluster):
-    """Its processes end at once, as those whose port is taken."""
+    """A local cluster whose processes exit immediately, as they do when their port is in use."""
 
     def _command(self, name: str) -> list[str]:
         return ["false"]
 
 
 async def test_who_else_answers_at_its_address_is_no_node_of_it(tmp_path: Path) -> None:
-    """A program that took him for one would write into another cluster."""
+    """A local cluster does not mistake another cluster's node at its address for its own.
+
+    Otherwise the program would write to the wrong cluster.
+    """
     members = {"n1": f"127.0.0.1:{free_ports(1)[0]}"}
     replog.format_directory(tmp_path / "other", node="n1", members=members, cluster="other")
     async with replog.open_replica(replog.ReplicaConfig(data_dir=tmp_path / "other", members=members), Ledger()) as n1:
@@ -44,7 +47,7 @@ async def test_who_else_answers_at_its_address_is_no_node_of_it(tmp_path: Path) 
 
 
 def test_a_base_port_that_is_taken_is_named(tmp_path: Path) -> None:
-    """Before anything is formatted or started."""
+    """A base port that is in use is reported before any directory is formatted or any node is started."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         cluster = replog.local_cluster(state_machine="shop_sm:Shop", data_dir=tmp_path, base_port=port)
@@ -54,7 +57,7 @@ def test_a_base_port_that_is_taken_is_named(tmp_path: Path) -> None:
 
 
 def test_where_no_other_port_is_possible_none_is_advised(tmp_path: Path) -> None:
-    """n2 has joined, so the log says where both are, whatever the base port."""
+    """The error advises freeing the port, because after n2 has joined the log fixes the addresses of both nodes."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         members = {"n1": f"127.0.0.1:{free_ports(1)[0]}", "n2": f"127.0.0.1:{port}"}
@@ -68,7 +71,10 @@ def test_where_no_other_port_is_possible_none_is_advised(tmp_path: Path) -> None
 
 
 def test_what_a_killed_program_left_is_deleted_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And nothing else: no folder that is used or was only just made, and none that somebody named himself."""
+    """Creating a temporary folder deletes the ones that killed programs left behind.
+
+    It keeps folders that are locked, just created or named by the user, and it does not follow symlinks.
+    """
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr(tempfile, "tempdir", None)
     made = {name: tmp_path / f"replog-{name}" for name in ("temporary-left", "temporary-used", "mine", "temporary-new")}

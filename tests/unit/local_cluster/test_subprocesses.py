@@ -18,7 +18,7 @@ SLEEPS = [sys.executable, "-c", "import time; print('runs', flush=True); time.sl
 
 
 def test_a_child_outlives_the_thread_that_asked_for_it() -> None:
-    """As where a test's fixture starts a cluster, or somebody's thread a node that was killed."""
+    """A child survives the thread that started it, such as a fixture's thread or one that restarts a killed node."""
     started: list[subprocess.Popen[bytes]] = []
     thread = threading.Thread(target=lambda: started.append(start_child(SLEEPS, stdout=subprocess.PIPE)))
     thread.start()
@@ -33,7 +33,7 @@ def test_a_child_outlives_the_thread_that_asked_for_it() -> None:
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_child_does_not_outlive_its_parent() -> None:
-    """However that ended; a forked process starts its own."""
+    """A child dies with its parent, even if the parent is itself a forked process and is killed with SIGKILL."""
     reader, writer = os.pipe()
     start_child(["true"]).wait()
     parent = os.fork()
@@ -44,7 +44,7 @@ def test_a_child_does_not_outlive_its_parent() -> None:
     with open(reader, "rb") as said:
         assert said.readline() == b"runs\n"
         os.kill(parent, signal.SIGKILL)
-        assert said.read() == b""  # nobody has it open any more
+        assert said.read() == b""  # EOF: every process that held the pipe has exited
     os.waitpid(parent, 0)
 
 
@@ -65,7 +65,7 @@ trio.run(main)
 
 
 def test_a_cluster_goes_on_when_a_forked_child_leaves_its_block() -> None:
-    """Its processes and its temporary folder are the parent's, and go with that one."""
+    """The nodes and the temporary folder belong to the parent, and are cleaned up only when it leaves the block."""
     done = subprocess.run(
         [sys.executable, "-c", HAS_A_CLUSTER], capture_output=True, text=True, timeout=60, check=False
     )
@@ -73,7 +73,7 @@ def test_a_cluster_goes_on_when_a_forked_child_leaves_its_block() -> None:
 
 
 def test_two_threads_at_once_have_one_starter(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel would end the children of the one that is forgotten."""
+    """Two racing threads get the same starter thread, because the kernel would kill a discarded one's children."""
     both, make = threading.Barrier(2, timeout=5.0), subprocesses._new_starter
 
     def make_slowly() -> subprocesses._Starter:
@@ -105,13 +105,13 @@ threading.Thread(target=work).start()
 
 
 def test_a_child_outlives_the_main_thread() -> None:
-    """Where that has nothing more to do, and a cluster is used in another one."""
+    """Children keep running after the main thread ends, so another thread can still use a cluster."""
     said = subprocess.run([sys.executable, "-c", OUTLIVES_MAIN, "sleep", "60"], stdout=subprocess.PIPE, timeout=30)
     assert said.stdout.split() == [b"runs", b"runs"]
 
 
 def test_what_can_not_be_started_says_so() -> None:
-    """As ``subprocess`` does."""
+    """``start_child`` raises ``FileNotFoundError`` for a missing program, as ``subprocess`` does."""
     with pytest.raises(FileNotFoundError):
         start_child(["/nowhere/at/all"])
 

@@ -251,7 +251,7 @@ def test_a_read_only_mount_may_have_the_default_mode(tmp_path: Path, monkeypatch
 
 
 def test_a_client_loads_its_key_without_statvfs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Windows lacks that call."""
+    """A client can load its key where ``os.statvfs`` is missing, as on Windows."""
     monkeypatch.delattr(os, "statvfs")
     assert Credentials(install(tmp_path, [LEAF, MIDDLE])).own.cluster == "shop"
 

@@ -31,7 +31,7 @@ FULL, LIVE, NOBODY, OTHER_FULL = "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Give ``NAME`` addresses of our choice; none: nobody knows it."""
+    """Return a function that sets the addresses of ``NAME``. With no addresses, the name is unknown."""
     monkeypatch.setattr(dialing.NAMES, "_known", {})
 
     def give(*hosts: str) -> None:
@@ -46,7 +46,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
 
 class Deaf:
-    """A port whose queue of connections is full: the kernel drops what else comes, as a firewall would."""
+    """A listener with a full accept queue, so the kernel drops further SYN packets as a firewall would."""
 
     def __init__(self, host: str, port: int) -> None:
         self.host = host
@@ -59,17 +59,17 @@ class Deaf:
 
     @property
     def attempts(self) -> int:
-        """How many connections to it are asked for at this moment, and not answered."""
+        """The number of connection attempts to this port that are currently unanswered."""
         target = f"{int.from_bytes(socket.inet_aton(self.host), sys.byteorder):08X}:{self.port:04X}"
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
         return sum(row[2] == target and row[3] == SYN_SENT for row in rows)
 
     def listen(self) -> None:
-        """Take who waits: there is room again."""
+        """Accept the queued connection, which makes room for another."""
         self._in_queue.append(self._listener.accept()[0])
 
     async def welcome(self) -> None:
-        """The next one who connects."""
+        """Accept the next connection and send it a ``Welcome``."""
         while True:
             try:
                 sock = self._listener.accept()[0]
@@ -104,7 +104,7 @@ def live(port: int) -> Iterator[None]:
 
 @pytest.mark.parametrize("hosts", [(FULL, LIVE), (LIVE, FULL), (FULL, NOBODY, LIVE)])
 async def test_an_address_where_packets_vanish_hides_no_other(names: Callable[..., None], hosts: Sequence[str]) -> None:
-    """Each gets an attempt of its own, beside those under way."""
+    """An address that drops packets does not block the others, because the attempts run in parallel."""
     names(*hosts)
     with deaf() as port, live(port.port):
         with trio.fail_after(DEADLINE_S):
@@ -114,7 +114,10 @@ async def test_an_address_where_packets_vanish_hides_no_other(names: Callable[..
 
 
 async def test_who_had_no_time_for_all_addresses_goes_on_with_the_next_one(names: Callable[..., None]) -> None:
-    """However many lead nowhere, and however short a dial is; where somebody greeted it begins from then on."""
+    """A dial that timed out makes the next dial start at the next address.
+
+    Even short dials therefore reach a working address. Later dials start at the address whose handshake succeeded.
+    """
     names(FULL, OTHER_FULL, LIVE)
     with deaf() as port, deaf(OTHER_FULL, port.port), live(port.port):
         for _ in range(2):
@@ -129,7 +132,7 @@ async def test_who_had_no_time_for_all_addresses_goes_on_with_the_next_one(names
 
 
 async def say(listener: socket.socket, word: bytes = b"") -> None:
-    """To everybody who connects, one after the other; without a word he is hung up on."""
+    """Send ``word`` to each connection in turn. If ``word`` is empty, close each connection immediately."""
     with trio.socket.from_stdlib_socket(listener) as port:
         while True:
             with (await port.accept())[0] as sock:
@@ -143,7 +146,7 @@ WELCOME = encode_frame(Kind.WELCOME, Welcome(CLUSTER, 9, b""))
 
 
 async def test_an_address_that_closes_every_connection_hides_no_other(names: Callable[..., None]) -> None:
-    """A proxy or a tunnel takes connections though nobody is behind it."""
+    """The next dial skips an address that accepts and then closes, like a proxy or tunnel without a backend."""
     names(FULL, LIVE)
     with trio.fail_after(DEADLINE_S):
         async with trio.open_nursery() as nursery:
@@ -164,7 +167,7 @@ async def test_an_address_that_closes_every_connection_hides_no_other(names: Cal
 async def test_one_question_goes_to_the_address_where_somebody_greets(
     names: Callable[..., None], is_silent: bool
 ) -> None:
-    """A command asks once, and learns nothing for the next one."""
+    """A one-shot request tries the other addresses itself, because a CLI command has no later dial to do so."""
     names(FULL, ROOT_HOST)
     async with scripted_nodes(answers(Pong(1))) as (node,), trio.open_nursery() as nursery:
         with socket.create_server((FULL, int(node.address.rpartition(":")[2]))) as proxy:
@@ -176,7 +179,7 @@ async def test_one_question_goes_to_the_address_where_somebody_greets(
 
 
 async def test_a_peer_is_looked_for_at_every_address_of_its_name(tmp_path: Path, names: Callable[..., None]) -> None:
-    """It is found where it greets itself, though another node does at the first."""
+    """A node finds its peer at the name's second address when a different node answers at the first."""
     names(FULL, ROOT_HOST)
     async with stage(tmp_path, count=2, starts=False) as cluster, trio.open_nursery() as nursery:
         members = {member.number: f"{NAME}:{member.port}" for member in cluster.members}
@@ -189,7 +192,7 @@ async def test_a_peer_is_looked_for_at_every_address_of_its_name(tmp_path: Path,
 
 
 async def test_a_path_that_works_again_is_found_by_another_attempt() -> None:
-    """The kernel repeats the first packet ever more rarely; so attempts go on beside the first."""
+    """The dialer starts new attempts alongside the first, because the kernel's SYN retransmissions back off."""
     with deaf() as port:
         found: list[socket.socket] = []
 
@@ -205,7 +208,10 @@ async def test_a_path_that_works_again_is_found_by_another_attempt() -> None:
 
 
 async def test_where_it_takes_long_to_connect_a_greeting_may_take_longer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Over TLS the way is gone three times and more: whoever is far away could else never be let in."""
+    """A slow TCP connect extends the handshake timeout.
+
+    A TLS handshake takes three or more round trips, so a distant node could otherwise never connect.
+    """
 
     async def come_late(_sock: object) -> None:
         await trio.sleep(ATTEMPT_S / 2)
@@ -226,7 +232,7 @@ async def test_where_it_takes_long_to_connect_a_greeting_may_take_longer(monkeyp
 
 
 async def test_a_name_that_is_looked_up_slowly_is_no_way_that_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that hangs there is left as soon as another one."""
+    """A slow DNS lookup does not extend the handshake timeout, so a hung node is abandoned as quickly as usual."""
     look_up = dialing.NAMES.addresses_of
 
     async def look_up_slowly(host: str) -> list[Address]:
@@ -239,7 +245,10 @@ async def test_a_name_that_is_looked_up_slowly_is_no_way_that_is_slow(monkeypatc
 
 
 async def test_who_connects_and_does_not_greet_may_hang_or_be_far_away() -> None:
-    """Nobody here can tell which; a process that hangs on a near machine is left as soon as ever."""
+    """A handshake timeout names both possible causes, a hung node and a slow network.
+
+    The dialer cannot tell them apart. After a fast connect, the timeout is not extended.
+    """
     with (
         socket.create_server((LIVE, 0)) as listener,
         pytest.raises(TimeoutError, match=r"0\.1 s: .*the network is slow"),
@@ -248,20 +257,20 @@ async def test_who_connects_and_does_not_greet_may_hang_or_be_far_away() -> None
 
 
 async def test_when_every_address_has_said_no_the_last_no_is_raised(names: Callable[..., None]) -> None:
-    """At once, with nothing left open."""
+    """If every address refuses the connection, the dial raises ``ConnectionRefusedError`` without a timeout."""
     names(NOBODY, LIVE)
     with pytest.raises(ConnectionRefusedError):
         await connected_socket(NAME, 9)
 
 
 async def test_a_name_without_addresses_is_an_unknown_host(names: Callable[..., None]) -> None:
-    """As if nobody were there."""
+    """Dialing a name without addresses raises ``UnknownHost``."""
     names()
     with pytest.raises(UnknownHost, match="unknown host"):
         await connected_socket(NAME, 9)
 
 
 async def test_who_gives_up_leaves_no_attempt_behind() -> None:
-    """Every socket is closed, which pytest would notice, and the deadline is the caller's."""
+    """The caller's deadline cancels the dial, which closes all its sockets. Pytest would report a leaked one."""
     with deaf() as port, pytest.raises(trio.TooSlowError), trio.fail_after(2.5 * ATTEMPT_S):
         await connected_socket(FULL, port.port)

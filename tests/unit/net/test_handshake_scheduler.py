@@ -19,7 +19,7 @@ class Guest:
 
 
 async def test_hosts_have_turns_and_closed_links_have_none() -> None:
-    """One at a time; who comes from another host waits for one step."""
+    """Handshake steps run one at a time, and a connection from another host waits for at most one step."""
     turns, seen = HandshakeScheduler(), list[str]()
     flood = [Guest(f"10.0.0.9:{port}") for port in range(100)]
 
@@ -41,7 +41,7 @@ async def test_hosts_have_turns_and_closed_links_have_none() -> None:
 
 
 async def test_who_gives_up_leaves_his_turn_to_others() -> None:
-    """His time for greeting is over while he waits."""
+    """A connection that is cancelled while it waits, as by a handshake timeout, does not block the next one."""
     turns, is_done = HandshakeScheduler(), trio.Event()
 
     async def give_up(scope: trio.CancelScope) -> None:
@@ -67,7 +67,7 @@ async def test_who_gives_up_leaves_his_turn_to_others() -> None:
 
 
 async def test_all_who_have_connected_are_taken_at_once() -> None:
-    """Up to a number; the rest comes with the next call."""
+    """One call accepts up to ``AT_ONCE_MAX`` pending connections, and the next call accepts the rest."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     there = [socket.create_connection(listener.socket.getsockname()) for _ in range(AT_ONCE_MAX + 3)]
     found = [await accepted(listener), await accepted(listener)]

@@ -6,7 +6,7 @@ from replog.net.memory_budget import Budget
 
 
 class Holding:
-    """A link, as far as a budget sees it."""
+    """A fake connection with only the attributes that ``Budget`` uses."""
 
     def __init__(self, budget: Budget) -> None:
         self.budget = budget
@@ -22,7 +22,7 @@ class Holding:
 
 
 def test_where_it_is_used_up_the_largest_goes() -> None:
-    """Not the one that came last; and what it held is free again."""
+    """An exceeded budget closes the largest connection, not the newest, and frees its bytes."""
     budget = Budget(100)
     small, large, newest = (Holding(budget) for _ in range(3))
     small.hold(20)
@@ -33,7 +33,7 @@ def test_where_it_is_used_up_the_largest_goes() -> None:
 
 
 def test_the_one_that_grows_may_be_the_largest() -> None:
-    """Then it goes itself, and nobody else."""
+    """If the growing connection is the largest, the budget closes only that one."""
     budget = Budget(100)
     first, second = Holding(budget), Holding(budget)
     first.hold(40)
@@ -42,7 +42,7 @@ def test_the_one_that_grows_may_be_the_largest() -> None:
 
 
 def test_a_lone_link_has_its_own_limits() -> None:
-    """One large answer is no attack on others."""
+    """A single connection may exceed the budget, because its large reply harms no other connection."""
     budget = Budget(100)
     only = Holding(budget)
     only.hold(500)
@@ -53,7 +53,7 @@ def test_a_lone_link_has_its_own_limits() -> None:
 
 
 def test_who_takes_nothing_goes_when_others_lack_room() -> None:
-    """Whoever takes something, however slowly, stays; and while there is room nobody is looked at."""
+    """The budget closes a stalled connection only when memory is tight. A slow one that makes progress stays open."""
     budget = Budget(100)
     standing, taking = Holding(budget), Holding(budget)
     standing.hold(30)

@@ -25,7 +25,7 @@ NAME = "slow.name.test"
 
 
 class Resolver:
-    """Answers when it is let, what it is told to."""
+    """A fake resolver that blocks until ``may_answer`` is set, and then returns or raises ``answer``."""
 
     def __init__(self) -> None:
         self.may_answer = threading.Event()
@@ -54,7 +54,7 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolver]:
 
 
 async def test_many_who_ask_for_one_name_share_a_lookup(resolver: Resolver) -> None:
-    """And all have its answer."""
+    """Concurrent callers share one lookup, and all of them get its result."""
     names = Names()
     answers: list[list[Address]] = []
 
@@ -71,7 +71,7 @@ async def test_many_who_ask_for_one_name_share_a_lookup(resolver: Resolver) -> N
 
 
 async def test_a_lookup_outlives_the_dial_that_began_it(resolver: Resolver) -> None:
-    """A resolver slower than any dial is waited for by all of them together, and not begun anew by each."""
+    """A lookup continues after its dial times out, and later dials wait for it instead of starting another."""
     for _ in range(3):
         with pytest.raises(TimeoutError, match="its name is still being looked up"):
             await connected_socket(NAME, 9, timeout_s=0.01)
@@ -82,7 +82,7 @@ async def test_a_lookup_outlives_the_dial_that_began_it(resolver: Resolver) -> N
 
 
 async def test_while_it_is_looked_up_a_name_is_what_it_was(resolver: Resolver) -> None:
-    """A resolver that hangs hides no node that was known."""
+    """While the resolver hangs, a known name resolves to its cached addresses."""
     names = Names()
     resolver.may_answer.set()
     await names.addresses_of(NAME)
@@ -93,7 +93,7 @@ async def test_while_it_is_looked_up_a_name_is_what_it_was(resolver: Resolver) -
 
 
 async def test_a_failed_lookup_takes_nothing_away(resolver: Resolver) -> None:
-    """What was known is still the best guess; a name that was never known is unknown."""
+    """A failed lookup falls back to the cached addresses. A name that is not cached raises ``UnknownHost``."""
     names = Names()
     resolver.may_answer.set()
     await names.addresses_of(NAME)
@@ -104,7 +104,7 @@ async def test_a_failed_lookup_takes_nothing_away(resolver: Resolver) -> None:
 
 
 async def test_a_new_answer_counts(resolver: Resolver) -> None:
-    """A node that has moved is looked for where it is; what is new is tried first, what is gone no more."""
+    """A new lookup result replaces the cache: new addresses come first, and removed ones are dropped."""
     names = Names()
     resolver.may_answer.set()
     resolver.answer = [here("127.0.0.1"), here("127.0.0.2")]
@@ -114,7 +114,10 @@ async def test_a_new_answer_counts(resolver: Resolver) -> None:
 
 
 async def test_where_somebody_greeted_last_is_tried_first(resolver: Resolver) -> None:
-    """Whatever the order of the answers; what is being tried goes behind the others meanwhile."""
+    """The address of the last successful handshake comes first, whatever order the resolver returns.
+
+    An address that is being tried moves to the end.
+    """
     names = Names()
     resolver.may_answer.set()
     resolver.answer = [here("127.0.0.1"), here("127.0.0.2"), here("127.0.0.3")]
@@ -122,12 +125,12 @@ async def test_where_somebody_greeted_last_is_tried_first(resolver: Resolver) ->
     names.put_last(NAME, here("127.0.0.1"))
     with socket.create_server(("127.0.0.3", 0)) as listener, socket.create_connection(listener.getsockname()) as sock:
         names.put_first(NAME, sock)
-    names.put_first(NAME, sock)  # it is closed
+    names.put_first(NAME, sock)  # a closed socket changes nothing
     assert [address.ip[-1] for address in await names.addresses_of(NAME)] == ["3", "2", "1"]
 
 
 async def test_no_more_names_are_kept_than_the_limit(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some of them are told by nodes."""
+    """The cache is bounded, because some of the names come from remote nodes."""
     monkeypatch.setattr(names_module, "NAMES_MAX", 3)
     names = Names()
     resolver.may_answer.set()
@@ -137,7 +140,7 @@ async def test_no_more_names_are_kept_than_the_limit(resolver: Resolver, monkeyp
 
 
 async def test_numbers_are_not_looked_up(resolver: Resolver) -> None:
-    """Also those of one interface only."""
+    """IP literals need no lookup, including link-local IPv6 addresses with an interface."""
     names = Names()
     assert await names.addresses_of("127.0.0.9") == [here("127.0.0.9")]
     assert await names.addresses_of("::1") == [Address(socket.AF_INET6, "::1")]
@@ -149,7 +152,7 @@ async def test_numbers_are_not_looked_up(resolver: Resolver) -> None:
 
 
 async def test_a_link_local_address_is_dialled_over_its_interface() -> None:
-    """Nobody is there, and that is what is said: no invalid argument."""
+    """Dialing a link-local address fails because nothing listens there, not with ``EINVAL``."""
     with pytest.raises(OSError, match=r"timed out|unreachable|refused|assign") as failed:
         await connected_socket("fe80::1%lo", 9, timeout_s=0.1)
     assert failed.value.errno != errno.EINVAL
@@ -165,7 +168,7 @@ async def test_a_link_local_address_is_dialled_over_its_interface() -> None:
     ],
 )
 def test_why_a_name_stands_for_nothing(monkeypatch: pytest.MonkeyPatch, error: Exception, words: str) -> None:
-    """One error, whatever the resolver raises."""
+    """``look_up`` converts every resolver error to ``UnknownHost``."""
 
     def fail(*_: object, **__: object) -> None:
         raise error
@@ -176,7 +179,7 @@ def test_why_a_name_stands_for_nothing(monkeypatch: pytest.MonkeyPatch, error: E
 
 
 async def test_a_thread_that_can_not_be_had_is_no_defect(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next try may find one."""
+    """A failure to start the lookup thread raises ``UnknownHost``, and the next lookup can succeed."""
 
     def refuse(_thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
@@ -190,7 +193,7 @@ async def test_a_thread_that_can_not_be_had_is_no_defect(monkeypatch: pytest.Mon
 
 
 async def test_who_asks_a_node_by_a_slow_name_is_told_so(resolver: Resolver) -> None:
-    """Slow is not away."""
+    """A one-shot request distinguishes a slow lookup from an unknown host."""
     answer = await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=0.01)
     assert answer.problem == "its name is still being looked up"
     resolver.answer = UnknownHost("unknown host")
@@ -199,7 +202,7 @@ async def test_who_asks_a_node_by_a_slow_name_is_told_so(resolver: Resolver) -> 
 
 
 def test_leaving_a_client_waits_for_no_lookup(resolver: Resolver) -> None:
-    """Neither the client nor the loop's own end does; the caller is told what it waited for."""
+    """Neither closing the client nor ending the event loop waits for a lookup. The timeout error names the lookup."""
 
     async def program() -> None:
         async with replog.connect([f"{NAME}:9"]) as client:
@@ -211,7 +214,7 @@ def test_leaving_a_client_waits_for_no_lookup(resolver: Resolver) -> None:
 
 
 def test_a_program_ends_though_a_lookup_hangs() -> None:
-    """The thread is nobody's to wait for."""
+    """A hung lookup thread does not keep the interpreter from exiting."""
     program = """
 import socket, threading, trio, replog
 socket.getaddrinfo = lambda *_, **__: threading.Event().wait()
@@ -228,7 +231,7 @@ except replog.Unavailable as error:
 
 
 def test_a_forked_child_looks_up_anew(resolver: Resolver) -> None:
-    """What its parent's thread was doing comes to nothing there."""
+    """A forked child starts its own lookup, because the parent's lookup thread does not exist in the child."""
     names = Names()
 
     async def begin() -> None:

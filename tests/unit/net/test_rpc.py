@@ -11,7 +11,7 @@ from tests.unit.cli.fake_nodes import fake_cluster
 
 
 async def test_a_node_answers_about_itself() -> None:
-    """The greeting and the answer both arrive."""
+    """A one-shot request returns both the node's ``Welcome`` and its reply."""
     with fake_cluster(1) as (node,):
         answer = await ask(node.address, StatusRequest(1), Status, timeout_s=5.0)
     assert answer.problem == ""
@@ -30,7 +30,7 @@ async def test_a_node_answers_about_itself() -> None:
     ],
 )
 async def test_why_there_is_no_answer_is_said_in_words(mood: str, problem: str) -> None:
-    """What an operator reads is the reason, not an exception's name."""
+    """The reported problem is a readable reason for an operator, not an exception's name."""
     with fake_cluster(1) as (node,):
         node.mood = mood
         answer = await ask(node.address, StatusRequest(1), Status, timeout_s=5.0)
@@ -38,7 +38,7 @@ async def test_why_there_is_no_answer_is_said_in_words(mood: str, problem: str) 
 
 
 async def test_a_node_that_hangs_is_told_from_a_machine_that_is_away() -> None:
-    """The kernel of a machine whose process hangs still takes connections."""
+    """A hung process is reported as such, because its kernel still accepts connections."""
     with fake_cluster(1) as (node,):
         node.mood = "hangs"
         answer = await ask(node.address, StatusRequest(1), Status, timeout_s=0.2)
@@ -46,7 +46,7 @@ async def test_a_node_that_hangs_is_told_from_a_machine_that_is_away() -> None:
 
 
 async def test_a_closed_port_refuses() -> None:
-    """The machine is up, the process is not."""
+    """A closed port is reported as "connection refused": the machine is up, but the process is not."""
     with fake_cluster(1) as (node,):
         address = node.address
     answer = await ask(address, StatusRequest(1), Status, timeout_s=5.0)
@@ -54,7 +54,7 @@ async def test_a_closed_port_refuses() -> None:
 
 
 async def test_an_answer_may_be_as_large_as_a_frame() -> None:
-    """What a node may say, a command can read: there is one bound for both ends."""
+    """A one-shot request can read any reply that a node may send, because both ends use the same size limit."""
     with fake_cluster(1) as (node,):
         node.status = {"version": "x" * (9 * 2**20)}
         answer = await ask(node.address, StatusRequest(1), Status, timeout_s=30.0)
@@ -63,7 +63,7 @@ async def test_an_answer_may_be_as_large_as_a_frame() -> None:
 
 @pytest.mark.parametrize("address", ["node:99999", "my\u2011host:7101", "a..b:7101"])
 async def test_an_address_that_a_node_told_may_be_none(address: str) -> None:
-    """Nobody is there, and the answer says why; the command goes on to the other nodes."""
+    """A malformed address from a node is reported as a problem, so a CLI command can continue with other nodes."""
     answer = await ask(address, StatusRequest(1), Status, timeout_s=5.0)
     assert answer.reply is None
     assert answer.problem.startswith(repr(address))

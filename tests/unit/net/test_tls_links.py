@@ -42,7 +42,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @asynccontextmanager
 async def linked(certificates: Path, budget: Budget | None = None) -> AsyncIterator[tuple[Link, Link]]:
-    """The node's end and the client's, after the handshake."""
+    """Yield the node's end and the client's end of a connection after the TLS handshake."""
     here, there = socket.socketpair()
     node, client = Link(here, ANYTHING, budget=budget), Link(there, ANYTHING)
     with anyio.fail_after(DEADLINE_S):
@@ -76,17 +76,17 @@ async def _talk(certificates: Path) -> None:
 
 
 async def test_what_is_said_arrives_under_trio(certificates: Path) -> None:
-    """Small frames and those of many records."""
+    """Small frames and frames that span many TLS records arrive under trio."""
     await _talk(certificates)
 
 
 def test_what_is_said_arrives_under_asyncio(certificates: Path) -> None:
-    """The same."""
+    """Small frames and frames that span many TLS records arrive under asyncio."""
     asyncio.run(_talk(certificates))
 
 
 async def test_what_the_socket_does_not_take_is_kept_and_counted(certificates: Path) -> None:
-    """In order, within the budget; ``wait_drained`` waits for it."""
+    """Bytes that the socket does not accept are buffered in order and count towards the budget until drained."""
     budget = Budget(10**9)
     async with linked(certificates, budget) as (node, client):
         for _ in range(3):
@@ -103,7 +103,7 @@ async def test_what_the_socket_does_not_take_is_kept_and_counted(certificates: P
 
 
 async def test_what_came_with_the_handshake_is_not_left_lying(certificates: Path) -> None:
-    """Who has shaken hands speaks at once; its words come in the same packet as the end of the handshake."""
+    """A frame that arrives together with the end of the TLS handshake is delivered."""
     here, there = socket.socketpair()
     node, client = Link(here, ANYTHING), Link(there, ANYTHING)
 
@@ -123,7 +123,10 @@ async def test_what_came_with_the_handshake_is_not_left_lying(certificates: Path
 
 
 async def test_a_farewell_is_told_from_a_cut(certificates: Path) -> None:
-    """Neither is an alarm: processes are killed."""
+    """A clean close and a close without ``close_notify`` give different messages.
+
+    Neither is a security error, because processes do get killed.
+    """
     async with linked(certificates) as (node, client):
         client.close()
         with pytest.raises(LinkClosed, match="the other end closed the link"):
@@ -136,7 +139,7 @@ async def test_a_farewell_is_told_from_a_cut(certificates: Path) -> None:
 
 
 async def test_a_child_says_no_farewell_for_its_parent(certificates: Path) -> None:
-    """Both have the keys of the link, and only one of them may speak."""
+    """A forked child sends no ``close_notify``. Both processes have the session keys, but only one may write."""
     async with linked(certificates) as (node, client):
         before = client._sock.fileno()
         client.on_forked()
@@ -148,7 +151,7 @@ async def test_a_child_says_no_farewell_for_its_parent(certificates: Path) -> No
 
 
 async def test_a_link_that_is_closed_within_the_handshake_ends_it(certificates: Path) -> None:
-    """Whoever has its place taken does not go on."""
+    """Closing a connection during its TLS handshake, as an eviction does, aborts the handshake."""
     here, there = socket.socketpair()
     node = Link(here, ANYTHING)
     with trio.fail_after(DEADLINE_S):
@@ -165,7 +168,7 @@ async def test_a_link_that_is_closed_within_the_handshake_ends_it(certificates: 
 
 
 def test_a_changed_file_counts_for_the_next_link(tmp_path: Path) -> None:
-    """And one that can't be used changes nothing."""
+    """``reload`` picks up changed files, and keeps the old credentials if a file is unusable."""
     folder = cluster_certificates(tmp_path, "shop", nodes=1)
     options = TlsOptions.in_folder(folder / "n1")
     credentials = Credentials(options)
@@ -183,8 +186,10 @@ def test_a_changed_file_counts_for_the_next_link(tmp_path: Path) -> None:
 
 
 def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
-    """What the others would refuse changes nothing. A client may get another name, also one in the cluster that has
-    taken the place of its own."""
+    """A node refuses to reload a certificate with another identity, because its peers would reject it.
+
+    A client may change its identity, even to one in a cluster that has replaced its own.
+    """
     folder = cluster_certificates(tmp_path / "shop", "shop", nodes=2)
     restored = cluster_certificates(tmp_path / "restored", "restored", nodes=1)
     for is_of_node, whose, copied in [
@@ -213,13 +218,16 @@ def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
 async def test_whoever_asks_many_hears_once_of_files_that_can_not_be_used(
     ask: Callable[..., Awaitable[object]], tmp_path: Path
 ) -> None:
-    """Not in a group of as many errors as there are nodes, which those who wait for one do not catch."""
+    """Unusable TLS files raise one ``ConfigError``, not a group with one per node, which callers would not catch."""
     with pytest.raises(ConfigError, match=r"tls\.key"):
         await ask(["127.0.0.1:1", "127.0.0.1:2"], tls=tmp_path)
 
 
 def test_files_that_can_not_be_used_yet_are_used_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As they are: a clock that was behind, or a lack of descriptors, changes no file when it is over."""
+    """``reload`` retries files that failed to load even if they have not changed since.
+
+    A transient cause, such as a slow clock or a lack of file descriptors, ends without changing any file.
+    """
     folder = cluster_certificates(tmp_path, "shop", nodes=1)
     credentials = Credentials(TlsOptions.in_folder(folder / "n1"))
     Authority(folder).issue("node", "n1")
@@ -237,7 +245,10 @@ def _without_descriptors(_path: Path) -> bytes:
 
 
 def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificates: Path) -> None:
-    """Each takes its time of the event loop, and whoever sends them has shown nothing yet."""
+    """A handshake split into too many records is rejected early.
+
+    Each record costs event-loop time, and the sender is not yet authenticated.
+    """
     here, there = socket.socketpair()
     here.setblocking(False)
     hello = b"\x01\x01\x00\x00\x03\x03" + bytes(2**16)
@@ -251,7 +262,10 @@ def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificat
 
 
 def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates: Path) -> None:
-    """OpenSSL goes through all new keys, or tickets as here, that have come: 60 KB take it a tenth of a second."""
+    """A peer that floods the connection with key updates, or with session tickets as here, is disconnected.
+
+    OpenSSL processes all that have arrived in one call, and 60 KB of them take a tenth of a second.
+    """
     here, there = socket.socketpair()
     with here, there:
         here.setblocking(False)
@@ -272,7 +286,7 @@ def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates:
 
 
 def test_records_are_counted_however_they_are_cut() -> None:
-    """And no more than some are gone through at once."""
+    """``Records`` counts TLS records however the stream is chunked, and limits how many one step covers."""
     sizes = [17 + 37 * number % 300 for number in range(1000)]
     stream = b"".join(b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes)
     for step in (1, 2, 4, 5, 7, 64, 333, 4096, len(stream)):

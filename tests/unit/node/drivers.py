@@ -140,7 +140,7 @@ class DrivenNode:
         self.driver.put(SlotsRead(asked.target, slots))
 
     def compact(self, through: Slot) -> None:
-        """Report that the log always has free space."""
+        """Ignore the request, because no test here needs a compacted log."""
 
     def shrink(self, through: Slot) -> None:
         self.shrunk_through = through
@@ -187,7 +187,7 @@ class DrivenNode:
         self.driver.put(ClientOpened(link.number, name, roles))
         return link
 
-    # --- its client ---
+    # --- the node's default client ---
 
     def ask(self, *messages: ClientMessage) -> None:
         self.driver.put(ClientMessages(self.link.number, list(messages)))

@@ -6,9 +6,10 @@ from replog.state_machine import Command, State, StateMachine, StateView
 
 
 class Ledger(StateMachine):
-    """Counts each command it is given, by its payload; ``!...`` raises, ``?N`` answers with N bytes.
+    """A state machine that counts how often each payload was applied.
 
-    Queries: a payload answers how often it ran, ``total`` how many commands did, ``!...`` raises, ``?N`` as above.
+    The command ``!...`` raises, and ``?N`` replies with N bytes. The same holds for queries. The query ``total``
+    returns the number of applied commands, and any other query returns the count of that payload.
     """
 
     def apply(self, state: State, command: Command) -> bytes:

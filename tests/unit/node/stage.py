@@ -177,7 +177,7 @@ class Stage:
         return [member.address for member in self.members]
 
     def client(self, *numbers: int) -> AbstractAsyncContextManager[Client]:
-        """``connect`` to some of the nodes, or to all."""
+        """Connect a client to the given nodes, or to all nodes if none is given."""
         return connect([self[number].address for number in numbers] or self.endpoints, tls=self.tls)
 
     async def leader(self) -> Member:

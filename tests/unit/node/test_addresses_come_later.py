@@ -31,7 +31,7 @@ def asked_until_done(replica: EmbeddedReplica, asked: ChangeMembers) -> bool:
 
 
 async def test_the_first_change_moves_the_addresses_into_the_log(tmp_path: Path, unused_ports: list[int]) -> None:
-    """The directory was written by the code before; neither configuration ever names the newcomer."""
+    """A directory from an older release gains a member whose address is in neither node's ``members`` setting."""
     unpack(ARCHIVE, tmp_path)
     adopt(tmp_path / "before")
     addresses = {N1: f"127.0.0.1:{unused_ports[0]}", N2: f"127.0.0.1:{unused_ports[1]}"}

@@ -45,12 +45,12 @@ QUIET: dict[str, tuple[str, ...]] = {
     "state": ("begin_flush", "end_flush", "begin_install", "install_chunk", "finish_install"),
     "log_port": ("write", "compact"),
 }
-"""What a node that has failed does not do any more. A thread may still finish what was set aside for it before."""
+"""The methods that a failed node must not call, by component. A thread may still finish work queued earlier."""
 
 
 @contextmanager
 def watched(member: Member, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
-    """Everything of ``QUIET`` that this member begins after its failure."""
+    """Yield a list that records each ``QUIET`` method that the member calls after it has failed."""
     node, begun = member.node, list[str]()
     owners: dict[str, Any] = {
         "clients": node.driver.clients,
@@ -81,7 +81,7 @@ def watched(member: Member, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[st
 
 
 def after(calls: int, whole: Callable[..., Any], error: BaseException) -> Callable[..., Any]:
-    """``whole``, until it has been called so often; then it raises, in the middle of what its caller does."""
+    """Wrap ``whole`` so that it works for the first ``calls`` calls and raises ``error`` from then on."""
     left = calls
 
     def breaking(*arguments: Any, **named: Any) -> Any:
@@ -116,7 +116,11 @@ PARTS: dict[str, Callable[[Member], tuple[Any, str]]] = {
 async def test_a_part_of_a_turn_that_raises_leaves_nothing_half_done(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str, is_leader: bool
 ) -> None:
-    """The node ends with that reason, the others go on, nobody is told wrong, and the slot is applied again whole."""
+    """An exception in any part of a driver turn stops the node with that error.
+
+    The other nodes keep serving, and clients get only correct replies. After a restart the node reaches the same state
+    as the others.
+    """
     error = StorageError("on purpose")
     batch = [b"a", b"b", b"c", b"d"]
     options = {"log_tail_slots": 0, "flush_interval_s": 0.005}
@@ -142,12 +146,15 @@ async def test_a_part_of_a_turn_that_raises_leaves_nothing_half_done(
 
 
 async def test_half_a_slot_is_never_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store fails in the middle of a slot: what was put before has not happened; after a start all of it does."""
+    """When the store fails in the middle of a slot, none of the slot's writes survive.
+
+    After a restart the node applies the whole slot exactly once.
+    """
     batch = [b"a", b"b", b"c", b"d"]
     async with (
         stage(tmp_path, count=1, node={"flush_interval_s": 60.0}) as cluster,
         cluster.client() as client,
-        cluster.client() as other,  # with two of them, turns are taken by the node's own task
+        cluster.client() as other,  # with two clients, the node's own task runs the driver turns
         trio.open_nursery() as nursery,
     ):
         await client.submit(b"x")
@@ -173,7 +180,7 @@ async def test_half_a_slot_is_never_durable(tmp_path: Path, monkeypatch: pytest.
 async def test_nothing_is_sent_when_a_write_ends_after_the_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The disk may finish what it is at; the messages that waited for it stay where they are."""
+    """A log write in flight may finish after the failure, but the node never sends the messages that awaited it."""
     gate, is_writing, is_written = threading.Event(), threading.Event(), threading.Event()
     options = {"wait_for_commit_s_max": 0.0}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
@@ -202,7 +209,7 @@ async def test_nothing_is_sent_when_a_write_ends_after_the_failure(
 async def test_a_flush_that_ends_after_the_failure_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may be durable; the node does not go on from there, least of all does it drop slots."""
+    """A flush in flight may finish after the failure, but the node does not act on it or compact the log."""
     gate, is_flushing = threading.Event(), threading.Event()
     async with stage(tmp_path, node={"log_tail_slots": 0}) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -225,7 +232,7 @@ async def test_a_flush_that_ends_after_the_failure_changes_nothing(
 
 
 async def test_a_turn_within_a_turn_is_a_failure(tmp_path: Path) -> None:
-    """It would see what is half done."""
+    """A reentrant driver turn fails an assertion, because it would see partly updated state."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         victim = await cluster.leader()
         victim.node.driver.clients.send = victim.node.turn  # type: ignore[method-assign]
@@ -234,7 +241,7 @@ async def test_a_turn_within_a_turn_is_a_failure(tmp_path: Path) -> None:
 
 
 async def test_an_event_that_nobody_knows_ends_the_node_and_not_the_program(tmp_path: Path) -> None:
-    """What threads bring to the event loop runs in trio's own task."""
+    """An unknown event from a thread stops only the node, although its handler runs in trio's own task."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a", timeout=DEADLINE_S)
         victim = (await cluster.followers())[0]
@@ -244,7 +251,7 @@ async def test_an_event_that_nobody_knows_ends_the_node_and_not_the_program(tmp_
 
 
 async def test_a_failed_node_answers_no_read(tmp_path: Path) -> None:
-    """Not even the program that it lives in."""
+    """A failed node does not answer even an in-process query from the embedding program."""
     async with stage(tmp_path) as cluster:
         victim = cluster[1]
         assert victim.node.query_between_turns(b"a") == (b"0", False, ANY)
@@ -254,7 +261,7 @@ async def test_a_failed_node_answers_no_read(tmp_path: Path) -> None:
 
 
 def test_a_state_applied_by_half_is_not_touched(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever asks it: no further slot, no answer, no flush."""
+    """After a failure in the middle of a slot, the applier refuses to apply, query or flush."""
     applier = Applier(Ledger(), MemoryStateStore())
     applier.apply(Slot(1), NO_OP)
     monkeypatch.setattr(applier._digest, "close", broken)
@@ -271,11 +278,11 @@ def test_a_state_applied_by_half_is_not_touched(monkeypatch: pytest.MonkeyPatch)
             refused()
 
 
-# --- one client's matter ---
+# --- failures that affect only one connection ---
 
 
 class Wicked(Ledger):
-    """Queries that raise what is no ordinary error."""
+    """A ledger whose queries raise ``SystemExit``, ``MemoryError`` or ``StorageError`` on request."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
         match request:
@@ -289,7 +296,7 @@ class Wicked(Ledger):
 
 
 async def test_a_query_can_not_end_a_node(tmp_path: Path) -> None:
-    """Over the wire and in place alike."""
+    """The node survives any exception from a query, whether the query comes over the network or in-process."""
     async with stage(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(1, True, [b"exit", b"memory", b"disk"])]))
@@ -300,7 +307,7 @@ async def test_a_query_can_not_end_a_node(tmp_path: Path) -> None:
 
 
 async def test_ids_that_can_not_be_answered_end_their_link(tmp_path: Path) -> None:
-    """The answers to the later reads would have ids that do not fit."""
+    """The node closes a connection whose query has request ids that overflow 64 bits, and keeps serving."""
     async with stage(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(2**64 - 1, True, [b"?900000"] * 12)]))
@@ -321,7 +328,7 @@ SERVING: dict[str, tuple[Callable[[Node], Any], str]] = {
 async def test_what_fails_for_one_client_ends_its_link_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
 ) -> None:
-    """The node lives, and the client that comes back is served."""
+    """An exception while serving a client closes only that connection, and the node serves the next one."""
     async with stage(tmp_path, count=1) as cluster:
         find, name = SERVING[part]
         monkeypatch.setattr(find(cluster[1].node), name, broken)
@@ -340,7 +347,10 @@ async def test_what_fails_for_one_client_ends_its_link_alone(
 
 
 async def test_what_fails_on_a_peers_link_ends_that_link_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is made again, and the cluster goes on meanwhile."""
+    """An exception while handling a peer's messages closes only that connection.
+
+    The peers reconnect, and the cluster keeps serving in the meantime.
+    """
     async with stage(tmp_path) as cluster, cluster.client() as client:
         victim = (await cluster.followers())[0]
         monkeypatch.setattr(victim.node.link_handler, "on_peer_messages", broken)
@@ -353,7 +363,7 @@ async def test_what_fails_on_a_peers_link_ends_that_link_alone(tmp_path: Path, m
 async def test_a_program_that_is_not_installed_reports_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The version is known from the start, or nobody's concern."""
+    """A status request succeeds even if the package metadata cannot be found at that time."""
 
     def missing(name: str) -> str:
         raise importlib.metadata.PackageNotFoundError(name)
@@ -364,11 +374,11 @@ async def test_a_program_that_is_not_installed_reports_all_the_same(
         assert (await client.status()).node == "n1"
 
 
-# --- an interrupt from the keyboard ---
+# --- KeyboardInterrupt ---
 
 
 class Interrupted(Ledger):
-    """Ctrl-C is pressed while it works."""
+    """A ledger that raises SIGINT (Ctrl-C) in the middle of a command or query."""
 
     def __init__(self) -> None:
         self.went_on = 0
@@ -388,7 +398,7 @@ class Interrupted(Ledger):
 
 @pytest.mark.parametrize("how", ["command", "query", "query in place"])
 def test_an_interrupt_waits_until_the_turn_is_over(tmp_path: Path, how: str) -> None:
-    """The program gets it; no command and no query looks as if it had failed."""
+    """``KeyboardInterrupt`` reaches the program after the driver turn, and fails no command or query."""
     machine, nodes = Interrupted(), list[Node]()
 
     async def main() -> None:

@@ -43,7 +43,7 @@ def opening(number: int) -> Submit:
 
 
 def test_a_link_speaks_for_so_many_sessions_and_no_more() -> None:
-    """The rest is refused before it is proposed; what was opened goes on."""
+    """The leader refuses sessions beyond a connection's limit before proposing them. Open sessions keep working."""
     cluster = Drivers()
     leader = cluster.leader()
     leader.ask(*(opening(number) for number in range(200)))
@@ -59,7 +59,7 @@ def test_a_link_speaks_for_so_many_sessions_and_no_more() -> None:
 
 
 def test_sessions_that_have_ended_take_no_place_of_a_links() -> None:
-    """A client that takes a new one now and then, since its last one was forgotten, goes on over the same link."""
+    """Closed sessions do not count towards a connection's limit, so a client can keep opening new ones on it."""
     cluster = Drivers()
     leader = cluster.leader()
     before = len(leader.heard(SessionOpened))
@@ -75,7 +75,10 @@ def test_sessions_that_have_ended_take_no_place_of_a_links() -> None:
 
 
 def test_leadership_moves_once_a_second_at_somebodys_word() -> None:
-    """Whoever asks again is told that it may pass; a moment later it is done."""
+    """Leadership transfers are rate-limited.
+
+    The leader refuses repeated requests as retryable. A request succeeds again after ``HAND_OVER_INTERVAL_S``.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     for number in range(100):
@@ -95,7 +98,7 @@ def test_leadership_moves_once_a_second_at_somebodys_word() -> None:
 
 
 def test_what_is_left_of_a_frame_whose_link_has_ended_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody hears what would come of it, so no work is done for it."""
+    """The driver drops the rest of a frame once its connection is closed, because nobody would get the replies."""
     leader = Drivers().leader()
     said = 0
 
@@ -107,13 +110,15 @@ def test_what_is_left_of_a_frame_whose_link_has_ended_is_dropped(monkeypatch: py
     monkeypatch.setattr(leader.driver.clients, "enqueue", say)
     leader.ask(*(Ping(number) for number in range(10_000)))
     leader.turn()
-    assert said == 4  # it is looked at after each few messages
+    assert said == 4  # the driver checks for a closed connection every few messages
     assert not leader.driver.is_due
 
 
 def test_what_one_client_asks_holds_up_nobody_else() -> None:
-    """Neither a frame that takes longer than a turn, nor many of them: peers are heard, others are served, and what the
-    client itself has sent is done in its order."""
+    """Many slow requests from one client do not starve peers or other clients.
+
+    The driver still handles that client's requests in order.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     other = leader.meet("")
@@ -138,7 +143,7 @@ def test_what_one_client_asks_holds_up_nobody_else() -> None:
 
 
 def test_all_that_ask_in_one_turn_how_a_node_is_have_one_answer() -> None:
-    """It takes longer to make than anything else that a client may ask for."""
+    """Status requests in one turn share one report, because it is the most expensive reply to build."""
     leader = Drivers().leader()
     made = iter(range(100))
     leader.driver.dispatcher._status = lambda _part: b"%d" % next(made)
@@ -149,7 +154,7 @@ def test_all_that_ask_in_one_turn_how_a_node_is_have_one_answer() -> None:
 
 @pytest.mark.parametrize("kind", [Kind.CLIENT, Kind.PEER])
 def test_a_frame_to_a_node_has_so_many_messages_at_most(kind: Kind) -> None:
-    """More are refused before any of them is made."""
+    """The decoder rejects a frame with more than ``MESSAGES_MAX`` messages before it builds any of them."""
     with pytest.raises(FrameError, match="length"):
         decode_payload(kind, msgspec.msgpack.encode([[25, 1]] * (MESSAGES_MAX + 1)), list)
 
@@ -159,7 +164,10 @@ def test_a_frame_to_a_node_has_so_many_messages_at_most(kind: Kind) -> None:
     [Query(1, True, [b""] * 60_000), ChangeMembersRequest(1, (NodeId(1),) * MEMBERS_MAX, (NodeId(2),) * MEMBERS_MAX)],
 )
 def test_a_frame_to_a_node_has_so_many_reads_and_members_at_most(message: ClientMessage) -> None:
-    """Each takes far more memory than room in the frame, so they are refused before all of them are made."""
+    """The decoder rejects a frame with too many reads or members before it has built them all.
+
+    Each item takes far more memory when decoded than it takes in the frame.
+    """
     size = len(message.requests) if isinstance(message, Query) else 2 * MEMBERS_MAX
     enough, far_more = (
         encode_frame(Kind.CLIENT, [message] * count)[HEADER_BYTES:] for count in (MESSAGES_MAX // size, 2**22 // size)
@@ -175,13 +183,13 @@ def test_a_frame_to_a_node_has_so_many_reads_and_members_at_most(message: Client
 
 
 def test_a_message_has_so_many_reads_at_most() -> None:
-    """Each takes two bytes on the wire and many more in memory."""
+    """The decoder limits the reads in one message, because each takes two bytes on the wire but many in memory."""
     with pytest.raises(FrameError, match="length"):
         decode_payload(Kind.CLIENT, msgspec.msgpack.encode([[21, 1, True, [b""] * 65_537]]), list)
 
 
 class Wordy(StateMachine):
-    """Answers a mebibyte to anything."""
+    """A state machine that answers every query with 1 MiB."""
 
     def apply(self, state: State, command: Command) -> bytes:
         return b""
@@ -191,7 +199,7 @@ class Wordy(StateMachine):
 
 
 def test_a_turn_makes_so_many_bytes_of_answers_and_all_come() -> None:
-    """What has been made leaves before more is made."""
+    """One turn builds a limited volume of query answers and sends them. Later turns deliver the rest in order."""
     cluster = Drivers(machine=lambda _clock: Wordy())
     leader = cluster.leader()
     for first in range(40):
@@ -205,11 +213,11 @@ def test_a_turn_makes_so_many_bytes_of_answers_and_all_come() -> None:
 
 
 def test_reads_under_way_are_counted_in_bytes() -> None:
-    """Clients wait when too much of it is kept, and it is all let go in the end."""
+    """Pending reads count towards the byte quota and cause backpressure. Stepping down releases the quota."""
     cluster = Drivers(inbox_bytes_max=1_000_000)
     leader = cluster.leader()
     for other in cluster.nodes:
-        other.is_alone = True  # nothing is confirmed
+        other.is_alone = True  # so the leader cannot confirm any read
     for first in range(3):
         leader.ask(Query(first, False, [bytes(500_000)]))
     leader.turn()
@@ -220,7 +228,7 @@ def test_reads_under_way_are_counted_in_bytes() -> None:
 
 
 def test_what_waits_for_all_clients_together_is_bounded() -> None:
-    """Who has most of it goes; the others stay."""
+    """When unsent replies exceed ``clients_bytes_max``, the node closes only the connection with the most bytes."""
     cluster = Drivers(clients_bytes_max=2**20)
     leader = cluster.leader()
     clients = leader.driver.clients
@@ -228,14 +236,17 @@ def test_what_waits_for_all_clients_together_is_bounded() -> None:
     links = [NearLink(number) for number in range(2, 6)]
     for number, link in enumerate(links, 1):
         clients.open(link)
-        link.unsent_bytes = 1  # it takes nothing
+        link.unsent_bytes = 1  # the client is not reading
         clients.enqueue(link, TransferAnswer(1, False, ""), number * 150_000)
     clients.send()
     assert [link.is_closed for link in links] == [False, False, False, True]
 
 
 def test_a_job_that_lacks_something_is_put_off() -> None:
-    """But for a flush: what the state's file took of it is not known."""
+    """A state job that runs out of a resource is retried later.
+
+    A failed flush raises instead, because it is unknown how much of it reached the state file.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     jobs = leader.driver.jobs
@@ -248,7 +259,7 @@ def test_a_job_that_lacks_something_is_put_off() -> None:
 
 
 def test_a_long_frame_is_not_gone_through_again_in_each_turn() -> None:
-    """Who may not do everything has each message looked at: the rest of a frame must not cost the turn its time."""
+    """The role check for a restricted client does not rescan the rest of a long frame in every turn."""
     looked_at = 0
 
     class Roles(frozenset[Role]):

@@ -49,7 +49,7 @@ class Nowhere:
 
 @pytest.fixture
 def link() -> Iterator[Link]:
-    """A client's link; the other end is open and reads nothing."""
+    """Yield a client connection whose other end is open but never reads."""
     here, there = socket.socketpair()
     with here, there:
         yield Link(here, frozenset({Kind.CLIENT}))
@@ -72,7 +72,7 @@ class Torn(MemoryStateStore):
 
 
 class Asker(Ledger):
-    """Reads, raises and lets go of errors as it is asked to."""
+    """A ledger whose query scans, reads, raises or swallows errors, depending on the request."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
         if request == b"scan":
@@ -89,14 +89,14 @@ class Asker(Ledger):
 
 
 class Untold(Exception):
-    """Can't even be printed."""
+    """An exception whose ``__str__`` raises."""
 
     def __str__(self) -> str:
         raise KeyError("no text")
 
 
 def kept_cancellation() -> trio.Cancelled:
-    """One that user code caught elsewhere."""
+    """Return a real ``trio.Cancelled`` instance, as user code might have caught and kept it."""
     kept: list[trio.Cancelled] = []
 
     async def cancelled() -> None:
@@ -132,12 +132,12 @@ def new_clients() -> Clients:
 
 
 def caller(link: ClientLink) -> Caller:
-    """Somebody who may ask anything."""
+    """Return a caller that has all roles."""
     return Caller(link, "", ALL_ROLES)
 
 
 def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMessage]:
-    """What a node would send to one client that has asked, before it is made a frame."""
+    """Run ``request`` and a valid query for one client, and return the reply messages before they are encoded."""
     applier = Applier(Asker(), store)
     clients = new_clients()
     clients.open(link)
@@ -152,7 +152,7 @@ def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMe
 @pytest.mark.parametrize("request_", [b"get", b"scan", b"silent", b"silent scan"])
 @pytest.mark.parametrize("error", [Damaged("a row fails its checksum"), StorageError("the file can't be read")])
 def test_damage_that_a_query_meets_ends_the_node(link: Link, error: StorageError, request_: bytes) -> None:
-    """An answer from a state that can't be read would be wrong, also if the query keeps the error to itself."""
+    """A storage error during a query is fatal even if the query swallows it, because the answer could be wrong."""
     with pytest.raises(StorageError) as raised:
         answered(link, Torn(error), request_)
     assert raised.value is error
@@ -160,7 +160,7 @@ def test_damage_that_a_query_meets_ends_the_node(link: Link, error: StorageError
 
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_a_mistake_of_the_query_is_answered(link: Link, mistake: bytes) -> None:
-    """Whatever it is: the node goes on, and so does the client, with a text of bounded length."""
+    """Any exception from a query becomes an error reply of bounded length, and the next query is answered."""
     (answers,) = answered(link, MemoryStateStore(), mistake)
     assert isinstance(answers, QueryAnswers)
     assert answers.failed == [0]
@@ -170,7 +170,7 @@ def test_a_mistake_of_the_query_is_answered(link: Link, mistake: bytes) -> None:
 
 
 async def test_what_can_not_be_encoded_ends_its_link_alone(link: Link) -> None:
-    """The others have their frames."""
+    """A reply that cannot be encoded closes its own connection. Other clients still receive their replies."""
     here, there = socket.socketpair()
     with here, there:
         other = Link(here, frozenset({Kind.CLIENT}))
@@ -189,24 +189,24 @@ async def test_what_can_not_be_encoded_ends_its_link_alone(link: Link) -> None:
 @pytest.mark.parametrize("error", MISTAKES.values(), ids=lambda error: type(error).__name__)
 @pytest.mark.parametrize("bytes_max", [0, 1, 7, 1000])
 def test_the_text_of_an_error_is_short_and_valid(error: BaseException, bytes_max: int) -> None:
-    """Whatever the error: it is told, cut where a character ends."""
+    """``error_text`` returns valid UTF-8 within the byte limit for any exception."""
     text = error_text(error, bytes_max)
     assert len(text) <= bytes_max
     text.decode()
 
 
-# --- a client's earlier link ---
+# --- a client's previous connection ---
 
 REPLY = Replies(7, 1, Slot(1), 0, [b"done"], [])
 
 
 def shown(clients: Clients, link: NearLink) -> None:
-    """The session's secret comes in over this link."""
+    """Present the session's secret on this connection."""
     clients.on_submit(link, Submit(0, b"", SECRET), OpenSession(session_key(SECRET)), None)
 
 
 def told(clients: Clients, *links: NearLink) -> list[int]:
-    """Who hears the answer to a command of the session."""
+    """Deliver a reply for the session, and return the numbers of the connections that have received one."""
     clients.on_outcomes([(session_key(SECRET), REPLY, 0)])
     clients.send()
     return [link.number for link in links if link.heard]
@@ -214,7 +214,7 @@ def told(clients: Clients, *links: NearLink) -> list[int]:
 
 @pytest.mark.parametrize("order", [(1, 2), (2, 1), (1, 2, 1)])
 def test_what_a_link_that_was_left_still_brings_takes_no_answers(order: tuple[int, ...]) -> None:
-    """The client has gone on to another link; the rest of the earlier one is read late, or its end is noticed late."""
+    """Replies go to a client's newest connection, even if the old one delivers data or closes afterwards."""
     clients = new_clients()
     links = {1: NearLink(1), 2: NearLink(2)}
     for link in links.values():
@@ -227,7 +227,7 @@ def test_what_a_link_that_was_left_still_brings_takes_no_answers(order: tuple[in
 
 
 def test_an_answer_to_a_link_that_has_ended_goes_nowhere() -> None:
-    """Until the client is back, and shows the secret again."""
+    """The node drops a session's replies after a disconnect, until the client presents the secret again."""
     clients = new_clients()
     first, second = NearLink(1), NearLink(2)
     clients.open(first)
@@ -239,11 +239,14 @@ def test_an_answer_to_a_link_that_has_ended_goes_nowhere() -> None:
     assert told(clients, first, second) == [2]
 
 
-# --- reads that wait ---
+# --- pending reads ---
 
 
 def test_reads_of_a_client_that_has_gone_are_forgotten() -> None:
-    """They would take the place of others' reads until they are applied, which may be never; nobody hears an answer."""
+    """The node discards the pending reads of a disconnected client.
+
+    They would otherwise hold quota until their read index is applied, which may never happen.
+    """
     clients, link = new_clients(), NearLink(1)
     clients.open(link)
     first, second = (clients.reads.begin(caller(link), Query(number, False, [b"r"]), 1.0) for number in (1, 2))
@@ -256,7 +259,10 @@ def test_reads_of_a_client_that_has_gone_are_forgotten() -> None:
 
 
 def test_a_read_that_waits_to_be_applied_is_refused_when_its_leader_steps_down() -> None:
-    """It was confirmed here, but this node may apply no further: its disk may be full."""
+    """A leader that steps down refuses confirmed reads that still wait for their read index.
+
+    The node may never apply that slot, for example because its disk is full.
+    """
     clients, link = new_clients(), NearLink(1)
     clients.open(link)
     clients.reads.on_confirmed(

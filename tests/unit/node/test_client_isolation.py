@@ -22,7 +22,7 @@ DEEP = b"\x91" * 100_000 + b"\xc0"
 
 
 async def stranger(leader: Member) -> Link:
-    """Somebody with a session of his own."""
+    """Connect a second client that has its own session."""
     link, _ = await say_hello(leader, Hello(b"", 0, b""))
     await opened_session(link, OWN)
     return link
@@ -30,7 +30,10 @@ async def stranger(leader: Member) -> Link:
 
 @pytest.mark.parametrize("kind", ["commands", "close"])
 async def test_a_session_is_of_no_use_to_whoever_guesses_its_number(tmp_path: Path, kind: str) -> None:
-    """The victim's next command runs, is answered with its own receipt, and its session goes on."""
+    """Another client cannot use or close a session by guessing its number.
+
+    The owner's next command runs and gets its own receipt, and the session stays open.
+    """
     async with stage(tmp_path) as cluster, cluster.client() as victim:
         leader = await cluster.leader()
         await victim.submit(b"first")
@@ -55,7 +58,7 @@ async def test_a_session_is_of_no_use_to_whoever_guesses_its_number(tmp_path: Pa
 
 
 async def test_an_answer_goes_to_whoever_holds_the_secret(tmp_path: Path) -> None:
-    """Who asks for a session by its key alone is refused, and its holder is answered on his own link."""
+    """The leader refuses a client that has a session's key but not its secret. Replies go only to the owner."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
         link = await stranger(leader)
@@ -74,7 +77,7 @@ async def test_an_answer_goes_to_whoever_holds_the_secret(tmp_path: Path) -> Non
 
 
 async def test_poison_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
-    """A field that no version knows, nested deep, reaches no log; the node goes on."""
+    """The leader refuses a submission with a deeply nested unknown field before proposing it, and keeps serving."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         link = await stranger(leader)
@@ -92,7 +95,7 @@ async def test_poison_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
 
 
 async def test_replies_larger_than_a_frame_reach_their_client(tmp_path: Path) -> None:
-    """Many of them, and each of them large: the client gets all in one call, over one connection."""
+    """One call receives many replies, or large ones, that together exceed a frame. The client does not reconnect."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"first")
         reconnects = client.reconnects
@@ -106,7 +109,10 @@ async def test_replies_larger_than_a_frame_reach_their_client(tmp_path: Path) ->
 
 
 async def test_a_call_of_more_commands_than_replies_are_kept_ends(tmp_path: Path) -> None:
-    """The client sends the rest again as it acknowledges the first."""
+    """A call with more commands than ``replies_kept_max`` completes.
+
+    The client resends the remaining commands as it acknowledges the earlier replies.
+    """
     async with stage(tmp_path, sessions={"replies_kept_max": 100}) as cluster, cluster.client() as client:
         receipts = await client.submit_many([b"%d" % number for number in range(1_000)], timeout=10 * DEADLINE_S)
         assert [receipt.reply for receipt in receipts] == [b"1"] * 1_000
@@ -114,7 +120,7 @@ async def test_a_call_of_more_commands_than_replies_are_kept_ends(tmp_path: Path
 
 
 async def test_one_frame_holds_so_much(tmp_path: Path) -> None:
-    """What is said to one client in a turn is cut, however much it is."""
+    """The node splits the replies for one client in one turn into frames of bounded size."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
         link = await stranger(leader)

@@ -19,7 +19,7 @@ from .stage import DEADLINE_S, Stage, eventually, stage
 
 
 async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes]:
-    """Each payload from a caller of its own; the replies."""
+    """Submit each payload from its own task, and return the replies by payload."""
     replies: dict[bytes, bytes] = {}
 
     async def submit(payload: bytes) -> None:
@@ -32,7 +32,7 @@ async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes
 
 
 async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
-    """The receipt has the reply and the place, and all replicas come to the same digest."""
+    """A receipt has the reply and the log position, and all replicas reach the same digest."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         first = await client.submit(b"a")
         second = await client.submit(b"a")
@@ -42,13 +42,16 @@ async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
 
 
 async def test_one_node_is_a_cluster(tmp_path: Path) -> None:
-    """A cluster of one needs nobody's vote but its own."""
+    """A single node is a quorum by itself and commits commands."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         assert (await client.submit(b"a")).reply == b"1"
 
 
 async def test_a_backup_is_as_old_as_the_node_finds(tmp_path: Path) -> None:
-    """Whoever made it may have another date; what was noted while the node's clock was ahead is not believed."""
+    """The node dates a backup by its own clock, because the reporter's clock may differ.
+
+    The node ignores a stored backup time that lies in the future, and a report for another cluster.
+    """
     async with stage(tmp_path, count=1) as cluster:
         (member,) = cluster.members
         cluster_id = member.node.identity.cluster.hex()
@@ -65,7 +68,7 @@ async def test_a_backup_is_as_old_as_the_node_finds(tmp_path: Path) -> None:
 
 
 async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
-    """Commands that wait together are one submission, so the cost between the ends is not per command."""
+    """The client batches concurrent commands into few submissions, so the network cost is not per command."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"first")
         before = (await cluster.leader()).node.driver.dispatcher.submissions
@@ -76,7 +79,7 @@ async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
 
 
 async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> None:
-    """``submit_many`` answers in order, with ascending places."""
+    """``submit_many`` returns receipts in order, with ascending log positions."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         receipts = await client.submit_many([b"a"] * 5_000)
         assert [receipt.reply for receipt in receipts] == [b"%d" % number for number in range(1, 5_001)]
@@ -86,7 +89,7 @@ async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> N
 
 
 async def test_more_bytes_than_one_frame_holds(tmp_path: Path) -> None:
-    """Callers with large commands share a connection; no frame becomes larger than a node takes."""
+    """The client splits large commands into frames that stay within the node's size limit."""
     async with (
         stage(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
         cluster.client() as client,
@@ -99,7 +102,7 @@ async def test_more_bytes_than_one_frame_holds(tmp_path: Path) -> None:
 
 
 async def test_more_reads_than_one_frame_holds(tmp_path: Path) -> None:
-    """Reads that wait together are asked in frames that a node takes."""
+    """The client splits concurrent reads into frames that stay within the node's size limit."""
     async with (
         stage(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
         cluster.client() as client,
@@ -117,7 +120,7 @@ async def test_more_reads_than_one_frame_holds(tmp_path: Path) -> None:
 
 
 async def test_large_answers_come_as_they_are_taken(tmp_path: Path) -> None:
-    """Small requests may have large answers: together they are more than one frame and one buffer hold."""
+    """Query answers arrive even if together they exceed a frame and the write buffer. One oversized answer fails."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         sizes: list[int] = []
 
@@ -144,7 +147,7 @@ async def test_a_read_sees_what_was_acknowledged(tmp_path: Path) -> None:
 
 
 async def test_a_stale_read_is_answered_by_whoever_is_connected(tmp_path: Path) -> None:
-    """It needs no leader and no quorum."""
+    """A stale read needs no leader and no quorum."""
     async with stage(tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"a")
@@ -157,7 +160,7 @@ async def test_a_stale_read_is_answered_by_whoever_is_connected(tmp_path: Path) 
 
 
 async def test_a_command_that_raises_is_an_answer(tmp_path: Path) -> None:
-    """Its writes are undone, it says what was raised, and the cluster goes on."""
+    """A command that raises is rolled back, the client gets the exception's text, and the cluster keeps serving."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed, match="ValueError: !no"):
             await client.submit(b"!no")
@@ -167,7 +170,7 @@ async def test_a_command_that_raises_is_an_answer(tmp_path: Path) -> None:
 
 
 async def test_a_query_that_raises_is_an_answer(tmp_path: Path) -> None:
-    """The others that were asked with it have theirs."""
+    """A query that raises fails with the exception's text, and later queries are answered."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed, match="ValueError: !no"):
             await client.query(b"!no")
@@ -177,14 +180,14 @@ async def test_a_query_that_raises_is_an_answer(tmp_path: Path) -> None:
 
 
 async def test_a_wrong_consistency_is_the_callers_mistake(tmp_path: Path) -> None:
-    """Nothing is asked."""
+    """The client rejects an unknown consistency level with ``ValueError``."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         with pytest.raises(ValueError, match="consistency"):
             await client.query(b"a", consistency="eventual")  # type: ignore[arg-type]
 
 
 async def test_a_command_above_the_limit_is_never_sent(tmp_path: Path) -> None:
-    """The largest one that is allowed goes through; one byte more is refused here."""
+    """A command of exactly the maximum size succeeds, and the client rejects one that is a byte larger."""
     async with stage(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         assert (await client.submit(b"x" * 10_000)).reply == b"1"
@@ -196,7 +199,7 @@ async def test_a_command_above_the_limit_is_never_sent(tmp_path: Path) -> None:
 
 
 async def test_a_read_above_the_limit_is_never_sent(tmp_path: Path) -> None:
-    """It would be dropped with its connection, again and again."""
+    """The client rejects an oversized query, because the node would close the connection on every retry."""
     async with stage(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         with pytest.raises(CommandTooLarge):
@@ -204,7 +207,7 @@ async def test_a_read_above_the_limit_is_never_sent(tmp_path: Path) -> None:
 
 
 async def test_the_log_can_be_followed(tmp_path: Path) -> None:
-    """All slots from the first on, in order and without gaps, while they are made."""
+    """``follow`` yields every slot from the first, in order and without gaps."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         receipts = [await client.submit(b"%d" % number) for number in range(300)]
         seen = []
@@ -219,7 +222,7 @@ async def test_the_log_can_be_followed(tmp_path: Path) -> None:
 
 
 async def test_following_goes_on_after_a_node_is_lost(tmp_path: Path) -> None:
-    """The next slot is asked from another node, and none comes twice."""
+    """After a node crashes, ``follow`` resumes at the next slot without gaps or duplicates."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit_many([b"%d" % number for number in range(50)])
         slots: list[int] = []
@@ -242,7 +245,7 @@ async def test_following_goes_on_after_a_node_is_lost(tmp_path: Path) -> None:
 
 
 async def compact_all(cluster: Stage, client: Client) -> None:
-    """Give every node something to drop, and wait until it has."""
+    """Submit commands, and wait until every running node has compacted its log."""
     for number in range(30):
         await client.submit(b"%d" % number)
     await eventually(lambda: all(member.node.replica.compacted_through > 10 for member in cluster.running))
@@ -250,7 +253,7 @@ async def compact_all(cluster: Stage, client: Client) -> None:
 
 @pytest.mark.parametrize("down", [0, 1])
 async def test_following_what_is_compacted_away_is_refused(tmp_path: Path, down: int) -> None:
-    """The error says where the log begins; a node that is down does not keep the asker waiting for ever."""
+    """The error names the first available slot. A node that is down does not make the client wait forever."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         await compact_all(cluster, client)
         for follower in (await cluster.followers())[:down]:
@@ -279,7 +282,7 @@ async def test_a_node_says_how_it_is(tmp_path: Path) -> None:
 
 
 async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
-    """To the node named, and a client that is connected elsewhere is sent to who can do it."""
+    """Leadership moves to the named node, even if the client is connected to a follower and must be redirected."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         (target, other) = await cluster.followers()
         async with cluster.client(other.number) as asker:
@@ -293,7 +296,7 @@ async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
 
 
 async def test_a_follower_that_is_asked_alone_names_the_leader(tmp_path: Path) -> None:
-    """It has nothing to hand over, and whoever asks one node is not sent on."""
+    """A transfer request to one specific follower is not redirected. The refusal names the leader."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
         (follower, _other) = await cluster.followers()
@@ -303,12 +306,12 @@ async def test_a_follower_that_is_asked_alone_names_the_leader(tmp_path: Path) -
 
 
 async def test_a_hand_over_waits_for_a_leader_and_its_target(tmp_path: Path) -> None:
-    """Asked of a node that is alone, it is done when two more have come, the target last."""
+    """A transfer requested before there is a quorum completes once a leader exists and the target has started."""
     async with stage(tmp_path, starts=False) as cluster, cluster.client(1) as client, trio.open_nursery() as nursery:
         await cluster[1].start()
         nursery.start_soon(partial(client.transfer_leadership, "n3", timeout=DEADLINE_S))
         await client.status()
-        await client.status()  # so the request sent before it was answered, too
+        await client.status()  # by now the node has also answered the earlier transfer request
         await cluster[2].start()
         await cluster.leader()
         await cluster[3].start()
@@ -316,7 +319,7 @@ async def test_a_hand_over_waits_for_a_leader_and_its_target(tmp_path: Path) -> 
 
 
 async def test_a_target_that_stays_away_is_refused_in_the_end(tmp_path: Path) -> None:
-    """With the leader's reason; it leads on."""
+    """A transfer to a node that is down fails with the leader's reason, and the cluster keeps serving."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         (target, _other) = await cluster.followers()
         await target.crash()
@@ -326,7 +329,7 @@ async def test_a_target_that_stays_away_is_refused_in_the_end(tmp_path: Path) ->
 
 
 async def test_clients_go_on_through_changes_of_leader(tmp_path: Path) -> None:
-    """Every command is run once, whoever led when it was sent."""
+    """Every command runs exactly once across leader failovers."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         done: list[bytes] = []
 
@@ -356,7 +359,7 @@ async def test_clients_go_on_through_changes_of_leader(tmp_path: Path) -> None:
 
 
 async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
-    """What was sent may be done later, and is then done once at most; the error says so and where it was sent."""
+    """A command sent without a quorum raises ``OutcomeUnknown``. It may be applied later, but at most once."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"first")
         leader = await cluster.leader()
@@ -373,7 +376,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
 
 
 async def test_nobody_there_is_said_by_name(tmp_path: Path) -> None:
-    """Never sent, so definitely not done; each node that can't be reached is named with its reason."""
+    """A command that was never sent raises ``Unavailable``, which lists each unreachable node and the reason."""
     async with stage(tmp_path, starts=False) as cluster, cluster.client() as client:
         with pytest.raises(Unavailable, match="definitely not done") as caught:
             await client.submit(b"a", timeout=1.0)
@@ -387,9 +390,9 @@ async def test_nobody_there_is_said_by_name(tmp_path: Path) -> None:
 
 
 async def test_what_the_queue_does_not_hold_is_overload(tmp_path: Path) -> None:
-    """A leader that can't take a submission says so, again and again; at the deadline it is definitely not done.
+    """A submission that does not fit the leader's queue raises ``Overloaded`` at the deadline and is not applied.
 
-    Unless the deadline falls between sending and hearing: then the client can't know, and says that.
+    If the deadline falls between a retry and its refusal, the client raises ``OutcomeUnknown`` instead.
     """
     async with stage(tmp_path, paxos={"queue_bytes_max": 5_000}) as cluster, cluster.client() as client:
         await client.submit(b"first")
@@ -403,7 +406,7 @@ async def test_what_the_queue_does_not_hold_is_overload(tmp_path: Path) -> None:
 
 
 async def test_a_busy_leader_makes_clients_wait_and_keeps_them(tmp_path: Path) -> None:
-    """While nothing leaves the queue clients are not read; they hear that it lives, and nobody dials again."""
+    """A leader whose queue is stuck applies backpressure but keeps its connections alive, so no client reconnects."""
     options = {"queue_submissions_max": 2, "window_slots": 1, "election_rounds": 40}
     async with stage(tmp_path, paxos=options) as cluster:
         leader = await cluster.leader()
@@ -423,7 +426,7 @@ async def test_a_busy_leader_makes_clients_wait_and_keeps_them(tmp_path: Path) -
                 for number, client in enumerate(connected):
                     nursery.start_soon(submit, client, b"%d" % number)
                 reconnects = [client.reconnects for client in connected]
-                await trio.sleep(0.8)  # longer than a client bears silence; the leader steps down after 2 s
+                await trio.sleep(0.8)  # longer than a client tolerates silence; the leader steps down after 2 s
                 assert [client.reconnects for client in connected] == reconnects
                 for member in followers:
                     await member.start()
@@ -432,7 +435,7 @@ async def test_a_busy_leader_makes_clients_wait_and_keeps_them(tmp_path: Path) -
 
 
 async def test_a_full_disk_is_said_and_passes(tmp_path: Path) -> None:
-    """New commands are refused at once, reads go on, and everything recovers when there is room."""
+    """With all disks full, the cluster refuses commands but serves reads. It recovers once there is free space."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         for member in cluster.members:
@@ -451,14 +454,18 @@ async def test_a_full_disk_is_said_and_passes(tmp_path: Path) -> None:
 
 
 async def _submit_until_refused(client: Client) -> None:
-    """A command whose answer got lost as the full leader handed over may be done: it is asked again to its deadline."""
+    """Submit commands until one fails.
+
+    If a reply is lost while a full leader transfers leadership, the command may have been applied. The client then
+    retries it until the timeout.
+    """
     with trio.fail_after(DEADLINE_S):
         while True:
             await client.submit(b"again", timeout=1.0)
 
 
 async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
-    """As long as another node has room, commands go on."""
+    """A leader with a full disk gives up leadership, and the other nodes keep committing commands."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         leader = await cluster.leader()
@@ -468,7 +475,7 @@ async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
 
 
 async def test_a_full_disk_lets_go_of_slots_that_were_kept_beyond_the_tail(tmp_path: Path) -> None:
-    """The log keeps them while there is room; once there is none they go, though no command comes that would ask."""
+    """A node with a full disk compacts the slots that it kept beyond the tail, even if no new command arrives."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         (keeper, *_) = await cluster.followers()
         log = keeper.log

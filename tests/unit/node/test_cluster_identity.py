@@ -33,7 +33,7 @@ ANOTHER = Lineage(b"another command.")
 
 
 async def test_a_node_of_the_cluster_before_is_not_heard(tmp_path: Path) -> None:
-    """The cluster was begun anew, and one directory was left: its log goes further, and what was acknowledged stays."""
+    """A recreated cluster rejects a node with the old cluster's longer log, and loses no acknowledged write."""
     (tmp_path / "before").mkdir()
     async with stage(tmp_path / "before") as before, before.client() as client:
         for _ in range(30):
@@ -56,7 +56,10 @@ async def test_a_node_of_the_cluster_before_is_not_heard(tmp_path: Path) -> None
 
 
 async def test_a_node_greets_again_when_it_knows_how_its_cluster_began(tmp_path: Path) -> None:
-    """A link may be older than that; whoever says that he is of another cluster is heard no more."""
+    """A node repeats its handshake on existing connections once it learns its genesis.
+
+    It closes the connection to a peer that then reports a different genesis.
+    """
     async with stage(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         await cluster[2].start()
@@ -83,7 +86,10 @@ async def test_a_node_greets_again_when_it_knows_how_its_cluster_began(tmp_path:
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "later"])
 async def test_who_does_not_know_how_its_cluster_began_hears_one_alone(tmp_path: Path, *, is_late: bool) -> None:
-    """It would learn a part of its log from each; as soon as it knows, it hears none but its own."""
+    """A node that does not know its genesis accepts peers of only one genesis.
+
+    Otherwise it could build its log from two clusters. Once it learns its genesis, it disconnects peers that differ.
+    """
     async with stage(tmp_path, count=4, starts=False) as cluster:
         await cluster[1].start()
         told = hello_of(cluster[4], lineage=UNKNOWN if is_late else ANOTHER)
@@ -105,7 +111,7 @@ async def test_who_does_not_know_how_its_cluster_began_hears_one_alone(tmp_path:
 
 
 async def test_a_newcomer_knows_how_its_cluster_began(tmp_path: Path, unused_ports: list[int]) -> None:
-    """Before it has learned anything: a node of the life before may be the first that it meets."""
+    """A joining node knows the genesis before it has any log, because its first peer may be of an older cluster."""
     address = f"127.0.0.1:{unused_ports[0]}"
     async with stage(tmp_path, count=1) as cluster:
         async with cluster.client() as client:
@@ -120,7 +126,7 @@ async def test_a_newcomer_knows_how_its_cluster_began(tmp_path: Path, unused_por
 
 
 async def test_a_node_without_its_state_knows_how_its_cluster_began(tmp_path: Path) -> None:
-    """The state had said it, and the log may begin later."""
+    """An empty state gets the genesis from the data directory's file, because the log may no longer start at slot 1."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         state = MemoryStateStore()
@@ -129,7 +135,7 @@ async def test_a_node_without_its_state_knows_how_its_cluster_began(tmp_path: Pa
 
 
 def left_of_another(directory: Path, *founders: int) -> Path:
-    """A sound one of n3, whose cluster began with another command."""
+    """Create an intact data directory for n3 whose cluster has a different genesis."""
     membership = Membership(1, tuple(map(NodeId, founders)))
     format_directory(directory, node=NodeId(3), cluster=CLUSTER, membership=membership)
     left = open_directory(directory)
@@ -145,7 +151,10 @@ def left_of_another(directory: Path, *founders: int) -> Path:
 
 
 async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
-    """Its id is right, and its state would take the place of what the members have: nothing is changed."""
+    """Join and rejoin refuse another cluster's directory and change nothing.
+
+    The directory has the right cluster id, and its state would replace that of the members.
+    """
     directory = left_of_another(tmp_path / "left", 1)
     founded_otherwise = left_of_another(tmp_path / "founded otherwise", 1, 3)
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
@@ -160,7 +169,10 @@ async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
 
 
 async def test_no_directory_of_another_cluster_passes_for_a_members_own(tmp_path: Path) -> None:
-    """n3 belongs here, and the directory is sound: whoever started it would wait for a node that all refuse."""
+    """``rejoin`` refuses another cluster's directory even if it is intact and n3 is a member here.
+
+    Otherwise the operator would start a node that every peer rejects.
+    """
     directory = left_of_another(tmp_path / "left", 1, 2, 3)
     async with stage(tmp_path, starts=False) as cluster:
         await cluster[1].start()

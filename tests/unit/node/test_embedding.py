@@ -41,7 +41,7 @@ def config_of(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
 
 
 def formatted(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
-    """Settings of a node whose directory has been made."""
+    """Format a node's data directory, and return the node's configuration."""
     config = config_of(path, number, ports)
     membership = Membership(version=1, voters=tuple(config.members))
     format_directory(config.data_dir, node=NodeId(number), cluster=CLUSTER, membership=membership)
@@ -49,7 +49,7 @@ def formatted(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
 
 
 class SlowLedger(Ledger):
-    """A command takes as long as a quarter of a turn may."""
+    """A ledger in which each command takes a quarter of a turn's time limit."""
 
     def __init__(self) -> None:
         clock = trio.lowlevel.current_clock()
@@ -64,7 +64,10 @@ class SlowLedger(Ledger):
 async def test_a_life_whose_program_read_in_the_middle_of_a_slot_is_lived_again(
     tmp_path: Path, unused_ports: list[int]
 ) -> None:
-    """The rest of the slot is run by a turn that is in the record."""
+    """A recording replays identically if the program queried in the middle of a slot.
+
+    A recorded turn applies the rest of that slot.
+    """
     config, path = formatted(tmp_path, 1, unused_ports[:1]), tmp_path / "life.record"
     recorder = Recorder(path, bytes_max=2**26, is_with_contents=False)
     async with trio.open_nursery() as nursery:
@@ -81,7 +84,7 @@ async def test_a_life_whose_program_read_in_the_middle_of_a_slot_is_lived_again(
 
 
 async def test_a_replica_lives_as_long_as_its_block(tmp_path: Path, unused_ports: list[int]) -> None:
-    """It is used like a client; after the block everything is on disk and comes back."""
+    """An embedded replica has the client's API, and its data survives closing and reopening it."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     async with replog.open_replica(config, Ledger()) as replica:
         assert (await replica.submit(b"a")).reply == b"1"
@@ -110,7 +113,7 @@ async def test_a_replica_lives_as_long_as_its_block(tmp_path: Path, unused_ports
 async def test_a_witness_answers_nothing_of_its_own(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has no state: a stale read of this very replica has no answer."""
+    """An embedded witness has no state, so a stale read from it raises ``Unavailable``."""
     async with replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Ledger()) as replica:
         monkeypatch.setattr(StateJobs, "has_state", False)
         with pytest.raises(Unavailable, match="witness"):
@@ -118,7 +121,7 @@ async def test_a_witness_answers_nothing_of_its_own(
 
 
 async def test_a_clean_end_leaves_nothing_to_the_journal(tmp_path: Path, unused_ports: list[int]) -> None:
-    """The log has everything then: without its journal, or over another one, the node begins as it ended."""
+    """After a clean shutdown the log holds every write, so the node restarts correctly without its journal."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     journal = config.data_dir / "log" / "journal"
     for number in range(1, 4):
@@ -128,7 +131,7 @@ async def test_a_clean_end_leaves_nothing_to_the_journal(tmp_path: Path, unused_
 
 
 async def test_a_start_that_fails_leaves_nothing_to_the_journal(tmp_path: Path, unused_ports: list[int]) -> None:
-    """It has been opened by then, and nothing was written."""
+    """A start that fails after opening the journal leaves no write that exists only in the journal."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     async with replog.open_replica(config, Ledger()) as replica:
         await replica.submit(b"a")
@@ -141,7 +144,7 @@ async def test_a_start_that_fails_leaves_nothing_to_the_journal(tmp_path: Path, 
 
 
 async def test_a_lone_replica_leaves_at_once(tmp_path: Path, unused_ports: list[int]) -> None:
-    """There is nobody whom it could hand over to, so it does not wait for that."""
+    """A single replica has no peer to transfer leadership to, so its shutdown does not wait for a transfer."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     config = attrs.evolve(config, node=attrs.evolve(config.node, stop_timeout_s=10 * DEADLINE_S))
     with trio.fail_after(DEADLINE_S):
@@ -150,7 +153,7 @@ async def test_a_lone_replica_leaves_at_once(tmp_path: Path, unused_ports: list[
 
 
 async def test_three_replicas_in_one_program(tmp_path: Path, unused_ports: list[int]) -> None:
-    """Each of them takes commands, whoever leads, and the state is the same in all of them."""
+    """Each of three embedded replicas accepts commands, whichever one leads, and all reach the same state."""
     configs = [formatted(tmp_path, number, unused_ports) for number in (1, 2, 3)]
     async with (
         replog.open_replica(configs[0], Ledger()) as first,
@@ -169,7 +172,7 @@ async def test_three_replicas_in_one_program(tmp_path: Path, unused_ports: list[
 
 
 async def test_what_the_block_raises_comes_out_as_it_is(tmp_path: Path, unused_ports: list[int]) -> None:
-    """Not wrapped in a group; and the replica has been stopped in order."""
+    """An exception from the block is not wrapped in a group, and the replica shuts down cleanly."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with pytest.raises(KeyError, match="mine"):  # noqa: PT012 - the block is what is tested
         async with replog.open_replica(config, Ledger()) as replica:
@@ -181,7 +184,7 @@ async def test_what_the_block_raises_comes_out_as_it_is(tmp_path: Path, unused_p
 
 
 async def test_a_cancelled_block_leaves_everything_in_order(tmp_path: Path, unused_ports: list[int]) -> None:
-    """Cancelling from outside, in the middle of commands, flushes and frees the directory."""
+    """Cancelling the block while commands run flushes the state and releases the directory."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     done = 0
     with trio.CancelScope() as scope:
@@ -197,7 +200,7 @@ async def test_a_cancelled_block_leaves_everything_in_order(tmp_path: Path, unus
 
 
 async def test_a_replica_that_fails_ends_the_block_with_its_reason(tmp_path: Path, unused_ports: list[int]) -> None:
-    """The program hears of it at once, wherever it waits."""
+    """A replica's failure cancels the block wherever it waits, and the block raises the replica's error."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with trio.fail_after(DEADLINE_S), pytest.raises(StorageError, match="on purpose"):  # noqa: PT012 - as above
         async with replog.open_replica(config, Ledger()) as replica:
@@ -207,7 +210,7 @@ async def test_a_replica_that_fails_ends_the_block_with_its_reason(tmp_path: Pat
 
 
 async def test_a_replica_that_fails_says_so_in_the_log(tmp_path: Path, unused_ports: list[int]) -> None:
-    """At once: whoever waits in its block from another thread may hear of it late."""
+    """A replica logs its failure immediately, because the program may notice the failure only later."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with structlog.testing.capture_logs() as lines, trio.fail_after(DEADLINE_S), pytest.raises(StorageError):  # noqa: PT012
         async with replog.open_replica(config, Ledger()) as replica:
@@ -218,7 +221,7 @@ async def test_a_replica_that_fails_says_so_in_the_log(tmp_path: Path, unused_po
 
 
 async def test_run_replica_serves_until_it_is_cancelled(tmp_path: Path, unused_ports: list[int]) -> None:
-    """In a nursery of the program's own."""
+    """``run_replica`` serves clients as a task in the program's own nursery."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     async with trio.open_nursery() as nursery:
         await nursery.start(lambda task_status: replog.run_replica(config, Ledger(), task_status=task_status))
@@ -234,7 +237,7 @@ async def opened(config: ReplicaConfig) -> None:
 
 
 async def test_a_replica_that_is_cancelled_while_it_starts_ends(tmp_path: Path, unused_ports: list[int]) -> None:
-    """After however many steps of its start."""
+    """A replica stops cleanly when it is cancelled at any step of its startup."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     has_started = False
     steps = 0
@@ -252,7 +255,7 @@ async def test_a_replica_that_is_cancelled_while_it_starts_ends(tmp_path: Path, 
 
 
 class _Starting(trio.TaskStatus[object]):
-    """Hears when a replica has started."""
+    """A task status that records whether the replica has started."""
 
     is_over = False
 
@@ -267,14 +270,14 @@ async def test_an_unformatted_directory_is_refused(tmp_path: Path, unused_ports:
 
 
 async def test_members_that_are_not_the_founded_ones_are_refused(tmp_path: Path, unused_ports: list[int]) -> None:
-    """A quorum of other members would be no quorum."""
+    """A node refuses to start if its configuration omits founders, because other members form no valid quorum."""
     config = formatted(tmp_path, 1, unused_ports)
     with pytest.raises(ConfigError, match=r"no address is known for n2, n3"):
         await opened(attrs.evolve(config, members={NodeId(1): "127.0.0.1:1"}))
 
 
 async def test_a_removed_node_needs_no_address(tmp_path: Path, unused_ports: list[int]) -> None:
-    """The log named it while it was a member; now it listens nowhere, and hears from the others what became of it."""
+    """A removed node starts without an address of its own, and learns from a peer that it was removed."""
     membership = Membership(version=2, voters=(NodeId(1),), next_node=NodeId(3))
     configs = [config_of(tmp_path, number, unused_ports[:1]) for number in (1, 2)]
     for number, config in enumerate(configs, 1):
@@ -285,14 +288,14 @@ async def test_a_removed_node_needs_no_address(tmp_path: Path, unused_ports: lis
 
 
 async def test_all_addresses_are_those_of_both_families(tmp_path: Path, unused_ports: list[int]) -> None:
-    """``[::]`` is what people write who mean every address."""
+    """Binding to ``[::]`` also accepts IPv4 connections, because users write it to mean every address."""
     config = attrs.evolve(formatted(tmp_path, 1, unused_ports[:1]), bind=f"[::]:{unused_ports[0]}", insecure=True)
     async with replog.open_replica(config, Ledger()):
         await (await trio.open_tcp_stream("127.0.0.1", unused_ports[0])).aclose()
 
 
 async def test_an_address_in_use_is_named(tmp_path: Path, unused_ports: list[int]) -> None:
-    """And the directory is free again afterwards."""
+    """A port that is in use fails the start with a clear error, and the node releases its data directory."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     (listener,) = await trio.open_tcp_listeners(unused_ports[0], host="127.0.0.1")
     async with listener:
@@ -322,7 +325,7 @@ async def test_why_an_address_can_not_be_listened_on_says_what_to_do(
     kind: type[Exception],
     words: str,
 ) -> None:
-    """Each reason has a step of its own, and only what may be otherwise at the next start is said to be lacking."""
+    """Each listen error has its own advice. Only errors that may be gone at the next start raise ``Lacking``."""
 
     async def refuse(*_: object, **__: object) -> None:
         raise OSError(code, os.strerror(code))
@@ -345,7 +348,7 @@ async def test_why_an_address_can_not_be_listened_on_says_what_to_do(
 async def test_an_own_name_that_stands_for_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, words: str
 ) -> None:
-    """A reason to start again: where machines come and go a name may be known a moment later than its node starts."""
+    """An unresolvable bind name raises the retryable ``Unavailable``, because DNS may list a new host late."""
 
     def fail(*_: object, **__: object) -> None:
         raise socket.gaierror(code, "it failed")
@@ -357,7 +360,7 @@ async def test_an_own_name_that_stands_for_nothing(
 
 
 async def test_a_directory_belongs_to_one_process(tmp_path: Path, unused_ports: list[int]) -> None:
-    """A second one on it is refused, in this process or in another, and the first goes on."""
+    """A second open of the directory is refused, in this process or another, and the first replica keeps running."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     elsewhere = attrs.evolve(config, bind=f"127.0.0.1:{unused_ports[1]}")
     async with replog.open_replica(config, Ledger()) as replica:
@@ -376,11 +379,11 @@ async def test_a_directory_belongs_to_one_process(tmp_path: Path, unused_ports: 
         assert (await replica.submit(b"a")).reply == b"1"
 
 
-# --- the client elsewhere ---
+# --- the client under asyncio and in blocking programs ---
 
 
 async def test_the_client_lives_in_an_asyncio_program(tmp_path: Path) -> None:
-    """The same client, the same answers, many callers, a change of leader, cancellation and following the log."""
+    """The client works under asyncio: concurrent calls, a leadership transfer, cancellation and ``follow``."""
 
     async def program(endpoints: list[str]) -> None:
         async with replog.connect(endpoints) as client:
@@ -415,7 +418,7 @@ async def test_the_client_lives_in_an_asyncio_program(tmp_path: Path) -> None:
 
 
 async def test_the_blocking_client_serves_any_thread(tmp_path: Path) -> None:
-    """For scripts and web frameworks: the same methods, from many threads at once."""
+    """The blocking client has the same methods as the async client, and many threads may call it at once."""
 
     def program(endpoints: list[str]) -> None:
         with blocking.connect(endpoints) as client:
@@ -453,7 +456,7 @@ async def test_the_blocking_client_serves_any_thread(tmp_path: Path) -> None:
 
 
 async def test_a_blocking_client_without_a_cluster_says_so(unused_ports: list[int]) -> None:
-    """The error is the same, and nothing is left behind."""
+    """The blocking client raises ``Unavailable``, like the async client, when no node is reachable."""
 
     def program() -> None:
         with blocking.connect([f"127.0.0.1:{unused_ports[0]}"]) as client, pytest.raises(Unavailable):
@@ -463,7 +466,7 @@ async def test_a_blocking_client_without_a_cluster_says_so(unused_ports: list[in
 
 
 def test_importing_the_client_does_not_import_the_server() -> None:
-    """A web program that only asks need not load the disk's library."""
+    """A program that uses only the client does not load ``lmdb``."""
     program = "import sys, replog, replog.blocking; replog.connect; print('lmdb' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "False"
@@ -471,7 +474,7 @@ def test_importing_the_client_does_not_import_the_server() -> None:
 
 @pytest.mark.parametrize("endpoints", [[], ["nonsense"], ["127.0.0.1:"], [":7101"]])
 async def test_wrong_endpoints_are_said_at_once(endpoints: list[str]) -> None:
-    """Before anything is tried."""
+    """``connect`` rejects malformed endpoints before it tries to connect."""
     with pytest.raises(ValueError, match=r"host:port"):
         async with replog.connect(endpoints):
             pass
@@ -488,7 +491,7 @@ class Wanderer(Ledger):
 async def test_a_working_directory_that_changes_is_no_matter(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What a node opens later is where it was: a file that is not there would look like a lost state."""
+    """A relative ``data_dir`` keeps working after ``chdir``. Otherwise missing files would look like lost state."""
     monkeypatch.chdir(tmp_path)
     config = formatted(Path(), 1, unused_ports[:1])
     async with replog.open_replica(config, Wanderer()) as replica:

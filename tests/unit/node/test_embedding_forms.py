@@ -188,7 +188,7 @@ async def test_a_stale_read_checks_its_arguments(
     single: replog.ReplicaConfig, arguments: dict[str, Any], error: type[Exception]
 ) -> None:
     async with replog.open_replica(single, Ledger()) as replica:
-        await replica.submit(b"a", timeout=DEADLINE_S)  # The handshake brings the size limit.
+        await replica.submit(b"a", timeout=DEADLINE_S)  # The client learns the size limit in the handshake.
         with pytest.raises(error):
             await replica.read(**arguments, consistency="stale")
 
@@ -373,7 +373,7 @@ def test_a_start_that_fails_raises_the_reason(run: Run, tmp_path: Path) -> None:
 
 
 def test_one_asyncio_task_may_open_a_replica_and_another_close_it(single: replog.ReplicaConfig) -> None:
-    """Startup and shutdown hooks of frameworks do that."""
+    """The startup and shutdown hooks of a framework may run in different tasks."""
 
     async def program() -> None:
         stack = AsyncExitStack()

@@ -28,7 +28,7 @@ MEMBERS = {"n1": "127.0.0.1:7101"}
 
 @pytest.fixture
 def config(tmp_path: Path) -> replog.ReplicaConfig:
-    """Of a cluster of one whose directory is formatted."""
+    """Return the configuration of a single-node cluster whose directory is formatted."""
     (port,) = free_ports(1)
     members = {"n1": f"127.0.0.1:{port}"}
     replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="test")
@@ -45,14 +45,16 @@ def config(tmp_path: Path) -> replog.ReplicaConfig:
     ],
 )
 async def test_what_is_no_state_machine(run: Any, machine: Any, said: str, config: replog.ReplicaConfig) -> None:
-    """A class would fail every command, and any other object too."""
+    """Anything but a ``StateMachine`` instance raises ``TypeError``, because it would fail every command."""
     with pytest.raises(TypeError, match=said):
         await entered(run(config, machine))
 
 
 async def test_a_replica_is_its_own_programs(config: replog.ReplicaConfig) -> None:
-    """Another thread that asked it would take a turn in the middle of one, which ends the node; and so would whoever
-    asks it after its end."""
+    """An embedded replica rejects calls from another thread, and calls after it was closed.
+
+    Such a call could start a driver turn in the middle of another turn, which stops the node.
+    """
     async with replog.open_replica(config, Ledger()) as replica:
 
         async def ask() -> None:
@@ -70,7 +72,7 @@ async def test_a_replica_is_its_own_programs(config: replog.ReplicaConfig) -> No
 
 @pytest.mark.parametrize("config", [{"data_dir": "x"}, b"replica.toml", None])
 async def test_what_is_no_config(config: Any) -> None:
-    """The message names what reads a file."""
+    """The ``TypeError`` for an invalid config points to ``load_config``."""
     with pytest.raises(TypeError, match=r"replog.load_config\(path\) reads a file"):
         await entered(replog.open_replica(config, Ledger()))
 
@@ -108,19 +110,22 @@ def test_run_replica_under_asyncio_points_to_open_replica(config: replog.Replica
     ],
 )
 def test_a_setting_that_cannot_be_meant(setting: dict[str, Any], said: str) -> None:
-    """Each of them, by its name."""
+    """``ReplicaConfig`` rejects each invalid setting with an error that names it."""
     with pytest.raises((TypeError, ValueError), match=said):
         replog.ReplicaConfig(**{"data_dir": "data", "members": MEMBERS, **setting})
 
 
 def test_text_and_numbers_are_as_good_as_paths_and_nodes() -> None:
-    """Both forms of each make the same configuration."""
+    """A ``str`` or ``Path`` directory, and node names or node ids, give equal configurations."""
     as_text = replog.ReplicaConfig(data_dir="data", members=MEMBERS)
     assert as_text == replog.ReplicaConfig(data_dir=Path("data"), members={replog.NodeId(1): MEMBERS["n1"]})
 
 
 def test_an_address_is_exactly_text() -> None:
-    """Readers of TOML and YAML give subclasses, which no encoder takes: the node could greet nobody."""
+    """An address is converted to a plain ``str``.
+
+    TOML and YAML parsers return ``str`` subclasses. The encoder rejects those, so the node could send no handshake.
+    """
     own = type("Own", (str,), {})(MEMBERS["n1"])
     (address,) = replog.ReplicaConfig(data_dir="data", members={"n1": own}).members.values()
     assert type(address) is str
@@ -131,7 +136,7 @@ def test_an_address_is_exactly_text() -> None:
               {"cluster": " "}, {"node": "one"}, {"node": None}],
 )  # fmt: skip
 def test_names_that_format_no_directory(tmp_path: Path, wrong: dict[str, Any]) -> None:
-    """Nothing is made."""
+    """``format_directory`` rejects invalid names before it creates anything."""
     with pytest.raises(replog.ConfigError, match=next(iter(wrong)) + "|is not a node id|not among the members"):
         replog.format_directory(tmp_path / "n1", **{"node": "n1", "members": ["n1"], "cluster": "test", **wrong})
     assert not (tmp_path / "n1").exists()
@@ -139,11 +144,11 @@ def test_names_that_format_no_directory(tmp_path: Path, wrong: dict[str, Any]) -
 
 @pytest.mark.parametrize("path", [None, 7, b"data", "", "a\0b", ["data"]])
 def test_what_is_no_path(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Empty text is a variable that nobody set, not the working directory."""
+    """Invalid paths raise ``TypeError``. An empty string suggests an unset variable, not the working directory."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(TypeError, match="path must be a path"):
         replog.format_directory(path, node="n1", members=["n1"], cluster="test")
-    if path is not None:  # which means a temporary one
+    if path is not None:  # for local_cluster, None means a temporary directory
         with pytest.raises(TypeError, match="data_dir must be a path"):
             trio.run(entered, replog.local_cluster(state_machine="shop_sm:Shop", data_dir=path))
     assert not list(tmp_path.iterdir())
@@ -151,7 +156,7 @@ def test_what_is_no_path(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: P
 
 @pytest.mark.parametrize("entry", [None, b"entry", 7])
 def test_what_is_no_entry(entry: Any) -> None:
-    """It is one that follow() brought, not its bytes."""
+    """``decode_entry`` accepts only a ``LogEntry`` as ``follow`` yields it, not raw bytes."""
     with pytest.raises(TypeError, match=r"entry must be a replog.LogEntry"):
         replog.decode_entry(entry)
 
@@ -162,10 +167,10 @@ def test_what_is_no_entry(entry: Any) -> None:
               {"replicas": 2.5}, {"replicas": True}, {"replicas": 2**64}, {"base_port": "7101"}, {"base_port": 65_535},
               {"base_port": 0}, {"settings": None}, {"settings": {"bind": None}}, {"settings": {"node": {"a": b"x"}}},
               {"settings": {"node": {"a": float("nan")}}}, {"settings": {"bind": "\ud800"}}],
-    ids=lambda wrong: ascii(wrong).partition(" object at ")[0],  # several workers have to agree
+    ids=lambda wrong: ascii(wrong).partition(" object at ")[0],  # parallel test workers need identical ids
 )  # fmt: skip
 async def test_a_local_cluster_that_cannot_be_meant(tmp_path: Path, wrong: dict[str, Any]) -> None:
-    """Nothing is started, and nothing written."""
+    """``local_cluster`` rejects invalid arguments before it starts a process or writes a file."""
     with pytest.raises((TypeError, ValueError), match=next(iter(wrong))):
         async with replog.local_cluster(**{"state_machine": "shop_sm:Shop", "data_dir": tmp_path / "d", **wrong}):
             pass
@@ -173,7 +178,10 @@ async def test_a_local_cluster_that_cannot_be_meant(tmp_path: Path, wrong: dict[
 
 
 def test_a_program_that_its_own_replicas_run_ends(tmp_path: Path) -> None:
-    """Each replica imports the module of the state machine; where that starts a cluster, there would be no end."""
+    """A state machine module that starts a cluster on import fails with advice.
+
+    Each replica imports that module, so the clusters would otherwise recurse without end.
+    """
     (tmp_path / "endless.py").write_text("""
 import asyncio, replog
 class Machine(replog.StateMachine):
@@ -190,7 +198,7 @@ asyncio.run(main())
 
 
 def test_a_local_cluster_in_an_asyncio_program(tmp_path: Path) -> None:
-    """It may be asked for all that it can do in a trio program."""
+    """A local cluster supports the same operations under asyncio as under trio."""
 
     async def program() -> None:
         async with replog.local_cluster(replicas=1, state_machine="shop_sm:Shop", data_dir=tmp_path) as cluster:
@@ -198,7 +206,7 @@ def test_a_local_cluster_in_an_asyncio_program(tmp_path: Path) -> None:
             await cluster.stop("n1")
             await cluster.start("n1")
         for asked in (cluster.leader, cluster.wait_until_serving, partial(cluster.start, "n1")):
-            with pytest.raises(Unavailable, match="this cluster was stopped"):  # and nobody would end another node
+            with pytest.raises(Unavailable, match="this cluster was stopped"):  # nothing would stop a node started now
                 await asked()
 
     asyncio.run(program())
@@ -206,7 +214,7 @@ def test_a_local_cluster_in_an_asyncio_program(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["n9", "1", "", None, 1, b"n1", ["n1"]])
 async def test_a_node_that_a_local_cluster_has_not(tmp_path: Path, name: Any) -> None:
-    """Each method says who there is."""
+    """Each method rejects an unknown node with an error that lists the existing nodes."""
     cluster = replog.LocalCluster(tmp_path, {replog.NodeId(1): "127.0.0.1:9"}, "shop_sm:Shop", {})
     for method in (cluster.endpoint, cluster.data_dir, cluster.log_path, cluster.exit_code, cluster.kill):
         with pytest.raises(ValueError, match="there is no such node; the nodes are n1"):
@@ -217,23 +225,23 @@ async def test_a_node_that_a_local_cluster_has_not(tmp_path: Path, name: Any) ->
 
 
 def test_a_file_may_be_named_by_text(tmp_path: Path) -> None:
-    """Of a configuration."""
+    """``load_config`` accepts the path as a ``str``."""
     (tmp_path / "replica.toml").write_text('data_dir = "data"\nmembers = {n1 = "127.0.0.1:7101"}\n')
     assert replog.load_config(str(tmp_path / "replica.toml")).data_dir == tmp_path / "data"
 
 
-# --- whose line it is ---
+# --- logging ---
 
 
 @pytest.fixture
 def lines() -> Iterator[list[structlog.types.EventDict]]:
-    """What is logged, in a program that binds nothing itself."""
+    """Capture the log events of a program that binds no context variables of its own."""
     with structlog.testing.capture_logs() as captured:
         yield captured  # type: ignore[misc]
 
 
 async def test_replicas_of_one_program_are_told_apart_in_the_log(tmp_path: Path, lines: list[dict[str, Any]]) -> None:
-    """Every line of a replica says whose it is: elections, links and the end."""
+    """Every log event of an embedded replica names its node, including election, connection and shutdown events."""
     members = dict(zip(("n1", "n2"), (f"127.0.0.1:{port}" for port in free_ports(2)), strict=True))
     for node in members:
         replog.format_directory(tmp_path / node, node=node, members=members, cluster="test")
@@ -246,7 +254,7 @@ async def test_replicas_of_one_program_are_told_apart_in_the_log(tmp_path: Path,
 
 
 async def test_a_log_that_fails_ends_no_replica(config: replog.ReplicaConfig) -> None:
-    """The program's own logging may raise at any line, as where nobody reads its standard output any more."""
+    """A replica survives a logging configuration that raises, for example on a broken pipe, and counts lost lines."""
 
     def fail(*_: object) -> Any:
         raise BrokenPipeError
@@ -266,7 +274,7 @@ async def test_a_log_that_fails_ends_no_replica(config: replog.ReplicaConfig) ->
 async def test_a_turn_that_takes_long_is_told(
     config: replog.ReplicaConfig, lines: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By the node it held up; here every turn is long enough."""
+    """A node logs a warning with its name for a slow turn. The threshold is 0 here, so every turn is slow."""
     monkeypatch.setattr("replog.node.monitoring.event_loop_stalls.LONG_S", 0.0)
     monkeypatch.setattr("replog.node.server.LONG_TURN_S", 0.0)
     async with replog.open_replica(config, Ledger()) as replica:
@@ -276,12 +284,12 @@ async def test_a_turn_that_takes_long_is_told(
 
 
 def test_long_turns_are_told_now_and_then(lines: list[dict[str, Any]]) -> None:
-    """A state machine that is always slow fills no disk with it; how many were not told is."""
+    """Slow-turn warnings are rate-limited so that they cannot fill the disk. Each reports the number suppressed."""
     turns = LongTurns(structlog.get_logger())
     for began_s in range(25):
         turns.on_turn(0.5, float(began_s), began_s)
     assert [(line["applied_through"], line["untold"]) for line in lines] == [(0, 0), (10, 9), (20, 9)]
     assert lines[0]["seconds"] == 0.5
-    turns.on_turn(12.0, 25.0, 25)  # another matter: its disk hung
+    turns.on_turn(12.0, 25.0, 25)  # a far longer turn, such as a disk stall, is logged at once
     turns.on_turn(12.0, 37.5, 26)
     assert [(line["seconds"], line["untold"]) for line in lines[3:]] == [(12.0, 4), (12.0, 0)]

@@ -44,7 +44,7 @@ DOUBLE = NodeId(3)
 
 
 def extremes(kind: msgspec.inspect.Type) -> list[Any]:
-    """Values of a field's type on the wire, an ordinary one first."""
+    """Return wire values for a field's type: an ordinary value first, then the extreme ones."""
     match kind:
         case msgspec.inspect.IntType():
             return [1, *NUMBERS]
@@ -73,7 +73,7 @@ def extremes(kind: msgspec.inspect.Type) -> list[Any]:
 
 
 def messages_of(kind: msgspec.inspect.StructType) -> Iterator[list[Any]]:
-    """One extreme field at a time, then all of them at once."""
+    """Yield messages with one extreme field at a time, then with all fields extreme."""
     values = [extremes(field.type) for field in kind.fields]
     tag = [] if kind.tag is None else [kind.tag]
     ordinary = [value[0] for value in values]
@@ -97,7 +97,7 @@ def said_by(message: type[msgspec.Struct]) -> list[list[Any]]:
 
 
 async def is_alive(member: Member) -> bool:
-    """Whether the node has taken all that was said: it answers a client that speaks after."""
+    """Return whether the node is still running after it has answered a ping from a new client."""
     link, _ = await say_hello(member, Hello(b"", 0, b""))
     link.write(encode_frame(Kind.CLIENT, [Ping(1)]))
     with trio.fail_after(DEADLINE_S):
@@ -107,7 +107,7 @@ async def is_alive(member: Member) -> bool:
 
 
 async def say_all(member: Member, hello: Hello, kind: Kind, messages: list[list[Any]]) -> int:
-    """Say each message in a frame of its own, on a new link when one has ended it; returns how many did."""
+    """Send each message in its own frame, reconnecting as needed. Return how often the node closed the connection."""
     link: Link | None = None
     ended = 0
     for message in messages:
@@ -137,7 +137,7 @@ async def goes_on(cluster: Stage) -> None:
 
 @pytest.mark.parametrize("message", kinds_of(ClientMessage), ids=lambda message: message.__name__)
 async def test_no_message_of_a_client_ends_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
-    """Its link may end; the next command of somebody else is done."""
+    """An extreme client message may close its connection, but the cluster still serves other clients."""
     async with stage(tmp_path) as cluster:
         await goes_on(cluster)
         await say_all(await cluster.leader(), Hello(b"", 0, b""), Kind.CLIENT, said_by(message))
@@ -149,7 +149,7 @@ async def test_no_message_of_a_client_ends_a_node(tmp_path: Path, message: type[
 
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)
 async def test_no_message_of_a_peer_ends_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
-    """Whatever a member's double says to the leader or to a follower, the other two go on."""
+    """The two real nodes keep serving, whatever a fake third member sends to the leader or the follower."""
     async with stage(tmp_path) as cluster:
         await goes_on(cluster)
         await cluster[DOUBLE].crash()
@@ -179,13 +179,13 @@ UNMEANT: dict[str, Message] = {
 
 @pytest.mark.parametrize("name", UNMEANT)
 def test_what_can_not_be_meant_is_refused(name: str) -> None:
-    """Before the core hears of it."""
+    """Validation rejects impossible peer messages before they reach the Paxos core."""
     with pytest.raises(FrameError):
         check_peer_messages(SENDER, [UNMEANT[name]], PROMISE)
 
 
 def test_what_may_be_meant_is_not() -> None:
-    """At the very limits."""
+    """Validation accepts messages that are exactly at the limits."""
     check_peer_messages(SENDER, [Prepare(Ballot(7 + ROUNDS_AHEAD_MAX, SENDER), Slot(1)), Learn(Slot(0), ())], PROMISE)
     for query in (Query(2**64 - 2, True, [b"a"]), Query(2**64 - 1, True, []), Query(-(2**63), True, [b"a"])):
         check_query(query)
@@ -194,7 +194,10 @@ def test_what_may_be_meant_is_not() -> None:
 
 
 def test_a_frame_describes_so_many_members() -> None:
-    """A client asks for one change at a time; a frame full of them would take the leader half a minute."""
+    """A frame may describe only a limited number of members.
+
+    A real client requests one change at a time, and a frame full of changes would occupy the leader for half a minute.
+    """
     described = (Described(NodeId(1), "a:1"),) * 2 * MEMBERS_MAX
     asked: list[ClientMessage] = [ChangeMembersRequest(1, (), described=described)] * (DESCRIBED_MAX // len(described))
     check_client_messages(asked)
@@ -203,11 +206,14 @@ def test_a_frame_describes_so_many_members() -> None:
 
 
 def test_a_round_that_a_quorum_of_the_others_has_come_to_is_believed() -> None:
-    """One mistaken ballot that a member followed took the cluster there, and this node heard nothing of it."""
+    """A node accepts a ballot far above its promise once a quorum of the other members reports that round.
+
+    One erroneous ballot may have moved the cluster to that round without this node's knowledge.
+    """
     promise, members = Ballot(7, NodeId(1)), Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
     horizon = BallotBound(cast(Replica, SimpleNamespace(promise=promise, membership=members)))
     far = 8 + ROUNDS_AHEAD_MAX
-    for _ in range(2):  # one alone is not believed, however often he says it
+    for _ in range(2):  # one member is not enough, however often it repeats the ballot
         with pytest.raises(FrameError):
             horizon.check(NodeId(2), [Heartbeat(1, Ballot(far, NodeId(2)), Slot(0))])
     horizon.check(NodeId(3), [Nack(promise, Ballot(far, NodeId(2)))])

@@ -24,7 +24,7 @@ from .stage import DEADLINE_S, Member, Stage, eventually, stage
 
 
 class Broken(Exception):
-    """Raised where a test wants it."""
+    """The exception that tests inject."""
 
 
 def broken(*_arguments: object, **_named: object) -> NoReturn:
@@ -32,7 +32,7 @@ def broken(*_arguments: object, **_named: object) -> NoReturn:
 
 
 def within(error: BaseException | None) -> list[BaseException]:
-    """What is inside the groups that nurseries make."""
+    """Return the leaf exceptions of a possibly nested exception group."""
     if isinstance(error, BaseExceptionGroup):
         return [inner for part in error.exceptions for inner in within(part)]
     return [error] if error is not None else []
@@ -55,7 +55,7 @@ TASKS: dict[str, Callable[[Member], Any]] = {
 
 @pytest.mark.parametrize("task", TASKS)
 async def test_a_task_that_raises_ends_the_node_with_its_error(tmp_path: Path, task: str) -> None:
-    """The others go on without it, and it comes back when it is started again."""
+    """An exception in any task stops the node. The others keep serving, and the node catches up after a restart."""
     options = {"log_tail_slots": 0, "idle_timeout_s": 0.1}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -86,7 +86,10 @@ async def test_a_task_that_raises_ends_the_node_with_its_error(tmp_path: Path, t
 async def test_a_node_that_waits_for_its_disk_says_so_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A follower writes on its event loop while the disk is fast: from there nobody can say that a write hangs."""
+    """A follower logs ``disk_stalled`` while a write blocks its event loop.
+
+    It writes on the event loop while the disk is fast, so the loop itself cannot report a write that hangs.
+    """
     options = {"wait_for_commit_s_max": DEADLINE_S}
     async with (
         stage(tmp_path, paxos={"disk_stall_s": 0.05}, node=options) as cluster,
@@ -104,7 +107,7 @@ async def test_a_node_that_waits_for_its_disk_says_so_meanwhile(
             write(writes)
 
         monkeypatch.setattr(follower.log, "write", hanging)
-        for _ in range(100):  # one that meets a write of the log's own thread is left to that
+        for _ in range(100):  # a write goes to the log's writer thread if that thread is already busy
             await client.submit(b"b", timeout=DEADLINE_S)
             if told:
                 return
@@ -112,7 +115,7 @@ async def test_a_node_that_waits_for_its_disk_says_so_meanwhile(
 
 
 async def test_a_peers_file_that_cannot_be_written_ends_the_node(tmp_path: Path) -> None:
-    """Who was met must not be forgotten (P9), so a node that can't remember it does not go on."""
+    """A node stops if it cannot write its file of known peers, because it must not forget a peer it has met (P9)."""
     async with stage(tmp_path, starts=False) as cluster:
         (tmp_path / "n1").mkdir()
         cluster[1].new_node()
@@ -124,7 +127,7 @@ async def test_a_peers_file_that_cannot_be_written_ends_the_node(tmp_path: Path)
 
 
 async def test_an_image_that_cannot_be_opened_ends_the_node_that_sends_it(tmp_path: Path) -> None:
-    """Sending a state is a task like any other."""
+    """An exception while opening a snapshot stops the sending node, like an exception in any other task."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
         await behind.crash()
@@ -138,7 +141,7 @@ async def test_an_image_that_cannot_be_opened_ends_the_node_that_sends_it(tmp_pa
 
 
 async def test_an_image_that_cannot_be_stored_ends_the_node_that_receives_it(tmp_path: Path) -> None:
-    """Receiving one too."""
+    """An exception while storing a snapshot chunk stops the receiving node."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
         await behind.crash()
@@ -149,7 +152,7 @@ async def test_an_image_that_cannot_be_stored_ends_the_node_that_receives_it(tmp
 
 
 async def leave_behind(cluster: Stage, client: Any) -> None:
-    """Commands until nobody who runs has the beginning of the log."""
+    """Submit commands until every running node has compacted the start of its log."""
     for number in range(60):
         await client.submit(b"%d" % number, timeout=DEADLINE_S)
     await eventually(lambda: all(member.node.replica.compacted_through > 30 for member in cluster.running))
@@ -168,12 +171,12 @@ async def store_as_chosen(cluster: Stage, member: Member, slot: int) -> None:
     await cluster.settled()
 
 
-# --- what is mended ---
+# --- recovery and repair ---
 
 
 @pytest.mark.parametrize("piece_bytes", [100, 2**20])
 async def test_a_node_below_the_floor_receives_the_state(tmp_path: Path, piece_bytes: int) -> None:
-    """In one piece or in many, while commands go on; afterwards it is like the others."""
+    """A node behind the compaction point catches up from a snapshot of one or many chunks while commands continue."""
     options = {"log_tail_slots": 2, "state_piece_bytes": piece_bytes}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
@@ -190,7 +193,7 @@ async def test_a_node_below_the_floor_receives_the_state(tmp_path: Path, piece_b
 
 
 async def test_a_transfer_that_is_cut_off_goes_on(tmp_path: Path) -> None:
-    """Its sender ends in the middle; another node, or the same one again, sends the rest or a new snapshot."""
+    """A snapshot transfer survives a crash of its sender. Some node sends the rest or a new snapshot."""
     options = {"log_tail_slots": 2, "state_piece_bytes": 50}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
@@ -210,7 +213,7 @@ async def test_a_transfer_that_is_cut_off_goes_on(tmp_path: Path) -> None:
 
 
 async def test_damage_in_what_is_chosen_is_repaired_before_it_is_applied(tmp_path: Path) -> None:
-    """A node that has to read its log again finds a damaged slot, gets it from a peer and goes on (P10)."""
+    """A node that finds a corrupt slot while replaying its log fetches the slot from a peer and continues (P10)."""
     async with stage(tmp_path, node={"flush_interval_s": 60.0, "scrub_interval_s": 60.0}) as cluster:
         async with cluster.client() as client:
             receipts = [await client.submit(b"%d" % number) for number in range(30)]
@@ -227,7 +230,7 @@ async def test_damage_in_what_is_chosen_is_repaired_before_it_is_applied(tmp_pat
 
 
 async def test_damage_is_found_and_repaired_without_being_needed(tmp_path: Path) -> None:
-    """The scrub reads what nobody asks for, while the peers still have it."""
+    """The scrub finds and repairs a corrupt slot that nothing reads, while the peers still have a copy."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         receipts = [await client.submit(b"%d" % number) for number in range(10)]
         victim = (await cluster.followers())[0]
@@ -239,7 +242,7 @@ async def test_damage_is_found_and_repaired_without_being_needed(tmp_path: Path)
 
 
 async def test_damage_in_a_promise_makes_a_node_abstain(tmp_path: Path) -> None:
-    """It can't know what it promised: it says so and does not vote, and the others go on (P9)."""
+    """A node with a corrupt promise stops voting and reports that in its status. The others keep serving (P9)."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         victim = (await cluster.followers())[0]
@@ -254,7 +257,7 @@ async def test_damage_in_a_promise_makes_a_node_abstain(tmp_path: Path) -> None:
 
 
 async def test_a_state_machine_that_differs_is_caught(tmp_path: Path) -> None:
-    """The node whose state differs from the others' stops, with the slot; the others go on."""
+    """A node whose state diverges from the majority stops and reports the slot. The others keep serving."""
     async with (
         stage(
             tmp_path,
@@ -275,7 +278,7 @@ async def test_a_state_machine_that_differs_is_caught(tmp_path: Path) -> None:
 
 
 async def test_states_that_all_differ_are_told_by_all_for_as_long_as_they_do(tmp_path: Path) -> None:
-    """Nobody can say who is right: everybody goes on, and says so in its status and its log."""
+    """If all digests differ, no majority is right. Every node keeps running and reports it in its status and log."""
     with capture_logs() as logs:
         async with (
             stage(tmp_path, machine=Signed, sessions={"digest_interval_slots": 1}) as cluster,
@@ -300,9 +303,9 @@ async def test_states_that_all_differ_are_told_by_all_for_as_long_as_they_do(tmp
 
 @pytest.mark.parametrize("error", [StorageFull, AddressSpaceFull])
 async def test_a_state_without_room_is_waited_for(tmp_path: Path, error: type[ReplogError]) -> None:
-    """The flush is tried again until there is room; what is not durable stays in memory meanwhile.
+    """A node retries a flush that lacks space, and keeps the unflushed state in memory until it succeeds.
 
-    Whether it is the disk or the process that has none is told: nobody is sent to make room where there is some.
+    The status distinguishes a full disk from exhausted address space, so that the operator fixes the right one.
     """
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -323,7 +326,7 @@ async def test_a_state_without_room_is_waited_for(tmp_path: Path, error: type[Re
 
 
 async def test_a_log_at_its_quota_is_told_from_a_full_disk(tmp_path: Path) -> None:
-    """There is room on the disk, so it is not what somebody has to look at."""
+    """The status distinguishes a log at its quota from a full disk, because the disk itself still has free space."""
     async with stage(tmp_path, count=2, starts=False) as cluster:
         with_quota, without = cluster.members
         with_quota.config = attrs.evolve(with_quota.config, log=LogLimits(bytes_max=4 * 2**20))
@@ -339,7 +342,7 @@ async def test_a_log_at_its_quota_is_told_from_a_full_disk(tmp_path: Path) -> No
 
 
 async def test_a_clean_stop_hands_over_and_flushes(tmp_path: Path) -> None:
-    """Clients wait for a message instead of a timeout, and nothing has to be replayed."""
+    """A graceful stop transfers leadership and flushes, so clients wait for no timeout and no replay is needed."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         leader = await cluster.leader()
@@ -351,7 +354,7 @@ async def test_a_clean_stop_hands_over_and_flushes(tmp_path: Path) -> None:
 
 
 async def test_everything_is_there_after_all_crash_together(tmp_path: Path) -> None:
-    """What was acknowledged is on a quorum's disks, whatever was flushed."""
+    """Acknowledged commands survive a crash of all nodes, because a quorum logged them even if no state was flushed."""
     async with stage(tmp_path, node={"flush_interval_s": 60.0}) as cluster, cluster.client() as client:
         for _ in range(3):
             await client.submit_many([b"a"] * 10, timeout=DEADLINE_S)
@@ -364,7 +367,7 @@ async def test_everything_is_there_after_all_crash_together(tmp_path: Path) -> N
 
 
 async def test_applying_waits_for_a_flush_that_is_slower(tmp_path: Path) -> None:
-    """Changed keys in memory are bounded: a flush begins without waiting for its time, and applying waits for it."""
+    """Unflushed keys are bounded: reaching the limit starts a flush early, and applying waits for that flush."""
     keys_max, commands = 8, 60
     gate = threading.Event()
     options = {"flush_interval_s": 60.0, "unflushed_keys_max": keys_max}

@@ -26,7 +26,7 @@ def numbers(*nodes: int) -> tuple[NodeId, ...]:
 
 
 async def change(cluster: Stage, voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> None:
-    """Ask whoever leads, again and again, until it is so everywhere among those."""
+    """Keep asking the current leader for this membership until all of its members have adopted it."""
 
     def is_done() -> bool:
         for member in cluster.running:
@@ -47,7 +47,7 @@ async def submit(client: Client, words: list[bytes]) -> None:
 
 
 async def test_one_node_grows_to_three(tmp_path: Path) -> None:
-    """The newcomers know where the founder is, and nobody knew of them; the log says where they are."""
+    """New nodes that know only the founder's address can join. The other members learn their addresses from the log."""
     async with stage(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 5)
         for number in (2, 3):
@@ -61,7 +61,7 @@ async def test_one_node_grows_to_three(tmp_path: Path) -> None:
 
 
 async def test_all_members_are_replaced_and_a_client_follows(tmp_path: Path) -> None:
-    """{1,2,3} -> {4,5,6} in one step (M11): the client was given the founders, all of which are gone then."""
+    """A client that was given only the founders keeps working after {1,2,3} -> {4,5,6} in one step (M11)."""
     async with stage(tmp_path, count=3, newcomers=3) as cluster, cluster.client(1, 2, 3) as client:
         await submit(client, [b"a"] * 5)
         for number in (4, 5, 6):
@@ -78,7 +78,10 @@ async def test_all_members_are_replaced_and_a_client_follows(tmp_path: Path) -> 
 
 
 async def test_a_client_learns_newcomers_from_the_node_that_it_stays_with(tmp_path: Path) -> None:
-    """{1} -> {1,2,3} beside its link, and then n1 is lost at once: it was never greeted by anybody else."""
+    """A client learns the new members of {1} -> {1,2,3} over its existing connection to n1.
+
+    It can therefore fail over when n1 crashes, although it has never connected to another node.
+    """
     async with stage(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
         for number in (2, 3):
@@ -92,7 +95,10 @@ async def test_a_client_learns_newcomers_from_the_node_that_it_stays_with(tmp_pa
 
 
 async def test_a_node_that_was_away_finds_members_it_never_heard_of(tmp_path: Path) -> None:
-    """{1,2,3} -> {3,4,5} while n3 is down, n1 and n2 gone for good: the others know where it is, and dial it (M6)."""
+    """n3 catches up after missing {1,2,3} -> {3,4,5}, with n1 and n2 gone.
+
+    The new members know its address and connect to it (M6).
+    """
     async with stage(tmp_path, count=3, newcomers=2) as cluster, cluster.client() as client:
         await submit(client, [b"a"] * 5)
         for number in (4, 5):
@@ -113,7 +119,7 @@ async def test_a_node_that_was_away_finds_members_it_never_heard_of(tmp_path: Pa
 
 
 async def test_a_member_that_moved_is_found_where_the_log_says(tmp_path: Path) -> None:
-    """Its old address is dead; a logged change says the new one to everybody."""
+    """A membership change in the log tells every node the new address of a member that moved."""
     async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client(2, 3) as client:
         await submit(client, [b"a"])
         moved = cluster[1]
@@ -128,7 +134,10 @@ async def test_a_member_that_moved_is_found_where_the_log_says(tmp_path: Path) -
 
 
 async def test_a_removed_node_ends_and_a_restarted_one_too(tmp_path: Path) -> None:
-    """M7: once the others can do without it; they say who it was, and that it may be wiped (M9)."""
+    """A removed node exits once the others no longer need it, and again after a restart (M7).
+
+    The leader's status lists the removed node and says that its data may be wiped (M9).
+    """
     async with stage(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"])
         await client.change_members(["n1", "n2"])
@@ -141,7 +150,10 @@ async def test_a_removed_node_ends_and_a_restarted_one_too(tmp_path: Path) -> No
 
 
 async def test_a_node_that_was_removed_while_it_was_down_ends(tmp_path: Path) -> None:
-    """M7: nobody dials it any more, and it knows of no change: it has to dial those that it knows itself."""
+    """A node that was removed while it was down learns of it and exits (M7).
+
+    No peer connects to it any more, so it must connect to the members that it knows.
+    """
     async with stage(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"])
         await cluster[3].crash()
@@ -151,7 +163,7 @@ async def test_a_node_that_was_removed_while_it_was_down_ends(tmp_path: Path) ->
 
 
 async def test_the_leader_says_how_far_a_newcomer_is(tmp_path: Path) -> None:
-    """While it is away it is silent; then it comes closer."""
+    """The leader reports no lag for a learner that is down, and a lag of 0 once the learner has caught up."""
     async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
         await client.change_members(["n1"], ["n2"], addresses={"n2": cluster[2].address})
@@ -172,11 +184,11 @@ async def change_address(cluster: Stage, address: str) -> None:
     await eventually(is_done, "the others know where n1 is")
 
 
-# --- what a client asks ---
+# --- membership changes through the client ---
 
 
 async def added(client: Client, cluster: Stage, *newcomers: int) -> None:
-    """They are started, learners, and have caught up."""
+    """Start the new nodes and add them as learners."""
     before = await client.members()
     for number in newcomers:
         await cluster[number].start()
@@ -189,7 +201,7 @@ async def added(client: Client, cluster: Stage, *newcomers: int) -> None:
 
 
 async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
-    """One to three to five; what it is told afterwards is what the log says."""
+    """A client grows the cluster from one voter to three and then five. Each result describes the new membership."""
     async with stage(tmp_path, count=1, newcomers=4) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
         await added(client, cluster, 2, 3)
@@ -204,7 +216,7 @@ async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
 
 
 async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:
-    """n3's disk is lost: n4 takes its place, and at no moment are there two or four voters."""
+    """n4 replaces the lost n3 in one change, so there are never two or four voters."""
     async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"] * 3)
         await cluster[3].crash()
@@ -215,7 +227,10 @@ async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:
 
 
 async def test_a_change_is_refused_with_its_code_and_its_next_step(tmp_path: Path) -> None:
-    """M10: nothing is done, and the error says so; what is so already is a success."""
+    """An invalid change is refused with a code and advice, and changes nothing (M10).
+
+    Requesting the current membership succeeds.
+    """
     async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client() as client:
         voters = ["n1", "n2", "n3"]
         calls: list[tuple[str, dict[str, Any]]] = [
@@ -246,7 +261,7 @@ async def test_a_change_is_refused_with_its_code_and_its_next_step(tmp_path: Pat
 
 
 async def test_two_operators_at_once(tmp_path: Path) -> None:
-    """Each names the version that it has seen: the log's order decides, and the other hears that nothing was done."""
+    """Of two concurrent changes with the same ``if_version``, the log order picks one, and the other is refused."""
     async with stage(tmp_path, count=3) as cluster, cluster.client() as one, cluster.client() as other:
         outcomes: list[str] = []
 
@@ -266,7 +281,7 @@ async def test_two_operators_at_once(tmp_path: Path) -> None:
 
 
 async def test_two_directories_that_join_at_one_address(tmp_path: Path) -> None:
-    """Both ask for the same name: the one whose incarnation the log does not say hears that it lost."""
+    """When two directories claim the same node id, the one whose incarnation is not in the log is refused."""
     async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client() as client:
         asked = partial(client.change_members, ["n1"], ["n2"], addresses={"n2": cluster[2].address}, if_version=1)
         assert (await asked(incarnations={"n2": "aa"})).incarnations["n2"] == "aa"
@@ -278,7 +293,10 @@ async def test_two_directories_that_join_at_one_address(tmp_path: Path) -> None:
 async def test_a_change_that_is_told_as_lost_and_was_made_strands_no_directory(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As after a request that was heard twice, with another change behind it: the directory keeps its new name."""
+    """A joining directory keeps its new node id if the change was committed but reported as refused.
+
+    That can happen when a request is delivered twice and another change follows it.
+    """
     directory, address = tmp_path / "new", f"127.0.0.1:{unused_ports[0]}"
 
     async def told_as_lost(*asked: Any, **options: Any) -> Members:
@@ -307,7 +325,7 @@ async def test_a_removed_node_is_told_which_option_it_needs_to_rejoin(tmp_path: 
 
 
 async def test_a_follower_of_the_log_sees_the_change(tmp_path: Path) -> None:
-    """The entry says who votes and where they are."""
+    """``follow`` yields a membership entry with the voters, the learners and their addresses."""
     async with stage(tmp_path, count=3) as cluster, cluster.client() as client:
         await client.change_members(["n1", "n2"], ["n3"])
         with trio.fail_after(DEADLINE_S):

@@ -19,7 +19,7 @@ from .stage import DEADLINE_S, stage
 async def test_join_finishes_when_the_leader_is_cut_off_while_it_proposes(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No peer hears the first proposer again. Its clients stay connected to it."""
+    """The first proposer's messages no longer reach any peer, but its clients stay connected to it."""
     muted: list[PeerSender] = []
     change, send = PeerHandler.change, PeerSender.send
 

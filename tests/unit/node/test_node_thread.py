@@ -54,9 +54,12 @@ async def test_run_replica_never_applies_in_the_programs_thread(
 
 
 async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path, unused_ports: list[int]) -> None:
-    """Offline, embedded and under ``replog serve``. From Python 3.12 on, the depth in C depends on the thread."""
+    """The recursion depth is the same offline, embedded and under ``replog serve``.
+
+    From Python 3.12 on, the depth available to C code depends on the thread.
+    """
     offline = Run(Probe().apply)
-    offline.applier = Applier(Probe(), offline.store)  # without the frame of the helper's own machine
+    offline.applier = Applier(Probe(), offline.store)  # avoids the stack frame that Run's wrapper machine adds
     machine = f"{__name__}:Probe"
     async with (
         replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Probe()) as replica,
@@ -70,7 +73,7 @@ async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path
 
 
 async def test_a_replica_logs_with_the_programs_bound_variables(tmp_path: Path, unused_ports: list[int]) -> None:
-    """Both from a turn and from one of its tasks."""
+    """The program's context variables appear on log events from both a driver turn and a node task."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with (
         structlog.contextvars.bound_contextvars(service="shop"),

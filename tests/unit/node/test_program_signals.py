@@ -45,12 +45,12 @@ trio.run(main)
 
 
 def answers(ended: subprocess.CompletedProcess[str]) -> list[str]:
-    """Without what the replica logs."""
+    """Return the replies that the program printed, without the replica's log lines."""
     return [line for line in ended.stdout.splitlines() if line.isdecimal()]
 
 
 def test_a_handler_that_ends_the_program_fails_no_command(tmp_path: Path, unused_ports: list[int]) -> None:
-    """In the middle of one: it is done when the replica comes back, as it is on the others."""
+    """A signal handler that exits during a command does not fail it. The command is applied after the restart."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     words = [sys.executable, "-c", PROGRAM, str(config.data_dir), *config.members.values()]
     struck = subprocess.run([*words, "struck"], capture_output=True, text=True, timeout=DEADLINE_S)
@@ -60,7 +60,7 @@ def test_a_handler_that_ends_the_program_fails_no_command(tmp_path: Path, unused
 
 
 def test_a_write_that_a_handler_interrupts_is_no_fault_of_the_disk(tmp_path: Path) -> None:
-    """The store writes no more all the same."""
+    """The store reports an interruption, not a disk error, but it still refuses further writes."""
     failure = Failure()
     with pytest.raises(SystemExit):
         raise failure.of(tmp_path, SystemExit(signal.SIGTERM))

@@ -11,7 +11,7 @@ from .stage import MemoryState, eventually, stage
 
 @pytest.mark.parametrize("tail_slots", [2, 1000])
 async def test_a_node_whose_state_was_removed_fills_it_again(tmp_path: Path, tail_slots: int) -> None:
-    """From its own log where that begins at slot 1, and otherwise from the state of another node."""
+    """The node replays its own log if that starts at slot 1, and otherwise installs a snapshot from a peer."""
     async with stage(tmp_path, node={"log_tail_slots": tail_slots}) as cluster, cluster.client() as client:
         for number in range(30):
             await client.submit(b"line %d" % number)

@@ -109,7 +109,7 @@ def test_a_child_that_unwinds_the_replica_writes_nothing(place: tuple[str, int])
 
 
 def test_a_child_is_told_whose_replica_it_is(place: tuple[str, int]) -> None:
-    """What it asks of it fails at once, and says why."""
+    """Calls on the replica in a forked child fail immediately, with an error that mentions the fork."""
     in_child = """for ask in (lambda: replica.submit(b"a"), lambda: replica.query(b"a", consistency="stale")):
                 try:
                     await ask()
@@ -123,8 +123,8 @@ def test_a_child_is_told_whose_replica_it_is(place: tuple[str, int]) -> None:
 
 @pytest.mark.parametrize("end", ["orderly", "killed"])
 def test_a_child_that_stays_holds_neither_lock_nor_port(place: tuple[str, int], end: str) -> None:
-    """While it lives another process opens the directory and listens where the replica did."""
-    stays = "print('here', os.getpid(), flush=True); signal.pause()"  # by then it has let go
+    """While a forked child is still alive, another process can open the directory and listen on the same port."""
+    stays = "print('here', os.getpid(), flush=True); signal.pause()"  # prints after it released both
     with program(place, child=stays, in_parent="pass") as parent:
         assert parent.stdout is not None
         lines = iter(parent.stdout)
@@ -147,7 +147,7 @@ def test_a_child_that_stays_holds_neither_lock_nor_port(place: tuple[str, int], 
 
 
 def test_who_really_holds_the_lock_is_named(tmp_path: Path) -> None:
-    """A process that inherited it outlives the one that took it: both are told, and which of them is gone."""
+    """If a process inherited the lock from one that has exited, the error names both and says which one exited."""
     code = (
         "import subprocess, sys; from pathlib import Path; from replog.storage.datadir.layout import DirectoryLock\n"
         "lock = DirectoryLock(Path(sys.argv[1]))\n"
@@ -164,7 +164,7 @@ def test_who_really_holds_the_lock_is_named(tmp_path: Path) -> None:
 
 
 class Forking(StateMachine):
-    """Forks a child off in the middle of ``apply`` or ``query``, and forgets to end it."""
+    """A state machine that forks in ``apply`` and ``query``. The child unwinds instead of calling ``os._exit``."""
 
     def apply(self, state: State, command: Command) -> bytes:
         return b"%d" % self._fork()
@@ -176,7 +176,7 @@ class Forking(StateMachine):
         pid = os.fork()
         if not pid:
             raise SystemExit(0)
-        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])  # as long as the child lives
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])  # blocks until the child exits
 
 
 FORKING = """
@@ -198,7 +198,10 @@ print("left", flush=True)
 
 
 def test_a_child_that_comes_back_out_of_a_command_ends(place: tuple[str, int]) -> None:
-    """It would run the replica's loop for ever otherwise, after its parent too; the parent goes on."""
+    """A forked child that returns from ``apply`` or ``query`` is terminated, and the parent keeps running.
+
+    Otherwise the child would run the replica's loop forever, even after its parent has exited.
+    """
     done = subprocess.run(
         [sys.executable, "-c", FORKING, *map(str, place)], capture_output=True, text=True, timeout=2 * DEADLINE_S
     )
@@ -208,7 +211,7 @@ def test_a_child_that_comes_back_out_of_a_command_ends(place: tuple[str, int]) -
 
 
 def test_a_child_that_stays_in_the_loop_does_not_spin(place: tuple[str, int]) -> None:
-    """The node's tasks rest there, though the alarm they were given in the parent still rings."""
+    """The node's tasks stay idle in a forked child, although the timer inherited from the parent still fires."""
     in_child = """class Steps(trio.abc.Instrument):
                 count = 0
                 def before_task_step(self, task):

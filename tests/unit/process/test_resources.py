@@ -47,27 +47,27 @@ LACKS = [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EINTR, er
 
 @pytest.mark.parametrize("code", LACKS)
 def test_a_lack_is_known_whoever_says_it(code: int) -> None:
-    """The system with a number, LMDB in the system's words."""
+    """Resource exhaustion is recognized both from an ``OSError``'s errno and from the text of an LMDB error."""
     assert exhaustion_errno(OSError(code, os.strerror(code))) == code
     assert exhaustion_errno(lmdb.Error(f"/data/log: {os.strerror(code)}")) == code
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "x"), OSError(errno.ENOSPC, "x"), lmdb.CorruptedError("x"), None])
 def test_a_failed_disk_is_no_lack(error: BaseException | None) -> None:
-    """Nor is a full one."""
+    """An I/O error, a full disk and LMDB corruption do not count as resource exhaustion."""
     assert exhaustion_errno(error) == 0
     assert error is None or lacking("x", error) is None
 
 
 def test_no_thread_and_no_memory_are_lacks() -> None:
-    """As the interpreter says them."""
+    """The interpreter's errors for a failed thread start and for lack of memory count as resource exhaustion."""
     assert exhaustion_errno(RuntimeError("can't start new thread")) == errno.EAGAIN
     assert exhaustion_errno(MemoryError()) == errno.ENOMEM
     assert exhaustion_errno(RuntimeError("something else")) == 0
 
 
 def broken_open(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
-    """Nothing can be opened any more."""
+    """Make every attempt to open a file or an LMDB environment fail with ``code``."""
 
     def refuse(*_arguments: Any, **_named: Any) -> Any:
         raise OSError(code, os.strerror(code))
@@ -81,8 +81,11 @@ def broken_open(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
 
 
 def said(error: ReplogError) -> str:
-    """It is a lack, it says so, and advises to touch nothing that is stored; nor to start a node, since a command may
-    have been what lacked it."""
+    """Check that ``error`` reports resource exhaustion with the right advice, and return its text.
+
+    The text must not advise touching the stored data. It must not advise starting a node either, because the error may
+    come from a CLI command.
+    """
     assert isinstance(error, Lacking)
     assert error.exit_code == 3
     text = str(error)
@@ -97,7 +100,7 @@ def said(error: ReplogError) -> str:
 def test_a_node_that_can_not_open_its_files_says_what_it_lacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    """Directory, log, state and the memory of peers; as soon as the lack has passed all of it opens."""
+    """Opening the directory, log or state raises ``Lacking`` while a resource is exhausted, and succeeds afterwards."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     LmdbStateStore.open(path / "state").close()
@@ -107,7 +110,7 @@ def test_a_node_that_can_not_open_its_files_says_what_it_lacks(
         directory.open_log,
         lambda: LmdbStateStore.open(path / "state"),
         lambda: format_directory(tmp_path / "other", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP),
-    )[: 3 if code == errno.EACCES else 4]:  # where nobody may make a folder is a wrong place for a new one
+    )[: 3 if code == errno.EACCES else 4]:  # for a new directory, EACCES means a wrong path, not exhaustion
         with monkeypatch.context() as broken:
             broken_open(broken, code)
             with pytest.raises(ReplogError) as raised:
@@ -122,7 +125,7 @@ def test_a_node_that_can_not_open_its_files_says_what_it_lacks(
 def test_a_file_system_that_is_mounted_for_reading_only_is_a_lack(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str
 ) -> None:
-    """To be mounted otherwise; nothing is to be removed, whichever part of a directory lies on it."""
+    """A read-only file system under any part of the directory gives advice to remount it, not to remove data."""
     format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     LmdbStateStore.open(tmp_path / "data/state").close()
     real = os.open
@@ -144,7 +147,7 @@ def test_a_file_system_that_is_mounted_for_reading_only_is_a_lack(
 
 
 def test_a_peer_that_can_not_be_remembered_is_let_in_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not now, since whom this node has met must not be forgotten; and the node goes on."""
+    """A node refuses a new peer for as long as it cannot store it, because it must not forget a peer it has met."""
     peers = KnownPeers(tmp_path)
     with monkeypatch.context() as broken:
         broken_open(broken, errno.EMFILE)
@@ -154,7 +157,7 @@ def test_a_peer_that_can_not_be_remembered_is_let_in_later(tmp_path: Path, monke
 
 
 def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) -> None:
-    """Whatever it is that makes no file: it ends so that it is started again, and starts when there is room."""
+    """A first start that cannot write its files reports a retryable error, and succeeds once there is space."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     peers = KnownPeers(path)
@@ -173,7 +176,7 @@ def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) ->
 
 
 def test_a_start_without_room_for_the_table_of_readers_is_none_of_a_damaged_disk(tmp_path: Path) -> None:
-    """It is made anew beside what was put in place; nobody is told to remove that for want of a few blocks."""
+    """A lack of space to recreate LMDB's lock file raises ``Lacking``, with no advice to remove the store."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     LmdbStateStore.open(path / "state").close()
@@ -194,7 +197,7 @@ def test_a_start_without_room_for_the_table_of_readers_is_none_of_a_damaged_disk
 
 
 def test_the_scrub_of_the_state_needs_no_descriptor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It runs each second, and a crowd may have taken them all."""
+    """The scrub opens no file, because it runs every second and clients may have used up all file descriptors."""
     store = LmdbStateStore.open(tmp_path / "state")
     with monkeypatch.context() as broken:
         broken_open(broken, errno.EMFILE)
@@ -204,7 +207,7 @@ def test_the_scrub_of_the_state_needs_no_descriptor(tmp_path: Path, monkeypatch:
 
 @contextmanager
 def address_space(left_bytes: int) -> Iterator[None]:
-    """This process may map so much more, and nothing beyond it."""
+    """Limit this process to ``left_bytes`` of additional address space during the block."""
     soft, hard = resource.getrlimit(resource.RLIMIT_AS)
     mapped_bytes = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (mapped_bytes + left_bytes, hard))
@@ -215,7 +218,10 @@ def address_space(left_bytes: int) -> Iterator[None]:
 
 
 def test_a_map_that_can_not_grow_stays(tmp_path: Path) -> None:
-    """LMDB gives up the old one first: whoever read it afterwards took the state for damaged, or was killed."""
+    """A map that cannot grow stays usable.
+
+    LMDB unmaps the old region first, so after a failed resize a reader would report corruption or crash.
+    """
     path = tmp_path / "log"
     path.mkdir()
     create_log(path, Identity(bytes(16), NodeId(1), bytes(16), MEMBERSHIP))
@@ -231,7 +237,7 @@ def test_a_map_that_can_not_grow_stays(tmp_path: Path) -> None:
 
 
 def test_what_was_written_opens_where_address_space_is_short(tmp_path: Path) -> None:
-    """A node that ran with a limit also starts with it, and a command that looks at its directory needs no more."""
+    """Existing stores open under a tight address-space limit, both for a node and for a read-only command."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     store = LmdbStateStore.open(path / "state")
@@ -249,7 +255,7 @@ def test_what_was_written_opens_where_address_space_is_short(tmp_path: Path) -> 
 
 
 def test_a_state_is_sent_where_address_space_is_short(tmp_path: Path) -> None:
-    """The map is made larger for a snapshot as far as there is room."""
+    """Opening a snapshot enlarges the map only as far as the address space allows."""
     store = LmdbStateStore.open(tmp_path / "state", map_step_bytes=2**20)
     with address_space(2**28):
         snapshot = store.open_snapshot()
@@ -260,7 +266,7 @@ def test_a_state_is_sent_where_address_space_is_short(tmp_path: Path) -> None:
 
 
 def test_a_flush_waits_for_address_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As for a disk, which is not at fault: nothing was written, reads go on, and it is tried again."""
+    """A flush that lacks address space is treated like a full disk: reads continue, and a retry succeeds."""
     store = LmdbStateStore.open(tmp_path / "state", map_step_bytes=2**20)
     store.write({b"%d" % number: bytes(2**20) for number in range(4)})
     store.begin_flush(Slot(1))
@@ -280,27 +286,30 @@ def lacking_memory() -> None:
 
 
 def test_a_lack_in_a_write_stays_a_lack(tmp_path: Path) -> None:
-    """Also where it was told as one before it came to the store; and an environment that closed itself is no damage."""
+    """A ``Lacking`` error in a write stays ``Lacking``. An LMDB environment that closed itself is not corruption."""
     assert isinstance(Failure().of(tmp_path, Lacking("no room")), Lacking)
     assert exhaustion_errno(lmdb.Error("Attempt to operate on closed/deleted/dropped object.")) == errno.ENOMEM
 
 
 def test_the_size_of_the_stores_counts_for_the_limit_of_address_space() -> None:
-    """What is enough for a small state is little for a large one."""
+    """The address space that a node needs grows with the size of its stores."""
     with address_space(2 * ADDRESS_SPACE_MIN):
         assert "address space" not in "".join(small_limits())
         assert "address space" in "".join(small_limits(2 * ADDRESS_SPACE_MIN))
 
 
 def test_a_process_that_can_not_run_every_command_says_so() -> None:
-    """Before a command shows it; what sets the limit is not asked."""
+    """``small_limits`` warns in advance if a command could run out of memory, whichever limit is the cause."""
     assert "that a command may take" not in "".join(small_limits())
     with address_space(COMMAND_MEMORY_BYTES // 2):
         assert "that a command may take" in "".join(small_limits())
 
 
 def test_a_small_cgroup_limit_is_reported_but_explains_no_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a command that asks for an absurd amount would stop every node in a small container."""
+    """A small cgroup limit is reported, but ``has_memory`` ignores it.
+
+    Otherwise a command that asks for an absurd amount would stop every node in a small container.
+    """
     monkeypatch.setattr(resource_limits, "_last_memory_probe", None)
     monkeypatch.setattr(resource_limits, "memory_limit_bytes", lambda: 2**29)
     assert "cgroup memory limit (536,870,912 bytes)" in "".join(small_limits())
@@ -340,7 +349,7 @@ async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatc
 
 
 def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever reads shortly gives the place back; if nobody does, that is a lack, and no failed disk."""
+    """A reader waits for a free LMDB reader slot. If none becomes free, it raises ``Lacking``, not a disk error."""
     monkeypatch.setattr(environment, "READERS_MAX", 4)
     monkeypatch.setattr(environment, "_FULL_PAUSE_S", 0.0)
     path = tmp_path / "log"
@@ -358,7 +367,10 @@ def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pyte
 
 
 def test_a_process_of_the_same_id_in_another_container_is_no_damage(tmp_path: Path) -> None:
-    """LMDB marks whoever reads with a lock at the place of its process id, and each container counts from 1."""
+    """A reader with the same PID in another container causes ``Lacking``, not a corruption error.
+
+    LMDB marks each reader with a file lock at the offset of its PID, and each container numbers its PIDs from 1.
+    """
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
     LmdbStateStore.open(path / "state").close()
@@ -384,7 +396,7 @@ def test_a_process_of_the_same_id_in_another_container_is_no_damage(tmp_path: Pa
 
 
 def test_a_thousand_look_at_a_time(tmp_path: Path) -> None:
-    """Beside the owner, who needs a few places of the table himself."""
+    """LMDB's reader table has room for a thousand concurrent readers plus the few that the node needs."""
     assert environment.READERS_MAX >= 1024
     path = tmp_path / "log"
     path.mkdir()

@@ -17,7 +17,7 @@ from tests.unit.apply.running import Machine
 
 
 class Careless(Machine):
-    """Sets what is everybody's, to what is of no use to anybody else."""
+    """A state machine whose query changes the interpreter's recursion limit and decimal precision."""
 
     def __init__(self) -> None:
         super().__init__(lambda state, command: b"")
@@ -37,7 +37,7 @@ class Careless(Machine):
 
 @pytest.mark.parametrize(("request_", "answer"), [(b"", b"done"), (b"fail", b"ValueError: as asked")])
 def test_a_query_leaves_nothing_behind(request_: bytes, answer: bytes) -> None:
-    """With hardly any stack left the event loop would end, and with it the node."""
+    """The node restores the recursion limit after a query, because a tiny limit would crash the event loop."""
     applier = Applier(Careless(), MemoryStateStore())
     before = sys.getrecursionlimit(), decimal.getcontext().prec
     try:

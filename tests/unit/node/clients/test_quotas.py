@@ -27,7 +27,10 @@ from tests.unit.node.drivers import DrivenNode, Drivers, NearLink
 
 @pytest.mark.parametrize("count", [1, 2, 5])
 def test_nobody_keeps_more_than_is_free(count: int) -> None:
-    """One may have half of all, two a third each; there is room for who comes later, and all of it is let go."""
+    """One client may use half of the quota, and two may use a third each.
+
+    That leaves room for a new client. Releasing all bytes leaves no entry behind.
+    """
     kept = MemoryQuota(1_200, 1_200)
     for client in itertools.cycle(range(count)):
         if kept.is_over_quota(client):
@@ -41,7 +44,7 @@ def test_nobody_keeps_more_than_is_free(count: int) -> None:
 
 
 def test_who_has_nothing_here_is_let_in() -> None:
-    """Even where one frame was more than there was room for."""
+    """A client with nothing queued is admitted, even if another client's frame exceeded the whole quota."""
     kept = MemoryQuota(1_000, 10)
     kept.add("flood", 5_000)
     assert kept.is_over_quota("flood")
@@ -51,15 +54,15 @@ def test_who_has_nothing_here_is_let_in() -> None:
 
 
 def test_a_small_submission_counts_as_one_of_so_many() -> None:
-    """Else memory would be full of what surrounds it."""
+    """A submission has a minimum weight, because the overhead of many tiny submissions would fill the memory."""
     assert [MemoryQuota(1_000, 10).weight(size) for size in (0, 100, 101)] == [100, 100, 101]
 
 
-# --- turns ---
+# --- fair queueing ---
 
 
 def test_everybody_takes_as_much_as_the_others() -> None:
-    """Whether it comes in large pieces or small ones, and however much one has brought."""
+    """Each tenant is served about the same total cost, regardless of the size and number of its items."""
     turns: FairQueue[tuple[str, int]] = FairQueue()
     for who, cost, count in (("large", 10 * TURN_COST, 1_000), ("small", 100, 100_000), ("middle", 5_000, 10_000)):
         for _ in range(count):
@@ -72,7 +75,10 @@ def test_everybody_takes_as_much_as_the_others() -> None:
 
 
 def test_who_comes_and_owes_nothing_is_next() -> None:
-    """Behind no queue; and nobody who takes much is next for having gone and come again."""
+    """A new tenant is served next.
+
+    A tenant that overspent does not regain priority by emptying its queue and adding another item.
+    """
     turns: FairQueue[str] = FairQueue()
     for _ in range(100):
         turns.put("flood", "flood", TURN_COST)
@@ -88,7 +94,7 @@ def test_who_comes_and_owes_nothing_is_next() -> None:
 
 
 def test_who_brings_little_beside_much_is_seen() -> None:
-    """Not where all bring the same, and not the one who is alone."""
+    """The queue reports a flood only if one tenant has queued far more than another waiting tenant."""
     turns: FairQueue[str] = FairQueue()
     assert not turns.is_flooded
     for _ in range(100):
@@ -104,7 +110,10 @@ def test_who_brings_little_beside_much_is_seen() -> None:
 
 
 def test_what_is_put_back_is_the_first_of_its_own_and_behind_the_others() -> None:
-    """And counts once, however often the others' turn comes in between."""
+    """A requeued item stays first in its tenant's queue, but other tenants are served before it.
+
+    The item is counted once, however often it is requeued.
+    """
     turns: FairQueue[str] = FairQueue()
     for who in ("one", "other"):
         for number in range(3):
@@ -124,7 +133,7 @@ def test_what_is_put_back_is_the_first_of_its_own_and_behind_the_others() -> Non
 
 
 def test_a_tenant_has_its_rate_and_a_seconds_worth_at_once() -> None:
-    """In commands and in bytes, whichever is used up first; another tenant has his own."""
+    """The command limit and the byte limit both apply, and each tenant has its own allowance."""
     rates = Rates(1_000, 50_000)
     now_s, taken = 10.0, 0
     while now_s < 20.0:
@@ -140,7 +149,7 @@ def test_a_tenant_has_its_rate_and_a_seconds_worth_at_once() -> None:
 
 
 def test_tenants_that_owe_nothing_are_forgotten() -> None:
-    """A million names take no memory."""
+    """The table of rate limits stays bounded, however many tenant names it has seen."""
     rates = Rates(1_000, 0)
     for number in range(20_000):
         rates.take(number, 1, 0, float(number))
@@ -173,12 +182,15 @@ class Writer:
 
     @property
     def slots(self) -> list[int]:
-        """Where its commands stand in the log."""
+        """The slots in which this client's commands were committed."""
         return [told.slot for told in self.link.heard if isinstance(told, Replies)]
 
 
 def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
-    """Ten thousand submissions wait when it comes, and it is in one of the next slots; all of them are done."""
+    """A command that arrives behind a flood of 10,000 commands is committed within the next few slots.
+
+    All commands of the flood are applied too.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     flood, other = Writer(cluster, leader, "client/flood"), Writer(cluster, leader, "client/shop")
@@ -197,7 +209,7 @@ def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
 
 
 def test_one_read_is_not_behind_a_flood_of_another_client() -> None:
-    """Reads have turns, too."""
+    """Reads are also queued fairly between clients."""
     cluster = Drivers()
     leader = cluster.leader()
     flood, other = leader.meet("client/flood"), leader.meet("client/shop")
@@ -213,7 +225,7 @@ def test_one_read_is_not_behind_a_flood_of_another_client() -> None:
 
 
 def test_a_read_without_requests_takes_a_turn_as_others_do() -> None:
-    """Of two who ask as often, neither is done long before the other."""
+    """Empty reads have a cost, so they are interleaved with another client's ordinary reads."""
     cluster = Drivers()
     leader = cluster.leader()
     order: list[str] = []
@@ -227,7 +239,7 @@ def test_a_read_without_requests_takes_a_turn_as_others_do() -> None:
 
 
 def test_a_read_without_requests_counts_as_one() -> None:
-    """The rate is for whatever is answered."""
+    """An empty read counts against the tenant's rate limit, because the node still has to answer it."""
     cluster = Drivers(tenant_commands_per_s_max=100)
     leader = cluster.leader()
     greedy = leader.meet("client/greedy")
@@ -237,7 +249,10 @@ def test_a_read_without_requests_counts_as_one() -> None:
 
 
 def test_many_links_of_one_name_have_one_turn() -> None:
-    """Nobody waits for a piece of each, whether they may ask what they ask or not."""
+    """All connections of one client identity share one fair queue.
+
+    Another client does not wait for each of those connections, even if their requests are denied.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     flood = [leader.meet("client/nobody", frozenset()) for _ in range(50)]
@@ -260,7 +275,10 @@ def test_many_links_of_one_name_have_one_turn() -> None:
     ids=str,
 )
 def test_whatever_waits_takes_room(message: ClientMessage) -> None:
-    """Of its sender, over all his links; who has no role is heard no longer than others."""
+    """Every queued message is charged to its sender's quota, across all of the sender's connections.
+
+    Backpressure also applies to a client that has no role.
+    """
     cluster = Drivers(inbox_submissions_max=1_000)
     leader = cluster.leader()
     one, same, other = (leader.meet(name, frozenset()) for name in ("client/nobody", "client/nobody", "client/shop"))
@@ -275,18 +293,21 @@ def test_whatever_waits_takes_room(message: ClientMessage) -> None:
 
 
 def test_reads_of_nothing_take_room_until_they_are_answered() -> None:
-    """They are taken in faster than they are answered."""
+    """Empty reads are charged until they are answered, because a node receives them faster than it answers them."""
     cluster = Drivers(inbox_submissions_max=1_000)
     leader = cluster.leader()
     for node in cluster.nodes:
-        node.is_alone = True  # nothing is confirmed
+        node.is_alone = True  # the leader cannot confirm its leadership
     leader.ask(*[Query(0, False, [])] * 501)
     leader.turn()
     assert leader.driver.dispatcher.held_up_s(leader.link.number, cluster.clock.now_s)
 
 
 def test_what_is_above_its_rate_is_refused_as_overload() -> None:
-    """Which clients know: they wait and ask again. A client of another name notices nothing."""
+    """A request above the rate limit gets the code ``overloaded``, on which clients back off and retry.
+
+    A client with another identity is unaffected.
+    """
     cluster = Drivers(tenant_commands_per_s_max=100)
     leader = cluster.leader()
     greedy, other = Writer(cluster, leader, "client/greedy"), Writer(cluster, leader, "client/shop")

@@ -17,7 +17,7 @@ COUNT = 1_000
 
 
 class Link:
-    """Takes what it is told to have taken."""
+    """A fake connection whose count of unsent bytes the test controls."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -25,7 +25,7 @@ class Link:
 
 
 class Hall:
-    """Speaks to links, and counts how often it was asked for one."""
+    """A fake of the node's client connections that records replies and counts the calls of ``is_here``."""
 
     def __init__(self) -> None:
         self.looked = 0
@@ -41,7 +41,7 @@ class Hall:
         self._said.append((link, weight_bytes))
 
     def send(self) -> None:
-        """At the end of a turn."""
+        """Add the replies to their connections' unsent bytes, as happens at the end of a driver iteration."""
         for link, weight_bytes in self._said:
             link.unsent_bytes += weight_bytes
         self._said.clear()
@@ -73,14 +73,14 @@ def asked_by(reads: ClientReads, link: Link, count: int) -> None:
 
 
 def answer(reads: ClientReads, hall: Hall) -> bool:
-    """In one turn; each answer is a quarter of what may wait on a link."""
+    """Answer reads for one driver iteration. Each answer takes a quarter of a connection's limit of unsent bytes."""
     is_more = reads.answer(lambda _: (bytes(ANSWERS_BYTES_MAX // 4), False), lambda: False)
     hall.send()
     return is_more
 
 
 def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
-    """Each turn looked at all of them, and everybody's commands waited for that."""
+    """Scanning all reads of a blocked connection in each driver iteration would delay every client's commands."""
     hall, kept = Hall(), MemoryQuota(2**26, 65_536)
     reads = new_reads(hall, kept)
     slow, other = Link(1), Link(2)
@@ -106,7 +106,7 @@ def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
 
 
 def test_what_a_link_has_not_taken_goes_with_it() -> None:
-    """Its share is free again at once."""
+    """Closing a connection immediately releases the quota of its unanswered reads."""
     hall, kept = Hall(), MemoryQuota(2**26, 65_536)
     reads = new_reads(hall, kept)
     slow = Link(1)

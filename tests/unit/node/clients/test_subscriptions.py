@@ -24,7 +24,7 @@ class Link:
 
 
 class Position:
-    """Counts how often somebody asks for it."""
+    """A fake node position that counts the reads of ``applied_through``."""
 
     def __init__(self) -> None:
         self.through = Slot(10)
@@ -65,7 +65,7 @@ def read_log(first: Slot, last: Slot, _slots_max: int, _bytes_max: int) -> list[
 
 
 def test_nobody_is_looked_at_who_has_everything() -> None:
-    """Each turn looked at every follower: thousands of them slowed all commands."""
+    """Checking thousands of idle subscribers in each driver iteration would slow down all commands."""
     position, speaker = Position(), Speaker()
     followers = new_subscriptions(position, speaker)
     links = [Link(number) for number in range(100)]
@@ -98,7 +98,7 @@ def test_nobody_is_looked_at_who_has_everything() -> None:
 
 
 def test_who_follows_hears_how_the_log_began_as_soon_as_it_is_known() -> None:
-    """Also who waits for a slot that a log begun anew has not come to, and once."""
+    """A subscriber is sent the log's genesis once, even if it waits for a slot that the log has not reached."""
     position, speaker = Position(), Speaker()
     followers = new_subscriptions(position, speaker)
     followers.follow(Caller(cast("ClientLink", Link(1)), "", frozenset()), Follow(100, 10), 100)
@@ -113,8 +113,11 @@ def test_who_follows_hears_how_the_log_began_as_soon_as_it_is_known() -> None:
 
 @pytest.mark.parametrize(("wanted", "is_replaced"), [(7, False), (8, False), (9, True), (1_007, True), (1_008, False)])
 def test_what_a_restored_cluster_never_had_is_not_called_compacted(wanted: int, is_replaced: bool) -> None:
-    """The state has all through slot 7, and nothing of what the life before did later: "read the state" would be wrong.
-    Its own first slots may be compacted like any others."""
+    """A subscriber that asks for slots which a restore skipped is refused with ``REPLACED``.
+
+    The restored state ends at slot 7 and lacks the old cluster's later commands, so reporting those slots as compacted
+    would be wrong. The restored cluster's own slots can be compacted as usual.
+    """
     position, speaker = Position(), Speaker()
     position.restored = Restored(b"before", Slot(7), 0, Slot(1_007))
     position.through, position.gone = Slot(1_020), Slot(1_010)

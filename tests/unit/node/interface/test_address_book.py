@@ -15,14 +15,14 @@ LATER = Membership(3, (N2, N3, N4), (), N5, (Member(N3, "cc:3"), Member(N4, "d:4
 
 
 def test_before_the_first_change_the_configuration_counts() -> None:
-    """The lower id of two dials, then the other; a lone command asks the members in the configuration's order."""
+    """The node with the lower id dials first, and the other after a delay. Addresses keep the configured order."""
     reach = AddressBook(N2, SEEDS, FOUNDERS)
     assert list(reach.addresses.items()) == list(SEEDS.items())
     assert reach.routes == {N1: Route(("a:1",), SECOND_S), N3: Route(("c:3",))}
 
 
 def test_then_the_log_counts_where_it_says_something() -> None:
-    """A member's own address is what the log has; where it has none, what the configuration has."""
+    """An address in the log takes precedence. A member without one in the log keeps its configured address."""
     reach = AddressBook(N3, SEEDS, FOUNDERS)
     reach.follow(LATER)
     assert reach.addresses == {N3: "cc:3", N2: "b:2", N4: "d:4"}
@@ -30,20 +30,20 @@ def test_then_the_log_counts_where_it_says_something() -> None:
 
 
 def test_where_log_and_configuration_differ_both_are_tried() -> None:
-    """When all have moved there is no quorum for new addresses in the log, unless the configuration's are tried too."""
+    """If all nodes move, they need the configured addresses to form the quorum that updates the log's addresses."""
     reach = AddressBook(N2, {**SEEDS, N4: "dd:4"}, LATER)
     assert reach.addresses[N3] == "cc:3"
     assert reach.routes == {N3: Route(("cc:3", "c:3")), N4: Route(("d:4", "dd:4"))}
 
 
 def test_a_member_without_an_address_is_waited_for() -> None:
-    """Nobody can dial it; it can."""
+    """A node has no route to a member without an address, so that member has to connect to it."""
     assert AddressBook(N2, {}, FOUNDERS).routes == {}
     assert AddressBook(N2, {}, FOUNDERS).addresses == {N1: "", N2: "", N3: ""}
 
 
 def test_whom_to_ask_first_is_dialled_unless_it_was_removed() -> None:
-    """A node that is named and unknown may have joined while this one was away (M6); an id is never used again (M8)."""
+    """An unknown seed may have joined while this node was down (M6). A removed node's id is never reused (M8)."""
     assert AddressBook(N1, {**SEEDS, N9: "z:9"}, FOUNDERS).routes[N9] == Route(("z:9",))
     assert N1 not in AddressBook(N3, SEEDS, LATER).routes
 
@@ -60,28 +60,34 @@ def test_whom_to_ask_first_is_dialled_unless_it_was_removed() -> None:
     ids=["a member", "a stranger", "asked by a newcomer", "removed here", "unknown here"],
 )
 def test_whose_link_is_taken(node: NodeId, membership: Membership, peer: NodeId, is_taken: bool) -> None:
-    """Before the first change a node that is no member is a mistake; then it may have to teach or to learn (M6)."""
+    """Before the first membership change, a node refuses a non-member as a misconfiguration.
+
+    After a change, or while the node is joining, either side may need the other's log to catch up (M6).
+    """
     refusal = AddressBook(node, SEEDS, membership).refusal_of(peer, b"any")
     assert (refusal == "") == is_taken
     assert is_taken or "is not another member" in refusal
 
 
 def test_a_node_that_finds_itself_hears_whose_address_is_wrong() -> None:
-    """Two directories that were swapped have each node look for the other one where it is itself."""
+    """If two data directories are swapped, each node dials its own address when it looks for the other node."""
     refusal = AddressBook(N1, SEEDS, FOUNDERS).refusal_of(N1, b"any")
     assert "leads back to n1 itself" in refusal
     assert "replog member set-address" in refusal
 
 
 def test_who_knows_of_a_later_change_may_teach() -> None:
-    """M6: this node was cut off while everybody it knew was replaced; only those that came since can tell it."""
+    """M6: a node accepts an unknown peer that has a newer membership version.
+
+    If all members that it knew were replaced during a partition, only the new members can update it.
+    """
     reach = AddressBook(N1, SEEDS, FOUNDERS)
     assert reach.refusal_of(N4, b"any", FOUNDERS.version)
     assert reach.refusal_of(N4, b"any", FOUNDERS.version + 1) == ""
 
 
 def test_a_member_under_another_incarnation_is_refused() -> None:
-    """P9, M7: the log says which directory counts."""
+    """P9, M7: the incarnation in the log determines which data directory is the member."""
     reach = AddressBook(N2, SEEDS, LATER)
     assert reach.refusal_of(N4, b"fourth") == ""
     assert "has another incarnation" in reach.refusal_of(N4, b"fifth")

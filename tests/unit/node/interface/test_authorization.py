@@ -59,7 +59,7 @@ SHOP = "client/shop"
 
 
 def test_every_kind_of_message_has_its_role() -> None:
-    """One that is added and not thought of is refused; this test says that it was not thought of."""
+    """A message type without a role is denied, so this test fails if a new type is missing from the table."""
     expected = {
         Submit: WRITE,
         Query: READ,
@@ -99,7 +99,10 @@ def test_every_kind_of_message_has_its_role() -> None:
 def test_roles_follow_from_who_somebody_is_proved_to_be(
     principal: Principal, rules: dict[str, Any], roles: set[Role]
 ) -> None:
-    """Deny by default, once anything is said; nobody is made a node by a rule, and no rule refuses a node anything."""
+    """Once any rule exists, access is denied by default.
+
+    Rules cannot make a client a node, and cannot take a role away from a node.
+    """
     assert roles_of(principal, rules_checked(rules)) == roles
 
 
@@ -115,7 +118,7 @@ def test_roles_follow_from_who_somebody_is_proved_to_be(
     ],
 )
 def test_a_rule_that_can_not_be_meant_is_named(rules: dict[str, Any], problem: str) -> None:
-    """In a program as in a file."""
+    """An invalid access rule raises a ``ValueError`` that names the problem."""
     with pytest.raises(ValueError, match=problem.replace("[", r"\[")):
         rules_checked(rules)
 
@@ -129,7 +132,10 @@ def ask(node: DrivenNode, link: NearLink, *messages: ClientMessage) -> None:
 
 @pytest.mark.parametrize("message", CLIENT_MESSAGES, ids=lambda message: type(message).__name__)
 def test_who_has_no_role_is_told_so_and_nothing_is_done(message: ClientMessage) -> None:
-    """Each kind has an answer with a sentence; the link stays, and whoever has the role is served."""
+    """Each message type except ``Ping`` is refused with a reason.
+
+    The connection stays open, and the node still serves a client that has the role.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     link = leader.meet(SHOP, frozenset())
@@ -150,7 +156,7 @@ def test_who_has_no_role_is_told_so_and_nothing_is_done(message: ClientMessage) 
 
 
 def test_what_is_refused_again_and_again_is_told_once_a_second() -> None:
-    """Each has its answer; a line for each would cost the node more than all the rest."""
+    """The node answers every denied request, but rate-limits the audit log because logging each one is costly."""
     cluster = Drivers()
     leader = cluster.leader()
     link = leader.meet(SHOP, frozenset())
@@ -166,7 +172,7 @@ def test_what_is_refused_again_and_again_is_told_once_a_second() -> None:
 
 
 def test_what_a_node_heard_of_others_is_for_nodes() -> None:
-    """Its status is for whoever may read."""
+    """The ``memory`` part of the status needs the peer role, and the ordinary status needs the read role."""
     cluster = Drivers()
     leader = cluster.leader()
     peer, reader = leader.meet("", frozenset({PEER})), leader.meet(SHOP, frozenset({READ}))
@@ -179,7 +185,7 @@ def test_what_a_node_heard_of_others_is_for_nodes() -> None:
 
 
 def test_a_change_that_is_only_tried_is_a_question() -> None:
-    """So whoever may read learns from the leader who belongs."""
+    """A dry run of a membership change needs only the read role, so a reader can ask the leader for the members."""
     cluster = Drivers()
     leader = cluster.leader()
     link = leader.meet(SHOP, frozenset({READ}))
@@ -197,7 +203,10 @@ def test_a_change_that_is_only_tried_is_a_question() -> None:
 def test_members_that_there_can_not_be_are_looked_at_behind_the_role(
     member: Described, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who may ask is told what is wrong with them, and keeps his link; for who may not they cost nothing."""
+    """The node checks the role before it validates the members.
+
+    An authorized client gets the reason and keeps its connection. An unauthorized request is not validated.
+    """
     looked_at: list[ChangeMembers] = []
 
     def look(asked: ChangeMembers) -> str:
@@ -219,11 +228,11 @@ def test_members_that_there_can_not_be_are_looked_at_behind_the_role(
     assert (answer.code, bool(answer.reason), answer.may_pass, admin.is_closed) == ("impossible", True, False, False)
 
 
-# --- whose a session is ---
+# --- session ownership ---
 
 
 class Holder:
-    """A client with a secret and a name, at whatever node it likes."""
+    """A client with a name and a session secret, which can connect to any node."""
 
     def __init__(self, name: str, secret: bytes = SECRET) -> None:
         self.name, self.secret = name, secret
@@ -247,8 +256,10 @@ def command(session: int, number: int, key: bytes, secret: bytes) -> Submit:
 
 
 def test_a_session_is_of_no_use_under_another_name() -> None:
-    """Not with its secret, not at the node that opened it, and not at another one that leads later; its holder goes
-    on everywhere."""
+    """A client with another name cannot use a session, even with its secret.
+
+    This holds on the node that opened the session and on each later leader. The owner can use it on all of them.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     holder, thief = Holder(SHOP), Holder("client/thief")
@@ -272,7 +283,7 @@ def test_a_session_is_of_no_use_under_another_name() -> None:
 
 
 def test_a_session_without_a_name_is_of_whoever_holds_its_secret() -> None:
-    """So a client that gets a certificate while the cluster is changed to TLS goes on."""
+    """A client that gets a certificate while the cluster switches to TLS can keep using its anonymous session."""
     cluster = Drivers()
     leader = cluster.leader()
     session = Holder("").open(cluster, leader)
@@ -282,7 +293,10 @@ def test_a_session_without_a_name_is_of_whoever_holds_its_secret() -> None:
 
 
 def test_who_may_not_write_any_more_can_end_his_session() -> None:
-    """Else he would never learn what became of his last command. What there is not to be ended comes into no log."""
+    """A client that lost the write role must close its session to learn the outcome of its last command.
+
+    A request to close a session that does not exist is not written to the log.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     session = Holder(SHOP).open(cluster, leader)
@@ -303,7 +317,7 @@ def test_who_may_not_write_any_more_can_end_his_session() -> None:
 
 
 def test_a_frame_that_is_played_again_does_nothing() -> None:
-    """Not by who recorded it, under his name, and not over the link of its sender: it runs once."""
+    """A replayed frame runs only once, whether it comes from its sender or from a client with another name."""
     cluster = Drivers()
     leader = cluster.leader()
     holder = Holder(SHOP)
@@ -319,7 +333,7 @@ def test_a_frame_that_is_played_again_does_nothing() -> None:
 
 @pytest.fixture
 def proved(monkeypatch: pytest.MonkeyPatch) -> list[Principal]:
-    """Who every stranger is at whose link a node looks next, as if a certificate had said it."""
+    """Give each new incoming connection the principal in the returned list, as if a certificate had proved it."""
     who = [ANONYMOUS]
 
     class Proved(Link):
@@ -333,12 +347,12 @@ def proved(monkeypatch: pytest.MonkeyPatch) -> list[Principal]:
 
 
 def allow(member: Member, rules: Rules) -> None:
-    """What its configuration would say."""
+    """Add access rules to a running member's configuration."""
     member.node.config.access.update(rules)
 
 
 async def test_a_client_that_may_not_hears_it_as_an_error_of_its_own(tmp_path: Path, proved: list[Principal]) -> None:
-    """For each thing that a program can ask; what it may do goes on beside it."""
+    """Each denied client call raises ``NotAllowed``, and permitted calls on the same client still succeed."""
     async with stage(tmp_path, count=1) as cluster:
         allow(cluster[1], {SHOP: frozenset({READ}), "client/clerk": frozenset({WRITE})})
         proved[0] = Principal("client", "shop")
@@ -366,7 +380,7 @@ async def test_a_client_that_may_not_hears_it_as_an_error_of_its_own(tmp_path: P
 
 
 async def test_a_clients_certificate_makes_nobody_a_node(tmp_path: Path, proved: list[Principal]) -> None:
-    """Whatever it says in its greeting, and whatever rules there are; another node's name is none of its own."""
+    """A peer handshake is refused if the certificate belongs to a client, even an admin, or to another node."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
         own = leader.node.identity
@@ -381,5 +395,5 @@ async def test_a_clients_certificate_makes_nobody_a_node(tmp_path: Path, proved:
 
 
 def test_roles_that_can_be_given_are_not_all() -> None:
-    """What a peer may do, no client may."""
+    """The peer role is the only role that cannot be granted to a client."""
     assert {PEER} == ALL_ROLES - GIVEN

@@ -36,27 +36,27 @@ LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-
 
 
 def test_names_follow_the_custom() -> None:
-    """Each is there once, begins with whose it is, and has a sentence."""
+    """Each metric has a unique name, the prefix ``replog`` or ``process``, and a sentence as its description."""
     assert len({metric.name for metric in METRICS}) == len(METRICS)
     assert {metric.name.partition("_")[0] for metric in METRICS} == {"replog", "process"}
     assert {metric.meaning[-1] for metric in METRICS} == {"."}
 
 
 def test_whatever_the_core_and_the_log_count_is_told() -> None:
-    """In the metrics, or in what a node reports: a count that nobody can read helps nobody."""
+    """Every statistic of the Paxos core and the log writer is exposed in the metrics or in the node's status."""
     modules = (ast.parse(inspect.getsource(module)) for module in (metrics_module, report_module))
     read = {node.attr for module in modules for node in ast.walk(module) if isinstance(node, ast.Attribute)}
     assert {*ReplicaStatistics.__struct_fields__, *WriterStatistics.__struct_fields__} <= read
 
 
 async def test_every_metric_is_there_and_readable(tmp_path: Path) -> None:
-    """On the node that leads and on one that follows; what was done is counted."""
+    """The leader and the followers export every metric in valid syntax, and the counters match the workload."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
         await client.query(b"a")
         follower = (await cluster.followers())[0]
         async with cluster.client(follower.number) as other:
-            await other.query(b"a")  # which it refuses: the leader is asked next
+            await other.query(b"a")  # the follower refuses, and the client retries on the leader
         for member in cluster.members:
             text = metrics(member.node)
             assert {line.split()[2] for line in text.splitlines() if line.startswith("# TYPE")} == {
@@ -73,7 +73,7 @@ async def test_every_metric_is_there_and_readable(tmp_path: Path) -> None:
 
 
 async def test_what_a_sandbox_hides_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One number is missing, and all others are there."""
+    """If the process cannot read its memory usage, the node omits that metric and still exports others."""
 
     def hidden(name: str, **_: object) -> None:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
@@ -88,7 +88,7 @@ async def test_what_a_sandbox_hides_is_left_out(tmp_path: Path, monkeypatch: pyt
 
 
 async def test_the_disk_that_has_less_left_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log and the state may each have one of its own, and either that is full stops the node."""
+    """The log and the state may be on separate disks, and either one stops the node when it is full."""
     free = {"log": 9, "state": 5, "n1": 7}
 
     def look(folder: Path) -> SimpleNamespace:
@@ -103,7 +103,7 @@ async def test_the_disk_that_has_less_left_is_told(tmp_path: Path, monkeypatch: 
 
 
 def test_a_histogram_counts_what_is_below_each_bound() -> None:
-    """Buckets grow up to all, and the sum is exact: averages are differences of it."""
+    """Bucket counts are cumulative. The sum is exact, because averages are computed from its differences."""
     held = Histogram()
     for value_us in (10, 100, 5_000, 10**9):
         held.add(value_us)
@@ -114,13 +114,13 @@ def test_a_histogram_counts_what_is_below_each_bound() -> None:
 
 
 def test_what_a_label_holds_is_data() -> None:
-    """No text ends its line or its quotes."""
+    """Quotes, backslashes and newlines are escaped, so text cannot break the exposition format."""
     text = exposition([Family("a", "gauge", "A\nB.", "of", {'"\\\n': 1})])
     assert text == '# HELP a A\\nB.\n# TYPE a gauge\na{of="\\"\\\\\\n"} 1\n'
 
 
 def sample(member: Member, name: str) -> float:
-    """What a member says of one of its metrics."""
+    """Return the current value of one of a member's metrics."""
     return next(float(line.split()[1]) for line in metrics(member.node).splitlines() if line.startswith(f"{name} "))
 
 
@@ -129,7 +129,7 @@ def is_ready(member: Member) -> bool:
 
 
 async def test_a_node_is_ready_as_long_as_it_can_do_its_part(tmp_path: Path) -> None:
-    """Alone it is alive, and says why it should not be asked; with the others it is ready again."""
+    """A node without a quorum is live but not ready, and gives the reason. It is ready again when a peer returns."""
     async with stage(tmp_path) as cluster:
         member = (await cluster.followers())[0]
         await eventually(lambda: is_ready(member), "it hears a leader with a quorum")
@@ -144,9 +144,12 @@ async def test_a_node_is_ready_as_long_as_it_can_do_its_part(tmp_path: Path) -> 
 
 
 async def test_who_is_gone_falls_behind(tmp_path: Path) -> None:
-    """Its lag is told by what it said last, and grows: that it will need the whole state is known before it is back."""
+    """The leader computes a crashed peer's lag from its last reported position, so the lag keeps growing.
+
+    An operator can therefore see that the peer will need a snapshot before it returns.
+    """
     async with stage(tmp_path) as cluster, cluster.client() as client:
-        await cluster.linked()  # of who has never answered no lag is told
+        await cluster.linked()  # a peer that has never answered has no lag metric
         leader, gone = await cluster.leader(), (await cluster.followers())[0]
         lag = f'replog_peer_lag_slots{{node="n{gone.number}"}}'
         await eventually(lambda: sample(leader, lag) == 0, "it has said how far it is")
@@ -158,7 +161,7 @@ async def test_who_is_gone_falls_behind(tmp_path: Path) -> None:
 
 
 async def test_a_quorum_that_votes_for_nothing_is_none(tmp_path: Path) -> None:
-    """Both followers answer heartbeats while their disks hang: no command is answered, and the leader says why."""
+    """If both followers answer heartbeats while their disks hang, the leader's readiness check reports the stall."""
     async with stage(tmp_path, node={"wait_for_commit_s_max": 0.0}) as cluster:
         leader, go_on = await cluster.leader(), threading.Event()
         for follower in await cluster.followers():
@@ -189,7 +192,7 @@ async def test_a_quorum_that_votes_for_nothing_is_none(tmp_path: Path) -> None:
 
 
 async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
-    """After some seconds there is a span with the commands in it; its history and all of it can be asked for."""
+    """The sampler's recent activity includes the commands, and the ``history`` and ``debug`` reports are served."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
         node = cluster[1].node
@@ -199,7 +202,7 @@ async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
         assert (node.sampler.activity.commands, node.sampler.activity.slots) == (
             2,
             3,
-        )  # the ballot's first, the session
+        )  # the commands' slot, the leader's barrier and the session's opening
         assert node.sampler.log_begins_ms > 0
         assert "replog_log_oldest_age_seconds " in metrics(node)
         assert b'"columns":["at_ms"' in told(node, "history")
@@ -207,7 +210,7 @@ async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
 
 
 async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that gets slow does not hide behind what it did before, nor is it called slow for ever."""
+    """The reported fsync p99 covers recent writes only, so it rises and falls with the disk's current speed."""
     monkeypatch.setattr(sampler, "SAMPLE_INTERVAL_S", 0.02)
     monkeypatch.setattr(sampler, "SYNC_SPANS", 2)
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
@@ -218,7 +221,7 @@ async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatc
             write(writes)
 
         async def write_until(holds: Callable[[float], bool]) -> float:
-            """Returns the same of all that the disk ever did."""
+            """Write until the recent p99 satisfies ``holds``, and return the p99 of all writes in milliseconds."""
             with trio.fail_after(DEADLINE_S):
                 while not holds(member.node.status().sync_p99_ms or 0.0):
                     await client.submit(b"a")
@@ -235,7 +238,7 @@ async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatc
 
 
 def test_events_are_counted_and_kept() -> None:
-    """Each reaches the log as it was told; the newest stand last."""
+    """Each event is passed to the log unchanged, and ``newest`` returns the most recent event last."""
     lines: list[tuple[str, dict[str, object]]] = []
 
     class Log:

@@ -24,7 +24,7 @@ HEADING = """# Frames and what stands inside slots, as hex. Made by `pytest test
 
 
 def made() -> dict[str, str]:
-    """Every sample's bytes."""
+    """Return the hex encoding of every sample, keyed by name."""
     lines = {name: frame.hex() for name, (_, frame) in frames().items()}
     for submission in SUBMISSIONS:
         lines[f"submission.{type(submission).__name__}"] = msgspec.msgpack.encode(submission).hex()
@@ -41,14 +41,14 @@ def written() -> dict[str, str]:
 
 
 def test_bytes_are_the_golden_ones(request: pytest.FixtureRequest) -> None:
-    """Every kind of frame, submission and value is encoded as it always was."""
+    """Every frame, submission and value type encodes to the bytes in the golden file."""
     if request.config.getoption("--rewrite"):
         GOLDEN.write_text(HEADING + "".join(f"{name} {data}\n" for name, data in made().items()))
     assert made() == written()
 
 
 def test_golden_bytes_are_read() -> None:
-    """What was written in the past is read as what it was."""
+    """The bytes in the golden file decode to the original samples."""
     lines = written()
     expected = [*GREETINGS, *([message] for message in (*PEER_MESSAGES, *CLIENT_MESSAGES, *NODE_MESSAGES))]
     for (name, (kind, _)), content in zip(frames().items(), expected, strict=True):
@@ -64,7 +64,7 @@ def test_golden_bytes_are_read() -> None:
 
 
 def test_every_kind_has_a_sample() -> None:
-    """A message that is added to a union and not to the samples is noticed."""
+    """Every member of a message union must have a sample."""
     for union, samples in (
         (Message, PEER_MESSAGES),
         (ClientMessage, CLIENT_MESSAGES),
@@ -76,21 +76,21 @@ def test_every_kind_has_a_sample() -> None:
 
 
 def test_tags_are_never_shared() -> None:
-    """A tag names one struct in all unions of the wire, so a frame of the wrong kind is not taken for another."""
+    """Tags are unique across all message unions, so a message of one frame kind cannot decode as another."""
     kinds = [*get_args(Message), *get_args(ClientMessage), *get_args(NodeMessage)]
     tags = [kind.__struct_config__.tag for kind in kinds]
     assert len(set(tags)) == len(tags)
 
 
 def test_a_newer_senders_trailing_field_is_ignored() -> None:
-    """An old reader takes a message that has grown a field since."""
+    """An older reader accepts a message with an additional trailing field."""
     for kind, message in [(Kind.PEER, m) for m in PEER_MESSAGES] + [(Kind.NODE, m) for m in NODE_MESSAGES]:
         longer = msgspec.msgpack.encode([[*msgspec.msgpack.decode(msgspec.msgpack.encode(message)), "new field"]])
         assert decode_payload(kind, longer, list) == [message]
 
 
 def test_an_older_senders_missing_field_is_filled_in() -> None:
-    """A new reader takes a message from before its last fields were added."""
+    """A newer reader uses defaults for trailing fields that an older sender omits."""
     hello = msgspec.msgpack.encode([b"cluster", 1, b"incarnation"])
     assert decode_payload(Kind.HELLO, hello, Hello) == Hello(b"cluster", 1, b"incarnation", "")
     welcome = msgspec.msgpack.encode([b"cluster", 1, b"incarnation"])
@@ -112,7 +112,7 @@ def test_an_older_senders_missing_field_is_filled_in() -> None:
 
 
 def test_frames_are_found_wherever_the_stream_is_cut() -> None:
-    """A stream of frames gives the same frames in pieces of any size."""
+    """The splitter finds the same frames whatever the size of the chunks that it is fed."""
     stream = b"".join(frame for _, frame in frames().values())
     kinds = [kind for kind, _ in frames().values()]
     for size in (1, 2, 7, 13, 64, len(stream)):
@@ -125,6 +125,6 @@ def test_frames_are_found_wherever_the_stream_is_cut() -> None:
 
 
 def test_an_empty_list_is_a_frame() -> None:
-    """A turn without a message for somebody is nothing special on the wire."""
+    """A frame with an empty list of messages is valid."""
     ((kind, payload),) = FrameSplitter(frozenset({Kind.PEER})).feed(encode_frame(Kind.PEER, []))
     assert decode_payload(kind, payload, list) == []

@@ -29,7 +29,7 @@ GOOD = encode_frame(Kind.CLIENT, [Ping(1)])
 
 
 def read(data: bytes, kinds: frozenset[Kind] = frozenset(Kind), limit: int = 2**20) -> list[object]:
-    """Everything in ``data``, decoded; may raise ``FrameError`` and nothing else."""
+    """Decode all frames in ``data``. The only exception that this may raise is ``FrameError``."""
     contents = []
     for kind, payload in FrameSplitter(kinds, limit).feed(data):
         contents.append(decode_payload(kind, payload, object))
@@ -53,18 +53,18 @@ def test_garbage_is_refused_or_unfinished(data: bytes) -> None:
 
 @given(NAMES, st.data())
 def test_one_flipped_bit_is_never_another_message(name: str, data: st.DataObject) -> None:
-    """The header's checks and the payload's checksum leave no room for a message that was not sent."""
+    """The header checks and the payload checksum detect any flipped bit outside the kind byte."""
     frame = bytearray(SAMPLES[name][1])
     position = data.draw(st.integers(0, len(frame) * 8 - 1))
     frame[position // 8] ^= 1 << position % 8
     found = read_or_refuse(bytes(frame))
-    if found:  # only the kind is not covered by the checksum; the payload is then of no or of an equal kind
+    if found:  # the checksum does not cover the kind, and the payload may also be valid for another kind
         assert position // 8 == 2
 
 
 @given(NAMES, st.data())
 def test_a_truncated_frame_is_waited_for(name: str, data: st.DataObject) -> None:
-    """A beginning is no error and no message."""
+    """The prefix of a frame causes no error and yields no message."""
     frame = SAMPLES[name][1]
     splitter = FrameSplitter(frozenset(Kind))
     assert splitter.feed(frame[: data.draw(st.integers(1, len(frame) - 1))]) == []
@@ -72,7 +72,7 @@ def test_a_truncated_frame_is_waited_for(name: str, data: st.DataObject) -> None
 
 
 def checked(kind: Kind, payload: bytes) -> None:
-    """A payload is an error, or messages of its kind, which come out of their own bytes again."""
+    """Assert that a payload either raises ``FrameError`` or decodes to messages that survive a round trip."""
     try:
         content = decode_payload(kind, payload, object)
     except FrameError:
@@ -85,7 +85,7 @@ def checked(kind: Kind, payload: bytes) -> None:
 @given(KINDS, st.binary(max_size=300))
 @settings(max_examples=300)
 def test_any_payload_is_a_message_or_an_error(kind: Kind, payload: bytes) -> None:
-    """A frame with a right checksum may still hold anything."""
+    """A frame with a valid checksum can still carry an arbitrary payload."""
     checked(kind, payload)
 
 
@@ -104,19 +104,19 @@ JSON_LIKE = st.recursive(
 @given(KINDS, JSON_LIKE)
 @settings(max_examples=300)
 def test_any_msgpack_is_a_message_or_an_error(kind: Kind, content: object) -> None:
-    """Well-formed msgpack of another shape is refused in the same way."""
+    """Well-formed msgpack of any shape either decodes to messages or raises ``FrameError``."""
     checked(kind, msgspec.msgpack.encode(content))
 
 
 @given(KINDS, st.integers(0, 255), st.lists(JSON_LIKE, max_size=13))
 @settings(max_examples=300)
 def test_a_known_tag_with_strange_fields_is_a_message_or_an_error(kind: Kind, tag: int, fields: list[object]) -> None:
-    """Half-right messages, as another release or a broken client might send them."""
+    """Another release or a broken client may send a valid tag with unexpected fields."""
     checked(kind, msgspec.msgpack.encode([[tag, *fields]]))
 
 
 def test_text_that_is_no_text_is_an_error() -> None:
-    """A name of bytes that are no UTF-8 is refused like any other wrong field."""
+    """A string field with invalid UTF-8 raises ``FrameError``, like any other invalid field."""
     with pytest.raises(FrameError):
         decode_payload(Kind.HELLO, b"\x94\xc4\x00\x00\xc4\x00\xa2\xff\xfe", object)
 
@@ -144,7 +144,7 @@ def test_a_promised_length_takes_no_memory(prefix: bytes) -> None:
 
 @pytest.mark.parametrize("length", [2**20 + 1, 2**31, 2**32 - 1])
 def test_an_oversized_length_is_refused_from_the_header_alone(length: int) -> None:
-    """The limit is checked when the header is there, not when the payload is."""
+    """The size limit is checked as soon as the header arrives, without waiting for the payload."""
     header = bytearray(GOOD[:HEADER_BYTES])
     header[5:9] = length.to_bytes(4, "big")
     with pytest.raises(FrameError, match="above the limit"):
@@ -152,7 +152,7 @@ def test_an_oversized_length_is_refused_from_the_header_alone(length: int) -> No
 
 
 def test_a_frame_at_the_limit_is_taken() -> None:
-    """The limit is the largest payload, not one below it."""
+    """The payload size limit is inclusive."""
     payload_bytes = len(GOOD) - HEADER_BYTES
     assert read(GOOD, limit=payload_bytes) == [[Ping(1)]]
     with pytest.raises(FrameError, match="above the limit"):
@@ -172,7 +172,7 @@ def test_a_frame_at_the_limit_is_taken() -> None:
     ],
 )
 def test_each_field_of_the_header_is_checked(position: int, value: int, message: str) -> None:
-    """The error says which of them is wrong, for whoever reads the log."""
+    """The error names the invalid header field, so that the log shows the cause."""
     frame = bytearray(GOOD)
     frame[position] = value
     with pytest.raises(FrameError, match=message):
@@ -180,12 +180,12 @@ def test_each_field_of_the_header_is_checked(position: int, value: int, message:
 
 
 def test_a_kind_that_is_not_expected_on_this_link_is_refused() -> None:
-    """A client can't speak as a peer."""
+    """A connection that expects peer frames rejects a client frame."""
     with pytest.raises(FrameError, match="not expected here"):
         read(GOOD, kinds=frozenset({Kind.PEER}))
 
 
 def test_good_frames_before_a_bad_one_are_lost_with_the_link() -> None:
-    """After a broken frame nothing on the link can be trusted to be where it seems."""
+    """A corrupt frame makes the frame boundaries unreliable, so frames from the same read are discarded too."""
     with pytest.raises(FrameError):
         read(GOOD + b"\x00" * HEADER_BYTES)

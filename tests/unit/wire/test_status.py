@@ -27,7 +27,7 @@ def test_a_report_comes_back_as_it_was() -> None:
 
 
 def test_another_release_is_understood() -> None:
-    """Keys that are not known are ignored, those that are missing take their defaults."""
+    """Unknown keys are ignored, and missing keys take their defaults."""
     report = json.dumps({"node": "n2", "cluster_id": "aa", "mood": "calm"}).encode()
     assert decode_status(report) == NodeStatus(node="n2", cluster_id="aa")
 
@@ -36,6 +36,6 @@ def test_another_release_is_understood() -> None:
     "report", [b"", b"1", b"[]", b"{}", b"\xff", b'{"node": "n1", "cluster_id": "a", "members": 3}']
 )
 def test_what_is_no_report_is_said_to_be_none(report: bytes) -> None:
-    """A peer's nonsense is an error with a name, not a crash."""
+    """An invalid status report from a peer raises ``FrameError``."""
     with pytest.raises(FrameError, match="report"):
         decode_status(report)

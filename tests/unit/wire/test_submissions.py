@@ -33,7 +33,7 @@ GOOD = [msgspec.msgpack.encode(submission) for submission in SUBMISSIONS]
 
 
 def verdict(data: bytes) -> Submission | None:
-    """None: malformed."""
+    """Decode a submission, or return None if it is malformed."""
     try:
         return decode_submission(data)
     except MalformedSubmission:
@@ -41,12 +41,12 @@ def verdict(data: bytes) -> Submission | None:
 
 
 def at_depth(depth: int, work: Callable[[], object]) -> object:
-    """Do it with so many more frames on the stack."""
+    """Call ``work`` with ``depth`` additional frames on the stack."""
     return work() if depth <= 0 else at_depth(depth - 1, work)
 
 
 def stack_left() -> int:
-    """Frames until the interpreter gives up, less a few for the work itself."""
+    """Return the number of stack frames left before the recursion limit, less a margin for the work itself."""
     frame, used = sys._getframe(), 0
     while frame.f_back is not None:
         frame, used = frame.f_back, used + 1
@@ -54,7 +54,7 @@ def stack_left() -> int:
 
 
 def longer(data: bytes, extra: bytes) -> bytes:
-    """With one field more at its end."""
+    """Append the field ``extra`` to an encoded msgpack array."""
     return bytes([data[0] + 1]) + data[1:] + extra
 
 
@@ -85,14 +85,14 @@ POISON = {
 
 @pytest.mark.parametrize("name", POISON)
 def test_what_is_no_submission_is_malformed_at_any_depth(name: str) -> None:
-    """Whether it is refused follows from the bytes, not from how much of the interpreter's stack is left."""
+    """Whether a submission is malformed depends only on its bytes, and not on the remaining stack depth."""
     for depth in (0, stack_left() // 2, stack_left()):
         assert at_depth(depth, lambda: verdict(POISON[name])) is None
 
 
 @pytest.mark.parametrize("number", range(len(GOOD)))
 def test_what_is_one_is_read_at_any_depth(number: int) -> None:
-    """The same for those that are sound."""
+    """A valid submission decodes even when the stack is nearly exhausted."""
     for depth in (0, stack_left()):
         assert at_depth(depth, lambda: verdict(GOOD[number])) == SUBMISSIONS[number]
 
@@ -100,7 +100,7 @@ def test_what_is_one_is_read_at_any_depth(number: int) -> None:
 @given(st.binary(max_size=60), st.sampled_from([b"", *(good[:2] for good in GOOD)]))
 @example(b"\x01" + DEEP, b"\x96\x00")
 def test_any_bytes_are_a_submission_or_malformed(data: bytes, start: bytes) -> None:
-    """There is one way to fail."""
+    """Decoding raises no exception other than ``MalformedSubmission``."""
     found = verdict(start + data)
     assert found is None or isinstance(found, Submission)
 
@@ -108,7 +108,7 @@ def test_any_bytes_are_a_submission_or_malformed(data: bytes, start: bytes) -> N
 @given(st.sampled_from(GOOD), st.data())
 @settings(max_examples=300)
 def test_a_bent_submission_gets_the_same_verdict_deep_in_the_stack(good: bytes, data: st.DataObject) -> None:
-    """One byte is another one, or something is put in."""
+    """A submission with one byte removed or replaced decodes the same way near the recursion limit."""
     position = data.draw(st.integers(0, len(good) - 1))
     bent = good[:position] + data.draw(st.binary(max_size=4) | st.just(DEEP)) + good[position + 1 :]
     assert at_depth(stack_left(), lambda: verdict(bent)) == verdict(bent)
@@ -116,7 +116,7 @@ def test_a_bent_submission_gets_the_same_verdict_deep_in_the_stack(good: bytes, 
 
 @given(st.integers(0, NUMBER_MAX), st.integers(1, NUMBER_MAX), st.integers(0, NUMBER_MAX), st.binary(max_size=9))
 def test_what_is_in_range_comes_back(session: int, first: int, acknowledged: int, payload: bytes) -> None:
-    """Every submission a client can mean is read as it was meant."""
+    """Every ``Commands`` submission with numbers in range survives a round trip."""
     submission = Commands(session, first, acknowledged, [payload], KEY)
     assert decode_submission(msgspec.msgpack.encode(submission)) == submission
 
@@ -132,7 +132,7 @@ def test_what_is_in_range_comes_back(session: int, first: int, acknowledged: int
     ],
 )
 def test_what_is_no_value_is_malformed_at_any_depth(data: bytes) -> None:
-    """The same for what a slot holds; the core, which looks for memberships only, finds none in it."""
+    """A malformed slot value is rejected at any stack depth, and ``decode_membership`` finds no membership in it."""
 
     def is_malformed() -> bool:
         with pytest.raises(MalformedValue):
@@ -144,17 +144,17 @@ def test_what_is_no_value_is_malformed_at_any_depth(data: bytes) -> None:
 
 
 def test_a_batch_from_before_time_is_no_value() -> None:
-    """Log time has a range, so that what is made from it fits."""
+    """Log time is limited to a range, so that values derived from it cannot overflow."""
     for time_ms in (-1, 2**63):
         with pytest.raises(MalformedValue):
             decode_value(encode_value(Batch(time_ms, [])))
 
 
-# --- the door ---
+# --- admission ---
 
 
 def test_who_holds_the_secret_is_let_in() -> None:
-    """And nobody who only knows the key, which stands in the log."""
+    """Admission needs the session secret. The session key is not enough, because it is visible in the log."""
     secret = b"s" * 16
     data = msgspec.msgpack.encode(OpenSession(session_key(secret)))
     assert admit(Submit(0, data, secret)) == OpenSession(session_key(secret))
@@ -168,7 +168,7 @@ def test_who_holds_the_secret_is_let_in() -> None:
 
 
 def test_no_client_says_what_holds_for_all_sessions() -> None:
-    """Not under the key of a session that is his own, either: it would end everybody else's."""
+    """A client cannot submit ``SessionSettings``, even with its own key, because that could end all other sessions."""
     secret = b"s" * 16
     for name in ("", "client/shop"):
         told = SessionSettings(1, 1, 1, session_key(secret, name))
@@ -178,7 +178,7 @@ def test_no_client_says_what_holds_for_all_sessions() -> None:
 
 
 def test_a_secret_is_never_printed() -> None:
-    """Not by repr, not by rich, not in a refusal."""
+    """The secret appears neither in ``repr``, nor in rich's output, nor in a refusal."""
     secret = b"sixteen secrets!"
     message = Submit(7, GOOD[0], secret)
     for text in (repr(message), str(message), f"{[message]!r}", pretty_repr(message), repr(admit(message))):

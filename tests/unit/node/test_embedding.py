@@ -49,7 +49,7 @@ def formatted(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
 
 
 class SlowLedger(Ledger):
-    """A ledger in which each command takes a quarter of a turn's time limit."""
+    """A ledger in which each command advances the clock by 5 ms, so that a large slot takes several turns."""
 
     def __init__(self) -> None:
         clock = trio.lowlevel.current_clock()

@@ -19,7 +19,7 @@ GATHER_S = NodeOptions().gather_s
 
 
 class TimedLedger(Ledger):
-    """A command takes ``takes_s``."""
+    """A ledger whose commands each advance the clock by ``takes_s``."""
 
     takes_s = 0.0
 
@@ -33,7 +33,7 @@ class TimedLedger(Ledger):
 
 
 class Stream:
-    """Six commands, each behind the answer to the one before and all at one moment; a follower without a client."""
+    """A cluster that commits six commands in sequence at one instant, with a follower that has no client."""
 
     def __init__(self, payload: bytes = b"x", **node: Any) -> None:
         self.cluster = Drivers(machine=TimedLedger, thrift_s=0.0, **node)
@@ -52,7 +52,7 @@ class Stream:
 
 @pytest.mark.parametrize(("gather_s", "within_s"), [(GATHER_S, 1.51 * GATHER_S), (1000.0, 0.1)])
 def test_what_has_gathered_is_applied_though_nothing_more_comes(gather_s: float, within_s: float) -> None:
-    """Within a heartbeat, whatever is set."""
+    """A follower applies the deferred slots within a heartbeat interval, even if ``gather_s`` is much longer."""
     stream = Stream(gather_s=gather_s)
     assert stream.gathered >= 5
     due_s = stream.driver.apply_queue.deadline_s
@@ -63,17 +63,17 @@ def test_what_has_gathered_is_applied_though_nothing_more_comes(gather_s: float,
 
 
 def test_it_can_be_switched_off() -> None:
-    """Then each slot is applied in the turn that releases it."""
+    """With ``gather_s=0``, each slot is applied in the driver iteration that releases it."""
     assert Stream(gather_s=0.0).gathered == 0
 
 
 def test_large_slots_do_not_gather() -> None:
-    """There is nothing to gain, and memory to lose."""
+    """Deferring large slots would cost memory and gain nothing."""
     assert Stream(b"x" * GATHERED_BYTES_MAX).gathered == 0
 
 
 def test_a_client_that_comes_reads_what_had_gathered() -> None:
-    """Its first stale read already, where commands are quick."""
+    """If commands are fast, a new client's first stale read already sees all deferred slots."""
     stream = Stream()
     link = stream.follower.meet("")
     stream.driver.put(ClientMessages(link.number, [Query(1, True, [b""])]))
@@ -84,7 +84,10 @@ def test_a_client_that_comes_reads_what_had_gathered() -> None:
 
 @pytest.mark.parametrize("takes_s", [0.0, 1.1 * SHORT_TURN_S])
 def test_a_clean_stop_leaves_nothing_of_it_to_the_next_start(monkeypatch: pytest.MonkeyPatch, takes_s: float) -> None:
-    """Also where a flush begins between two turns of it. What is chosen later is left, or a busy node never stops."""
+    """A clean stop applies and flushes all deferred slots, even if that takes several driver iterations.
+
+    Slots that are chosen after the stop request are not applied, because a busy node would otherwise never stop.
+    """
     stream = Stream(flush_interval_s=5.0)
     monkeypatch.setattr(TimedLedger, "takes_s", takes_s)
     chosen_through = stream.driver.replica.chosen_through
@@ -95,7 +98,7 @@ def test_a_clean_stop_leaves_nothing_of_it_to_the_next_start(monkeypatch: pytest
 
 
 def test_who_loses_its_leader_applies_at_once() -> None:
-    """It may be the next one."""
+    """A follower that loses its leader applies the deferred slots at once, because it may become the next leader."""
     stream = Stream()
     stream.driver.put(PeerClosed(stream.leader.number))
     stream.follower.turn()
@@ -103,7 +106,7 @@ def test_who_loses_its_leader_applies_at_once() -> None:
 
 
 def test_slow_commands_that_have_gathered_leave_room_for_votes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A turn is over after one of them, and the next is due at once."""
+    """A driver iteration ends after one slow command, and the next iteration is due immediately."""
     stream = Stream()
     monkeypatch.setattr(TimedLedger, "takes_s", 1.1 * SHORT_TURN_S)
     before = stream.gathered

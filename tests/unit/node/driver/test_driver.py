@@ -70,7 +70,7 @@ BALLOT = Ballot(1, N2)
 
 
 class SlowLedger(Ledger):
-    """A command, and a query too, takes as long as a turn may; or a command as many milliseconds as it says."""
+    """A ledger whose ``slow`` commands and queries take 20 ms, and whose ``N ms`` commands take N milliseconds."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -96,7 +96,7 @@ class SlowLedger(Ledger):
 
 
 def test_reads_that_a_turn_has_no_time_for_are_answered_in_the_next() -> None:
-    """A slow query keeps nobody's heartbeat waiting, and all answers come, in order, without any other event."""
+    """A slow query does not delay heartbeats, and all answers arrive in order without a further event."""
     cluster = Drivers(machine=SlowLedger)
     leader = cluster.leader()
     leader.submit(b"slow 1", b"b", b"b")
@@ -120,7 +120,7 @@ def test_reads_that_a_turn_has_no_time_for_are_answered_in_the_next() -> None:
 
 
 def test_what_is_refused_does_not_hang_on_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A recorded life that is lived again has none but the turns' own time."""
+    """Refusals must not read the clock, because the replay of a recording has only each driver iteration's time."""
     cluster = Drivers()
     leader = cluster.leader()
     monkeypatch.setattr(Clock, "__call__", lambda _clock: math.inf)
@@ -132,7 +132,7 @@ def test_what_is_refused_does_not_hang_on_the_clock(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("is_stale", [False, True])
 def test_a_read_of_nothing_says_how_far_the_node_is(is_stale: bool) -> None:
-    """Whoever wants to know what a quorum has acknowledged need not wait for a state machine."""
+    """An empty read returns the applied position without running a query on the state machine."""
     cluster = Drivers()
     leader = cluster.leader()
     leader.submit(b"a")
@@ -143,7 +143,10 @@ def test_a_read_of_nothing_says_how_far_the_node_is(is_stale: bool) -> None:
 
 
 def test_a_node_says_how_it_is_when_all_of_a_turn_is_done() -> None:
-    """Its core may know of new members before the rest follows them: nobody hears of these without their addresses."""
+    """A status is built at the end of a driver iteration, so it never shows new members without their addresses.
+
+    The Paxos core learns of a membership change before the address book does.
+    """
 
     def versions(driver: Driver, _part: str) -> bytes:
         return b"%d %d" % (driver.replica.membership.version, driver.peer_handler.address_book.version)
@@ -162,7 +165,7 @@ def test_a_node_says_how_it_is_when_all_of_a_turn_is_done() -> None:
 
 
 def test_a_follower_of_the_log_is_fed_turn_by_turn() -> None:
-    """More than a piece of the log needs no other event, and no turn is longer for it."""
+    """A subscriber gets one batch of the log in each driver iteration, without needing a further event."""
     cluster = Drivers(count=1)
     leader = cluster.leader()
     for number in range(150):
@@ -179,12 +182,16 @@ def test_a_follower_of_the_log_is_fed_turn_by_turn() -> None:
 
 
 def pieces_of(link: NearLink) -> int:
-    """How many pieces of the log a follower has."""
+    """Return the number of non-empty log batches that a subscriber has received."""
     return sum(bool(message.entries) for message in link.heard if isinstance(message, Entries))
 
 
 def test_followers_of_the_log_have_turns_by_name() -> None:
-    """However many links one has, and a turn ends when it is over or has given much; everybody gets all of it."""
+    """Subscribers are served fairly by client identity, however many connections an identity has.
+
+    A driver iteration stops sending at its time limit or its size limit. Every subscriber eventually gets the whole
+    log.
+    """
     cluster = Drivers(count=1)
     leader = cluster.leader()
     for _ in range(10):
@@ -210,7 +217,10 @@ def test_followers_of_the_log_have_turns_by_name() -> None:
 
 
 def test_followers_of_a_node_that_is_cut_off_are_sent_elsewhere() -> None:
-    """Once they have all that it has; a moment without a leader is an election."""
+    """A partitioned node redirects its caught-up subscribers only after ``LEADERLESS_S_MAX``.
+
+    A shorter time without a leader may be just an election.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     cut_off = next(node for node in cluster.nodes if node is not leader)
@@ -226,7 +236,7 @@ def test_followers_of_a_node_that_is_cut_off_are_sent_elsewhere() -> None:
 
 
 def test_reads_of_a_deposed_leader_are_refused() -> None:
-    """One that nobody has confirmed can't be answered here any more; the client hears so, and that it should go."""
+    """A deposed leader refuses its unconfirmed linearizable reads and redirects the client."""
     cluster = Drivers()
     leader = cluster.leader()
     leader.is_alone = True
@@ -244,7 +254,10 @@ def test_reads_of_a_deposed_leader_are_refused() -> None:
 
 
 def test_a_read_that_is_confirmed_as_its_leader_is_deposed_is_refused() -> None:
-    """In one turn: what it waits for may be applied here late or never."""
+    """A read is refused if one driver iteration both confirms it and deposes the leader.
+
+    The node might apply the read index late or never.
+    """
     cluster = Drivers(unflushed_keys_max=1)
     leader = cluster.leader()
     leader.held = []
@@ -265,20 +278,22 @@ def test_a_read_that_is_confirmed_as_its_leader_is_deposed_is_refused() -> None:
 
 
 def test_a_follower_with_no_room_for_reads_says_that_it_does_not_lead() -> None:
-    """Whoever is told to wait would wait at the wrong node."""
+    """A follower redirects instead of reporting overload, which would make the client retry on the wrong node."""
     cluster = Drivers()
     follower = next(node for node in cluster.nodes if node is not cluster.leader())
     replica, caller = follower.driver.replica, follower.driver.dispatcher._callers[follower.link.number]
     replica.options = attrs.evolve(replica.options, reads_waiting_max=1)
-    follower.driver.clients.reads.begin(caller, Query(9, False, [b"total"]), 0.0)  # of a leadership that is over
+    follower.driver.clients.reads.begin(caller, Query(9, False, [b"total"]), 0.0)  # from an earlier leadership
     follower.ask(Query(1, False, [b"total"]))
     cluster.settle()
     assert [message.code for message in follower.heard(QueryRefused)] == ["not_leader"]
 
 
 def test_a_stale_read_between_turns_sees_no_half_of_a_slot() -> None:
-    """The slot that a turn had no time for is run to its end first, in turns that are as long as any, and no other is
-    begun."""
+    """The node finishes a partly applied slot before it answers a read, and does not start the next slot.
+
+    Each driver iteration still keeps to its time limit.
+    """
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
     leader.submit(*[b"slow"] * 100)
@@ -300,7 +315,7 @@ def test_a_stale_read_between_turns_sees_no_half_of_a_slot() -> None:
 
 
 def test_the_core_hears_of_the_last_slot_however_many_turns_it_took() -> None:
-    """Else it would take the state machine for stalled, and submissions that wait for it would wait for ever."""
+    """Otherwise the Paxos core would consider the state machine stalled, and waiting submissions would hang."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
     leader.submit(*[b"slow"] * 100)
@@ -311,7 +326,7 @@ def test_the_core_hears_of_the_last_slot_however_many_turns_it_took() -> None:
 
 
 def test_a_piece_that_lies_far_ahead_is_gone_for_until_it_is_there() -> None:
-    """In jobs of which each is short, so that a flush need not wait for all of them."""
+    """The node seeks to a distant snapshot position in several short jobs, so a flush need not wait for all of them."""
     cluster = Drivers(count=1)
     leader = cluster.leader()
     leader.held = []
@@ -328,7 +343,7 @@ def test_a_piece_that_lies_far_ahead_is_gone_for_until_it_is_there() -> None:
 
 
 def test_a_node_whose_turns_all_end_inside_a_slot_flushes_between_two() -> None:
-    """Else a busy node would apply again, after a crash, whatever it was given since it was last idle."""
+    """Otherwise a busy node that crashes would have to reapply everything since it was last idle."""
     cluster = Drivers(count=1, machine=SlowLedger, flush_interval_s=0.25)
     leader = cluster.leader()
     for _ in range(60):
@@ -339,7 +354,10 @@ def test_a_node_whose_turns_all_end_inside_a_slot_flushes_between_two() -> None:
 
 
 def test_a_node_that_is_always_spoken_to_applies_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What comes in may take all the time of every turn; applying would go on by one command a turn."""
+    """Applying gets its own time even if client requests use up every driver iteration.
+
+    Otherwise the node would apply only one command in each iteration.
+    """
     cluster = Drivers(count=1)
     leader = cluster.leader()
     leader.submit(*[b"quick"] * 400)
@@ -358,7 +376,7 @@ def test_a_node_that_is_always_spoken_to_applies_all_the_same(monkeypatch: pytes
 
 @pytest.mark.parametrize("is_stale", [False, True])
 def test_a_node_whose_turns_all_end_inside_a_slot_answers_reads_between_two(is_stale: bool) -> None:
-    """Else a read of a busy node would wait until the load ends."""
+    """Otherwise a read on a busy node would wait until the load ends."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
     for turn in range(24):
@@ -371,7 +389,7 @@ def test_a_node_whose_turns_all_end_inside_a_slot_answers_reads_between_two(is_s
 
 
 def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most() -> None:
-    """In whatever part of a turn the slot under way ends, no other is begun before the read is answered."""
+    """The node answers a waiting read before it starts another slot, wherever in an iteration the current one ends."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
     for _ in range(60):
@@ -388,7 +406,7 @@ def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most() -
 
 
 def test_a_leader_that_always_has_more_to_apply_tells_the_log_its_settings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It need have applied only what was chosen before it."""
+    """Before it proposes its session settings, a leader needs to apply only the slots chosen before its election."""
     changed = SessionOptions(sessions_max=7)
     monkeypatch.setattr(drivers, "Applier", lambda machine, store, **others: Applier(machine, store, changed, **others))
     cluster = Drivers(count=1, machine=SlowLedger)
@@ -407,7 +425,10 @@ def test_a_leader_that_always_has_more_to_apply_tells_the_log_its_settings(monke
 
 
 def test_a_late_word_of_damage_does_no_harm_to_a_slot_that_was_repaired() -> None:
-    """It would count as lost where the peers have let go of it, and a follower of the log would be told so."""
+    """The node ignores a damage report for a slot that is intact.
+
+    Otherwise the slot would count as lost once the peers have compacted it, and subscribers would be told so.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     leader.submit(b"a")
@@ -422,11 +443,11 @@ def test_a_late_word_of_damage_does_no_harm_to_a_slot_that_was_repaired() -> Non
     assert leader.driver.replica.is_damaged(slot)
 
 
-# --- leaving ---
+# --- shutdown ---
 
 
 def test_a_leader_that_is_to_stop_hands_over() -> None:
-    """Somebody else leads before a single heartbeat is due; a follower has nothing to hand over."""
+    """Another node becomes the leader before the next heartbeat is due. A follower ignores the handover request."""
     cluster = Drivers()
     leader = cluster.leader()
     follower = next(node for node in cluster.nodes if node is not leader)
@@ -441,7 +462,7 @@ def test_a_leader_that_is_to_stop_hands_over() -> None:
 
 
 def test_a_node_that_is_about_to_stop_applies_nothing_more_and_makes_the_rest_durable() -> None:
-    """So its next life begins where this one ended; what is chosen meanwhile is in its log."""
+    """The node restarts at the slot where it stopped applying. Slots that are chosen meanwhile stay in its log."""
     cluster = Drivers()
     leader = cluster.leader()
     leader.submit(b"a")
@@ -460,11 +481,14 @@ def test_a_node_that_is_about_to_stop_applies_nothing_more_and_makes_the_rest_du
     assert stopped.driver.applied_through == applied_through < leader.driver.applied_through
 
 
-# --- a state that comes too late ---
+# --- a snapshot that arrives too late ---
 
 
 def test_reads_are_answered_while_a_state_that_came_inside_a_slot_is_checked() -> None:
-    """That takes minutes where the state is large; the slot is run to its end, since no read may see half of it."""
+    """Verifying a large snapshot takes minutes, so the node keeps answering reads meanwhile.
+
+    It first finishes the partly applied slot, because no read may see half of a slot.
+    """
     elsewhere = Drivers(count=1, flush_interval_s=0.01)
     other = elsewhere.leader()
     for number in range(20):
@@ -498,7 +522,10 @@ def test_reads_are_answered_while_a_state_that_came_inside_a_slot_is_checked() -
 
 
 def test_a_received_state_of_the_release_before_does_not_make_a_node_forget_its_cluster() -> None:
-    """That state does not say how the cluster began: nodes of another one would be heard again."""
+    """A snapshot from the previous release has no genesis, so the node keeps the one that it knows.
+
+    Otherwise it would accept nodes of another cluster.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     leader.submit(b"a")
@@ -510,7 +537,7 @@ def test_a_received_state_of_the_release_before_does_not_make_a_node_forget_its_
 
 
 def test_what_was_counted_outlives_the_state() -> None:
-    """Where a received state takes the place of the old one, no counter falls."""
+    """No counter decreases when a snapshot replaces the state."""
     cluster = Drivers()
     leader = cluster.leader()
     leader.submit(b"a", b"b")
@@ -524,7 +551,10 @@ def test_what_was_counted_outlives_the_state() -> None:
 
 
 def test_a_received_state_that_the_log_has_overtaken_is_not_installed() -> None:
-    """It would lead backwards; the node goes on from its log, and what it lacks then is asked of a peer's log."""
+    """Installing the snapshot would move the state backwards, so the node continues from its log.
+
+    It fetches later slots from a peer's log.
+    """
     cluster = Drivers()
     node = cluster[1]
     for one in cluster.nodes:

@@ -23,7 +23,7 @@ ROUNDS_MAX = 5
 
 @attrs.define
 class Links:
-    """Satisfies ``ports.PeerPort``: remembers what was closed."""
+    """A fake ``ports.PeerPort`` that records which connections were closed."""
 
     received: dict[NodeId, int]
     closed: list[NodeId] = attrs.field(factory=list)
@@ -39,7 +39,7 @@ class Links:
 
 
 class Quiet:
-    """Satisfies ``EventLog``."""
+    """An ``EventLog`` that discards all events."""
 
     def info(self, event: str, **facts: object) -> None: ...
 
@@ -47,7 +47,7 @@ class Quiet:
 
 
 def rounds_until_closed(links: Links, role: SilentLinks, first: int = 1) -> int:
-    """How many silent rounds of n2 it takes."""
+    """Report silent heartbeat rounds for n2 until its connection is closed, and return the last round's number."""
     for rounds in range(first, first + 50):
         role.on_silence(N2, rounds)
         if links.closed:
@@ -56,14 +56,14 @@ def rounds_until_closed(links: Links, role: SilentLinks, first: int = 1) -> int:
 
 
 def test_a_link_that_brings_nothing_is_closed_after_so_many_rounds() -> None:
-    """They count from the end of the first silent one: what came within it is not known."""
+    """Counting starts at the end of the first silent round, because the bytes received during it are unknown."""
     links = Links({N2: 700})
     assert rounds_until_closed(links, SilentLinks(links, ROUNDS_MAX, Quiet())) == 1 + ROUNDS_MAX
     assert links.closed == [N2]
 
 
 def test_bytes_keep_a_link_though_no_heartbeat_is_whole_yet() -> None:
-    """A heartbeat waits behind a large message on a slow link; that is no silence."""
+    """A connection that still receives bytes is not silent, because a heartbeat may be behind a large message."""
     links = Links({N2: 0})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
     for rounds in range(1, 100):
@@ -74,7 +74,7 @@ def test_bytes_keep_a_link_though_no_heartbeat_is_whole_yet() -> None:
 
 
 def test_the_rounds_of_one_peer_are_not_anothers() -> None:
-    """Each link is judged by what comes over it alone."""
+    """Silence is tracked separately for each peer's connection."""
     links = Links({N2: 0, N3: 0})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
     for rounds in range(1, 2 + ROUNDS_MAX):
@@ -85,7 +85,7 @@ def test_the_rounds_of_one_peer_are_not_anothers() -> None:
 
 
 def test_a_new_silence_begins_from_its_own_first_round() -> None:
-    """Nothing of an earlier one is left, even if no more has come than then, as over a link that was made anew."""
+    """The count restarts with each period of silence, even if the byte count is unchanged, as after a reconnect."""
     links = Links({N2: 40})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
     for _ in range(5):
@@ -95,7 +95,7 @@ def test_a_new_silence_begins_from_its_own_first_round() -> None:
 
 
 def test_where_there_is_no_link_nothing_is_closed() -> None:
-    """It is dialled already, or waited for."""
+    """A peer without a connection is already being dialed or awaited, so there is nothing to reset."""
     links = Links({N2: -1})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
     for rounds in range(1, 100):
@@ -112,7 +112,7 @@ async def listener_at(member: Member) -> trio.SocketListener:
 
 
 async def accepted(listener: trio.SocketListener, member: Member) -> Link:
-    """The next link that somebody dials to this member, which says welcome and nothing else."""
+    """Accept the next peer connection in the member's place, complete the handshake, and send nothing more."""
     with trio.fail_after(DEADLINE_S):
         stream = await listener.accept()
     plain = socket.socket(fileno=stream.socket.detach())
@@ -129,7 +129,7 @@ async def accepted(listener: trio.SocketListener, member: Member) -> Link:
 
 
 async def test_who_dialled_closes_a_silent_link_and_dials_again(tmp_path: Path) -> None:
-    """n1 dials n3, which takes every connection and says nothing."""
+    """n1 dials n3, which completes every handshake and then stays silent."""
     async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         listener = await listener_at(cluster[3])
         with capture_logs() as lines:
@@ -145,7 +145,7 @@ async def test_who_dialled_closes_a_silent_link_and_dials_again(tmp_path: Path) 
 
 
 async def test_who_was_dialled_closes_a_silent_link_too(tmp_path: Path) -> None:
-    """A half-open link would keep what it has to say for whoever is gone."""
+    """Otherwise a half-open connection would keep buffering messages for a peer that is gone."""
     async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         await cluster[3].start()
         link, _ = await say_hello(cluster[3], hello_of(cluster[1]))
@@ -154,7 +154,7 @@ async def test_who_was_dialled_closes_a_silent_link_too(tmp_path: Path) -> None:
 
 
 async def test_a_link_over_which_a_large_frame_trickles_stays(tmp_path: Path) -> None:
-    """Not one message is whole for many rounds, but bytes come."""
+    """The connection stays open while bytes arrive, although no message is completed for many heartbeat rounds."""
     async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         await cluster[3].start()
         link, _ = await say_hello(cluster[3], hello_of(cluster[1]))

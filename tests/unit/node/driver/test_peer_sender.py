@@ -16,12 +16,12 @@ PEERS = frozenset({NodeId(2), NodeId(3)})
 
 
 def message(number: int) -> Message:
-    """Any message: what it says is of no interest here."""
+    """Return a numbered message whose content is irrelevant."""
     return FetchSnapshot(b"", number)
 
 
 class Wire:
-    """What was sent to whom and when, and what is chosen."""
+    """A harness for ``Thrifty`` that records the messages sent and controls the clock and the chosen slots."""
 
     def __init__(self, keep_s: float = KEEP_S) -> None:
         self.sent: list[tuple[int, list[Message]]] = []
@@ -34,7 +34,7 @@ class Wire:
         return slot <= self.chosen_through
 
     def propose(self, slot: int, reachable: frozenset[NodeId] = PEERS) -> set[int]:
-        """Sends a lone command as the node does; returns who got it at once."""
+        """Send a single command as the node does, and return the peers that get it immediately."""
         spared = self.thrift.spare(Slot(slot), reachable, 1, self.now_s)
         for peer in reachable:
             if peer in spared:
@@ -42,7 +42,7 @@ class Wire:
         return set(reachable) - set(spared)
 
     def wait(self, seconds: float) -> None:
-        """Time passes, and what is due is sent as the driver does."""
+        """Advance the clock, and send the deferred messages when they are due, as the driver does."""
         end_s = self.now_s + seconds
         while self.thrift.deadline_s <= end_s:
             self.now_s = self.thrift.deadline_s
@@ -115,7 +115,7 @@ def test_it_can_be_switched_off() -> None:
 
 
 async def test_a_replica_that_is_spared_follows(tmp_path: Path) -> None:
-    """Through real nodes: no further command comes, and still everybody has the last one soon."""
+    """With real nodes, every replica applies the last command although no further command follows it."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         for number in range(5):
             await client.submit(b"%d" % number, timeout=DEADLINE_S)
@@ -126,7 +126,7 @@ async def test_a_replica_that_is_spared_follows(tmp_path: Path) -> None:
 
 
 def test_when_much_is_kept_nobody_is_spared() -> None:
-    """On a quick network many commands end within the time that one is kept: what is kept has a bound."""
+    """The number of deferred messages is bounded, because a fast network commits many commands within the delay."""
     wire = Wire(keep_s=10.0)
     for slot in range(1, KEPT_MESSAGES_MAX + 1):
         assert wire.propose(slot) == {2}
@@ -137,7 +137,7 @@ def test_when_much_is_kept_nobody_is_spared() -> None:
 
 
 def test_peers_that_come_are_asked_last() -> None:
-    """The members change: who stays keeps its place, who is gone is asked no more."""
+    """After a membership change, remaining peers keep their order, new peers come last and removed ones are dropped."""
     wire = Wire()
     wire.thrift.follow([NodeId(4), NodeId(3)])
     there = frozenset({NodeId(3), NodeId(4)})

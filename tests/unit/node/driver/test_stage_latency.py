@@ -17,11 +17,11 @@ from tests.unit.node.stage import stage
 
 
 async def test_a_receipt_says_where_the_time_went(tmp_path: Path) -> None:
-    """Only to a client that wants to know; all parts together are no more than the caller waited."""
+    """Only a client that enables ``timing`` gets the breakdown, and its stages add up to the total."""
     async with stage(tmp_path) as cluster, cluster.client() as other:
         async with connect(cluster.endpoints, options=ClientOptions(timing=True)) as client:
             timing = None
-            while timing is None:  # a leader that is deposed meanwhile has measured half of it
+            while timing is None:  # a change of leader leaves the measurement incomplete
                 receipts = await client.submit_many([b"a", b"b"])
                 timing = receipts[0].timing
             assert receipts[1].timing == timing
@@ -32,7 +32,7 @@ async def test_a_receipt_says_where_the_time_went(tmp_path: Path) -> None:
 
 
 async def test_the_parts_add_up(tmp_path: Path) -> None:
-    """What is told of a slot is what the histograms hold; a follower has measured nothing."""
+    """The stage histograms add up to the total, and the status lists the slowest slots. Followers measure nothing."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         for payload in (b"a", b"b", b"c"):
             await client.submit(payload)
@@ -48,7 +48,7 @@ async def test_the_parts_add_up(tmp_path: Path) -> None:
 
 
 def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
-    """Not for a disk that was done long ago: whoever reads that would exchange it."""
+    """Time spent behind a slow command counts as apply time, so that an operator does not blame the disk."""
     now_s = 10.0
     replica: Any = SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0)
     clients: Any = SimpleNamespace(timed={}, on_outcomes=lambda *_: None)
@@ -62,7 +62,7 @@ def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
     now_s += 0.002
     times.on_chosen([record])
     now_s += 0.2
-    times.on_long_turn(0.25)  # it had begun before this was chosen
+    times.on_long_turn(0.25)  # this iteration began before the slot was chosen
     now_s += 0.003
     times.on_applied(Slot(7), [])
     told_ms = {stage: round(time.total / 1000) for stage, time in times.stages.items()}
@@ -75,7 +75,7 @@ def slot(at_ms: int, total_ms: float) -> SlowSlot:
 
 
 def test_the_slowest_are_kept_and_forgotten_in_time() -> None:
-    """So many, the slowest first; what is older than two spans is gone."""
+    """The node keeps the ``SLOW_KEPT`` slowest slots, slowest first, and drops those older than two time windows."""
     slowest = Slowest()
     for number in range(100):
         slowest.add(slot(1_000 + number, float(number)))
@@ -93,7 +93,7 @@ def test_the_slowest_are_kept_and_forgotten_in_time() -> None:
 
 @pytest.mark.parametrize("passed_ms", [3 * SLOW_FOR_MS, -3 * SLOW_FOR_MS])
 def test_a_bad_moment_does_not_hide_what_is_slow_at_another_time(passed_ms: int) -> None:
-    """Neither when it is long over, nor when the clock was far ahead then."""
+    """Slow slots from the distant past, or from a clock that was far ahead, do not displace current ones."""
     slowest, bad_ms = Slowest(), 10 * SLOW_FOR_MS
     for _ in range(SLOW_KEPT):
         slowest.add(slot(bad_ms, 900.0))

@@ -27,7 +27,7 @@ def cluster_of(founding_version: int = OLD) -> Drivers:
 
 
 def exchange_profiles(cluster: Drivers) -> None:
-    """Do what the repeated handshakes do."""
+    """Send each node's version profile to its peers, as repeated handshakes do."""
     for one in cluster.nodes:
         for other in cluster.nodes:
             if one is not other:

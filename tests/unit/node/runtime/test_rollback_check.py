@@ -30,7 +30,7 @@ from tests.unit.node.stage import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, e
 
 N2 = NodeId(2)
 LONG_S = 1e6
-"""Whoever runs for so long has greeted itself."""
+"""An uptime long enough to show that the peer has not restarted since its handshake."""
 
 
 def rollback_check(node: DrivenNode, ask: Ask) -> RollbackCheck:
@@ -42,13 +42,13 @@ def rollback_check(node: DrivenNode, ask: Ask) -> RollbackCheck:
 
 
 def more_than(driver: Driver) -> Watermark:
-    """What somebody says that this node once had."""
+    """Return a watermark which claims that the node once had one more slot than it has now."""
     had = driver.replica.memory
     return Watermark(Slot(had.log_through + 1), had.promise, had.incarnation)
 
 
 def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
-    """It votes for nothing, and goes on as soon as it turns out that nothing was forgotten."""
+    """A node with a suspected disk rollback does not vote, and resumes once the peer's answer clears the suspicion."""
     cluster = Drivers()
     leader = cluster.leader()
     silent, other = (node for node in cluster.nodes if node is not leader)
@@ -66,7 +66,7 @@ def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
     cluster.clock.now_s += 1.0
     silent.driver.put(Remembered(other.number, silent.driver.replica.memory, uptime_s=0.0))
     cluster.settle()
-    assert not silent.driver.replica.is_voting  # it was started again since, and knows nothing of what it said
+    assert not silent.driver.replica.is_voting  # the peer has restarted, so it has forgotten its claim
     silent.driver.put(Remembered(other.number, silent.driver.replica.memory, LONG_S))
     cluster.until(lambda: leader.driver.replica.chosen_through > chosen_through)
     assert (silent.driver.replica.is_voting, silent.driver.peer_handler.problem) == (True, "")
@@ -74,7 +74,7 @@ def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_leader_whose_memory_is_in_doubt_leads_no_more(count: int) -> None:
-    """Its own vote counts as little as any that it gives: a lone voter would go on acknowledging."""
+    """A leader with a suspected disk rollback steps down, because a sole voter would otherwise keep committing."""
     cluster = Drivers(count=count)
     leader = cluster.leader()
     chosen_through = leader.driver.replica.chosen_through
@@ -95,7 +95,7 @@ def test_a_leader_whose_memory_is_in_doubt_leads_no_more(count: int) -> None:
 
 
 def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since() -> None:
-    """Whoever greets first may teach it all that it has forgotten."""
+    """The claim is compared with the log at startup, because another peer may have resent the lost slots since."""
     cluster = Drivers()
     leader = cluster.leader()
     driver = next(node.driver for node in cluster.nodes if node is not leader)
@@ -106,7 +106,7 @@ def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since
     following.on_opened(PeerOpened(leader.number, once), 1.0)
     following.on_opened(
         PeerOpened(leader.number, EMPTY_WATERMARK), 2.0
-    )  # it was started again, before anybody answered
+    )  # the peer restarted before the claim was verified
     assert following.suspected_rollbacks
     with pytest.raises(SetBack, match="its log had reached slot"):
         following.on_remembered(Remembered(leader.number, once, LONG_S), 3.0)
@@ -122,7 +122,10 @@ HEARD: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("heard", HEARD)
 async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clock: trio.testing.MockClock) -> None:
-    """At each address that is known. Silence is no answer, nor is that of another node; a person hears of it once."""
+    """The node queries each known address of the peer until the peer itself answers.
+
+    No reply, a malformed reply and another node's reply do not count. The node logs one warning.
+    """
     node = Drivers()[1]
     node.driver.peer_handler.address_book.routes[N2] = Route(("left:1", "n2:1"))
     node.driver.put(PeerOpened(N2, more_than(node.driver)))
@@ -146,7 +149,7 @@ async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clo
         ("n2", "left:1: connection refused; n2:1: connection refused")
     ]
     assert not answers
-    assert bool(node.driver.peer_handler.suspected_rollbacks) == ends  # a node that ends settles nothing
+    assert bool(node.driver.peer_handler.suspected_rollbacks) == ends  # a confirmed rollback is never cleared
 
 
 def answer_from(address: str, reply: Status | None) -> Answer[Status]:
@@ -158,7 +161,10 @@ async def nobody_is_asked(address: str) -> Answer[Status]:
 
 
 async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_clock: trio.testing.MockClock) -> None:
-    """All that the node knew were replaced since the copy of its disk: again and again, but not each time."""
+    """If the node has no address for the peer, it logs advice for the operator once every ``TOLD_EACH_S``.
+
+    This happens when all members that the node knew were replaced after its disk was copied.
+    """
     node = Drivers()[1]
     node.driver.put(PeerOpened(NodeId(9), more_than(node.driver)))
     node.turn()
@@ -173,14 +179,14 @@ async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_cloc
 
 
 def test_who_proves_his_name_is_believed_at_once() -> None:
-    """There is nobody to ask where all others were replaced, and no need to."""
+    """A claim from an authenticated peer needs no check, which would be impossible if all peers were replaced."""
     driver = Drivers()[1].driver
     with pytest.raises(SetBack, match="lost data that it acknowledged to n9"):
         driver.peer_handler.on_opened(PeerOpened(NodeId(9), more_than(driver), is_proved=True), 0.0)
 
 
 async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
-    """It proves who remembers more, so a node whose disk was set back ends at once."""
+    """TLS authenticates the peer that makes the claim, so a node whose disk was rolled back stops at once."""
     certificates = cluster_certificates(tmp_path / "certificates", CLUSTER.hex())
     async with stage(tmp_path, tls=certificates) as cluster:
         leader, member = await cluster.leader(), (await cluster.followers())[0]
@@ -194,7 +200,7 @@ async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
 
 
 async def test_the_status_tells_a_doubt_from_a_damaged_disk(tmp_path: Path) -> None:
-    """Else a person would be sent to recover a node that may be sound."""
+    """The status marks a suspected rollback, so that an operator does not recover a node that may be healthy."""
     async with stage(tmp_path, count=1) as cluster:
         node = (await cluster.leader()).node
         assert not node.status().is_doubted
@@ -204,7 +210,7 @@ async def test_the_status_tells_a_doubt_from_a_damaged_disk(tmp_path: Path) -> N
 
 
 async def test_a_node_answers_others_what_it_heard_whoever_may_read(tmp_path: Path) -> None:
-    """Where links are not protected, a node that asks has no name to give a role to."""
+    """The rollback query needs no read role, because a node without TLS has no identity to grant that role to."""
     async with stage(tmp_path, count=2, starts=False) as cluster:
         for member in cluster.members:
             member.config = evolve(member.config, access={"anonymous": ["write"]})

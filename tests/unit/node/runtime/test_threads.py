@@ -54,7 +54,7 @@ def test_a_child_waits_for_no_thread_of_its_parent(is_cancelled_before: bool) ->
 
 
 async def test_what_is_returned_or_raised_arrives() -> None:
-    """As from a call, and on a thread of its own."""
+    """``in_thread`` runs the function on another thread, and returns its result or raises its exception."""
     limiter = trio.CapacityLimiter(1)
     assert await in_thread(threading.get_ident, limiter=limiter) != threading.get_ident()
     with pytest.raises(ZeroDivisionError):
@@ -63,7 +63,7 @@ async def test_what_is_returned_or_raised_arrives() -> None:
 
 
 async def test_work_that_has_begun_is_waited_for() -> None:
-    """Whoever is cancelled meanwhile hears of it once the work is done."""
+    """A cancelled caller waits until the thread's work is finished."""
     may_end, has_ended = threading.Event(), threading.Event()
 
     def work() -> None:
@@ -79,7 +79,7 @@ async def test_work_that_has_begun_is_waited_for() -> None:
 
 
 async def test_a_machine_without_a_thread_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing was begun, so it is begun later; another error is raised as it is."""
+    """``in_thread`` retries if the system cannot start a thread, and raises any other error unchanged."""
     start, errors = trio.lowlevel.start_thread_soon, [RuntimeError("can't start new thread")] * 2
 
     def start_later(*arguments: object, **options: object) -> None:

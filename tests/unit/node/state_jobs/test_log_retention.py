@@ -16,7 +16,7 @@ NEWEST = Slot(100)
 
 @pytest.fixture
 def peer() -> Peer:
-    """It had slot 5 when it was sent the state at slot 50."""
+    """Return a peer that was at slot 5 when it was sent the snapshot of slot 50."""
     peer = Drivers()[1].driver.replica.peers[NodeId(2)]
     peer.held_through, peer.asked_round = Slot(5), 7
     return peer
@@ -24,7 +24,7 @@ def peer() -> Peer:
 
 @pytest.fixture
 def catching_up(peer: Peer) -> LogRetention:
-    """Of the node that sent it, at second 0."""
+    """Return the log retention of the node that sent the snapshot at time 0."""
     replica = Drivers()[1].driver.replica
     replica.peers[peer.node] = peer
     catching_up = LogRetention(replica, IDLE_S)
@@ -33,7 +33,7 @@ def catching_up(peer: Peer) -> LogRetention:
 
 
 def test_the_log_stays_until_a_node_has_caught_up(peer: Peer, catching_up: LogRetention) -> None:
-    """Above the state first, then above what the node has come to, however long that takes."""
+    """The log is retained after the snapshot's slot, and then after the peer's position while the peer progresses."""
     peer.taken_before = 100
     assert catching_up.held_through(NEWEST, 0.0) == 50
     for step in range(10):
@@ -44,7 +44,7 @@ def test_the_log_stays_until_a_node_has_caught_up(peer: Peer, catching_up: LogRe
 
 
 def test_a_chunk_may_take_as_long_as_it_does(peer: Peer, catching_up: LogRetention) -> None:
-    """A node that has not taken the state yet can't go on from it."""
+    """The log is retained while the peer is still receiving the snapshot, and released if the peer then stalls."""
     peer.taken_before = 7
     for second in range(1000):
         assert catching_up.held_through(NEWEST, float(second)) == 50
@@ -53,13 +53,13 @@ def test_a_chunk_may_take_as_long_as_it_does(peer: Peer, catching_up: LogRetenti
 
 
 def test_the_log_waits_for_nobody_who_is_gone(peer: Peer, catching_up: LogRetention) -> None:
-    """A link may be made anew, and soon."""
+    """The log is retained for a disconnected peer only for ``IDLE_S``, which gives it time to reconnect."""
     peer.close_link()
     assert catching_up.held_through(NEWEST, IDLE_S) == 50
     assert catching_up.held_through(NEWEST, LATE_S) == NEWEST
 
 
 def test_who_has_to_begin_anew_keeps_nothing(peer: Peer, catching_up: LogRetention) -> None:
-    """The log was nearly full, and is gone above what the node has."""
+    """Nothing is retained for a peer whose next slots were already compacted, for example to free space."""
     catching_up._replica.local_state.compacted_through = Slot(51)
     assert catching_up.held_through(NEWEST, 0.0) == NEWEST

@@ -17,7 +17,7 @@ IDLE_S = 10.0
 
 
 class Source:
-    """A node with a state of some pieces, a replica that fetches it, and a log whose floor is seen."""
+    """A node whose snapshot has several chunks, with helpers to fetch it as a replica or as a backup client."""
 
     def __init__(self) -> None:
         self.cluster = Drivers(count=1, state_piece_bytes=1000, flush_interval_s=0.01, image_idle_max_s=IDLE_S)
@@ -30,7 +30,7 @@ class Source:
         self.write(*[b"%060d" % number for number in range(100)])
 
     def write(self, *payloads: bytes) -> None:
-        """It is in the state's file, and the log was shortened as far as it may be."""
+        """Commit commands, flush the state, and let the node compact the log as far as it may."""
         self.node.submit(*payloads)
         self.cluster.until(lambda: self.node.driver.jobs.is_durable)
         self.cluster.clock.now_s += 1.0
@@ -38,7 +38,7 @@ class Source:
         self.cluster.settle()
 
     def fetch(self) -> SnapshotChunk:
-        """The next chunk for the replica."""
+        """Fetch the next snapshot chunk as the joining replica."""
         name, position = b"", 0
         if self.chunks:
             name, position = self.chunks[-1].snapshot, self.chunks[-1].position + len(self.chunks[-1].data)
@@ -49,7 +49,7 @@ class Source:
         return self.chunks[-1]
 
     def save(self, link: NearLink, snapshot: bytes = b"", position: int = 0) -> StatePiece:
-        """A piece for a backup."""
+        """Fetch one snapshot chunk as a backup client."""
         link.heard.clear()
         self.node.driver.put(ClientMessages(link.number, [FetchState(snapshot, position)]))
         self.cluster.until(lambda: any(isinstance(message, StatePiece) for message in link.heard))
@@ -61,7 +61,7 @@ class Source:
 
 
 def test_who_begins_to_read_a_state_takes_nobodys_away() -> None:
-    """Each gets the state as it stands; who is in the middle of an older one goes on."""
+    """A new reader gets a snapshot of the current state, and a reader of an older snapshot can still continue."""
     source = Source()
     first = source.fetch()
     source.write(b"more")
@@ -72,8 +72,10 @@ def test_who_begins_to_read_a_state_takes_nobodys_away() -> None:
 
 
 def test_a_reader_that_was_away_goes_on_in_the_same_state() -> None:
-    """It was let go of meanwhile; opened again, the same state gives the same bytes. From its beginning again a slow
-    reader would never come to the end."""
+    """A reader resumes a closed snapshot, because reopening an unchanged state gives the same bytes.
+
+    A slow reader that had to restart each time would never finish.
+    """
     source = Source()
     first = source.fetch()
     source.node.driver.jobs._snapshots.close()
@@ -82,7 +84,7 @@ def test_a_reader_that_was_away_goes_on_in_the_same_state() -> None:
 
 
 def test_a_backup_goes_on_however_long_a_piece_takes() -> None:
-    """Nobody is idle whose link takes what was sent; one that takes no more of it is."""
+    """A backup's snapshot stays open while its connection drains, and is closed once the connection stalls."""
     source = Source()
     link = source.node.meet("backup")
     first = source.save(link)
@@ -99,7 +101,7 @@ def test_a_backup_goes_on_however_long_a_piece_takes() -> None:
 
 
 def test_a_backup_keeps_nothing_of_the_log() -> None:
-    """However slowly it is read: whoever restores it needs none of what came later."""
+    """A backup does not hold back log compaction, because restoring it needs no later slots."""
     source = Source()
     piece = source.save(source.node.meet("backup"))
     source.write(b"more")
@@ -107,7 +109,7 @@ def test_a_backup_keeps_nothing_of_the_log() -> None:
 
 
 def test_the_log_above_a_state_waits_for_the_node_that_fetches_it() -> None:
-    """What is below may go, and the rest when nothing has been asked for in a while."""
+    """The log after a snapshot is retained for the fetching node, until that node has been idle for ``IDLE_S``."""
     source = Source()
     fetched = source.fetch()
     source.write(b"more")
@@ -118,8 +120,10 @@ def test_the_log_above_a_state_waits_for_the_node_that_fetches_it() -> None:
 
 
 def test_commands_come_before_a_node_that_fetches_the_state() -> None:
-    """A log that is short of room waits for nobody, before any command is refused; who can't go on from the old state
-    any more begins a new one."""
+    """A log that is short of space is compacted despite a fetching node, so that no command has to be refused.
+
+    The fetching node then starts over with a newer snapshot.
+    """
     source = Source()
     fetched = source.fetch()
     source.write(b"more")
@@ -131,7 +135,7 @@ def test_commands_come_before_a_node_that_fetches_the_state() -> None:
 
 
 def test_a_state_below_the_log_keeps_nothing_of_it() -> None:
-    """Nobody can go on from there: it would keep the log until there is little room again."""
+    """A snapshot older than the compaction point retains no log, because no node can catch up from it."""
     source = Source()
     source.fetch()
     source.node.is_log_short = True
@@ -143,7 +147,7 @@ def test_a_state_below_the_log_keeps_nothing_of_it() -> None:
 
 
 def test_many_that_read_old_states_don_t_pile_up() -> None:
-    """Whoever asked least lately begins anew, and a node last of all."""
+    """At the limit of open snapshots, the least recently used one is closed, and backups are evicted before nodes."""
     node = Drivers()[1]
     store, kept, link = MemoryStateStore(), OpenSnapshots(node.driver.replica, IDLE_S), node.meet("backup")
     names = []

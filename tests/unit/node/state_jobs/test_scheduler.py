@@ -15,7 +15,10 @@ from tests.unit.node.drivers import STEP_S, Drivers
 
 
 def test_a_full_disk_gets_room_from_whoever_reads_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An open snapshot keeps free pages from being used; one opened again before each try would do so for ever."""
+    """On a full disk, the node closes its snapshots and retries the flush before it opens another.
+
+    An open snapshot prevents the reuse of free pages, so reopening one before each retry would block the flush forever.
+    """
     cluster = Drivers(count=1, flush_interval_s=0.25)
     leader = cluster.leader()
     leader.held, snapshots, failed = [], set[MemorySnapshot](), 0
@@ -42,8 +45,11 @@ def test_a_full_disk_gets_room_from_whoever_reads_the_state(monkeypatch: pytest.
 
 @pytest.mark.parametrize("is_witness", [True, False])
 def test_who_was_removed_is_given_a_state_if_it_had_one(is_witness: bool) -> None:
-    """A witness's disk may have no room for one, and the members are enough for it to end. Elsewhere a state without a
-    row would take the place of one that may be the last."""
+    """A removed witness gets an empty snapshot, and a removed full member gets the whole state.
+
+    A witness may have no room for the state, and needs only the membership to learn of its removal. On a full member,
+    an empty snapshot would overwrite what may be the last copy of the state.
+    """
     cluster = Drivers()
     leader = cluster.leader()
     gone, stays = (node for node in cluster.nodes if node is not leader)
@@ -52,7 +58,7 @@ def test_who_was_removed_is_given_a_state_if_it_had_one(is_witness: bool) -> Non
     leader.ask(ChangeMembersRequest(1, (leader.number, stays.number), ()))
     cluster.until(lambda: leader.driver.replica.membership.version == stays.driver.replica.membership.version == 2)
     cluster.until(lambda: leader.driver.replica.is_settled)
-    leader.driver.jobs.stop()  # which flushes
+    leader.driver.jobs.stop()  # stopping flushes the state
     cluster.settle()
     leader.driver.put(PeerMessages(gone.number, [FetchSnapshot(b"", 0, is_witness)]))
     cluster.settle()

@@ -21,7 +21,7 @@ from tests.unit.node.stage import DEADLINE_S, Crashed, Member, Stage, eventually
 
 
 async def fill(client: Client, count: int, name: bytes = b"line") -> None:
-    """A leader whose disk is full refuses until it has handed over."""
+    """Submit ``count`` commands, retrying while a leader with a full disk refuses them before its handover."""
     for number in range(count):
         await submit_somehow(client, b"%s %d" % (name, number))
 
@@ -38,7 +38,7 @@ async def submit_somehow(client: Client, payload: bytes) -> None:
 
 
 async def leave_behind(cluster: Stage, client: Client) -> Member:
-    """A follower is down, and nobody who runs has the slots that it lacks."""
+    """Crash a follower, and write until the running nodes have compacted the slots that it lacks."""
     behind = (await cluster.followers())[0]
     await fill(client, 10)
     await behind.crash()
@@ -52,7 +52,7 @@ def unable(*_arguments: object) -> None:
 
 
 async def test_a_crash_between_state_and_floor_teaches_nobody_what_lost(tmp_path: Path) -> None:
-    """P6: the node had accepted values in the slots that its new state covers; they lost, and they go."""
+    """P6: after a crash during an install, the node discards the unchosen values that its new snapshot covers."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = await leave_behind(cluster, client)
         log, low = behind.log, Ballot(0, behind.number)
@@ -76,7 +76,7 @@ async def test_a_crash_between_state_and_floor_teaches_nobody_what_lost(tmp_path
 
 
 async def test_a_state_that_goes_over_a_damaged_slot_is_applied_to(tmp_path: Path) -> None:
-    """The slot that applying waited for is never repaired: it is gone, and nothing waits for it any more."""
+    """A snapshot that covers a damaged slot ends the wait for that slot's repair, so the node applies again."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         victim = (await cluster.followers())[0]
@@ -98,7 +98,7 @@ async def test_a_state_that_goes_over_a_damaged_slot_is_applied_to(tmp_path: Pat
 
 
 async def test_compaction_that_is_due_beside_an_install_ends_nobody(tmp_path: Path) -> None:
-    """The writer's thread reports the floor and what it compacts after it; the core hears of the floor first."""
+    """The log writer thread reports the installed floor before any later compaction, so the node keeps running."""
     async with stage(tmp_path, node={"log_tail_slots": 2, "wait_for_commit_s_max": 0.0}) as cluster:
         async with cluster.client() as client, trio.open_nursery() as nursery:
             behind = await leave_behind(cluster, client)
@@ -131,7 +131,10 @@ def full(*_arguments: object) -> Any:
 
 @pytest.mark.parametrize("is_full", [False, True])
 async def test_a_leader_that_applies_nothing_says_so_and_gives_way(tmp_path: Path, *, is_full: bool) -> None:
-    """Its state can't be flushed, because the disk is full or hangs, and so much is unflushed that applying waits."""
+    """A leader that cannot flush its state stops applying, hands over its leadership and reports the problem.
+
+    The flush fails because the disk is full or hangs, and applying stops at the limit of unflushed keys.
+    """
     options = {"unflushed_keys_max": 8, "flush_interval_s": 0.02}
     async with stage(tmp_path, node=options, paxos={"apply_stall_rounds": 6}) as cluster, cluster.client() as client:
         leader = await cluster.leader()
@@ -152,7 +155,7 @@ async def test_a_leader_that_applies_nothing_says_so_and_gives_way(tmp_path: Pat
 
 
 async def test_a_full_leader_leaves_when_a_follower_has_room_again(tmp_path: Path) -> None:
-    """Everybody is full, so it stays; the first who has room takes over, and commands go on."""
+    """If all disks are full, the first follower that has space again becomes the leader and accepts commands."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         for member in cluster.members:

@@ -49,7 +49,7 @@ def test_many_savers_don_t_pile_up() -> None:
 
 
 def test_what_takes_more_than_one_turn_goes_on_behind_the_others() -> None:
-    """Unless a node has asked for something else meanwhile."""
+    """An unfinished request is requeued at the back, unless its node has sent a newer request meanwhile."""
     askers = SnapshotRequests()
     askers.add(SendPiece(saver("a"), b"s", 0))
     askers.add(SendChunk(PEER, b"s", 0))

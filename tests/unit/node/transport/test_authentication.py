@@ -43,14 +43,14 @@ ANYTHING = frozenset(Kind)
 
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An honest authority's folder, and a foreign one of the same cluster's name in ``foreign``."""
+    """Return a CA's folder, with an untrusted CA for the same cluster name in its subfolder ``foreign``."""
     folder = cluster_certificates(tmp_path_factory.mktemp("certificates"), NAME)
     cluster_certificates(folder / "foreign", NAME)
     return folder
 
 
 class Stranger(Credentials):
-    """Shows and believes what it likes."""
+    """Credentials that use an arbitrary ``SSLContext``."""
 
     def __init__(self, context: ssl.SSLContext, honest: Credentials) -> None:
         vars(self).update(vars(honest))
@@ -61,7 +61,7 @@ class Stranger(Credentials):
 
 
 def stranger(honest: Path, shown: Path | None) -> Stranger:
-    """A client that checks nothing and shows a certificate, or none."""
+    """Return client credentials that skip verification and present the certificate in ``shown``, if any."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -76,7 +76,7 @@ async def socket_to(member: Member) -> socket.socket:
 
 
 async def why_refused(member: Member, credentials: Credentials) -> str:
-    """What whoever is not let in hears of it."""
+    """Connect with the credentials, and return the reason for the rejection that the client sees."""
     with trio.fail_after(DEADLINE_S):
         try:
             link, welcome = await greet(await socket_to(member), b"", "", credentials)
@@ -87,7 +87,7 @@ async def why_refused(member: Member, credentials: Credentials) -> str:
 
 
 async def is_serving(member: Member, shown: Path) -> bool:
-    """Whether the node still answers others."""
+    """Return whether the node answers a ping on a new connection."""
     credentials = Credentials(TlsOptions.in_folder(shown))
     link, _ = await dial(member.address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
     link.write(encode_frame(Kind.CLIENT, [Ping(7)]))
@@ -98,7 +98,7 @@ async def is_serving(member: Member, shown: Path) -> bool:
 
 
 async def test_a_cluster_lives_over_tls(tmp_path: Path, certificates: Path) -> None:
-    """Its nodes find each other, its clients are known by their certificates' names."""
+    """Nodes connect to each other over TLS, and peers and clients are identified by their certificates."""
     async with stage(tmp_path, tls=certificates) as cluster, cluster.client() as client:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
         assert await client.query(b"a") == b"1"
@@ -139,7 +139,7 @@ FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
 
 @pytest.mark.parametrize("name", FORGERIES)
 async def test_who_proves_nothing_is_not_let_in(tmp_path: Path, certificates: Path, name: str) -> None:
-    """The log says what to look at, and the node goes on."""
+    """The node rejects an invalid certificate, logs a warning with the cause, and keeps serving."""
     make, sentence = FORGERIES[name]
     with capture_logs() as lines:
         async with stage(tmp_path, count=1, tls=certificates) as cluster:
@@ -155,7 +155,7 @@ async def test_who_proves_nothing_is_not_let_in(tmp_path: Path, certificates: Pa
 async def test_nobody_is_a_node_that_he_does_not_prove_to_be(
     tmp_path: Path, certificates: Path, shown: str, says: int
 ) -> None:
-    """A client's certificate is no peer's, and a node's is no other node's."""
+    """Neither a client's certificate nor another node's certificate lets a connection act as n2."""
     async with stage(tmp_path, tls=certificates) as cluster:
         link = Link(await socket_to(cluster[1]), ANYTHING)
         with trio.fail_after(DEADLINE_S):
@@ -168,7 +168,7 @@ async def test_nobody_is_a_node_that_he_does_not_prove_to_be(
 
 
 async def test_a_node_finds_out_that_another_one_answers(tmp_path: Path, certificates: Path) -> None:
-    """Who answers at the address of n2 with the certificate of n3 hears nothing of what n1 would say to n2."""
+    """If the server at n2's address presents n3's certificate, n1 closes the connection without sending a frame."""
     with capture_logs() as lines:
         async with stage(tmp_path, tls=certificates, starts=False) as cluster:
             listeners = await trio.open_tcp_listeners(cluster[2].port, host="127.0.0.1")
@@ -186,7 +186,7 @@ async def test_a_node_finds_out_that_another_one_answers(tmp_path: Path, certifi
 
 
 def hello_of_tls_1_2() -> bytes:
-    """What a client sends that knows nothing newer."""
+    """Return the ClientHello of a client that supports at most TLS 1.2."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -209,13 +209,13 @@ GARBAGE = {
 
 @pytest.mark.parametrize("name", GARBAGE)
 async def test_what_is_no_handshake_ends_its_link_alone(tmp_path: Path, certificates: Path, name: str) -> None:
-    """Whatever comes first, whole or cut off."""
+    """Invalid or truncated data in place of the TLS handshake closes that connection, and the node keeps serving."""
     data, counted = GARBAGE[name]
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
         sock = await socket_to(cluster[1])
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
         answer = b""
-        with trio.fail_after(DEADLINE_S), suppress(trio.BrokenResourceError):  # it may hang up in the middle
+        with trio.fail_after(DEADLINE_S), suppress(trio.BrokenResourceError):  # the node may close the connection
             await stream.send_all(hello_of_tls_1_2() if data is None else data)
             await stream.send_eof()
             answer = b"".join([chunk async for chunk in stream])
@@ -234,7 +234,7 @@ AFTER = {
 
 @pytest.mark.parametrize("name", AFTER)
 async def test_what_is_not_protected_ends_a_link_that_is(tmp_path: Path, certificates: Path, name: str) -> None:
-    """After the handshake: neither it nor what is behind it is believed, and nothing is negotiated anew."""
+    """After the handshake, a forged record, a second handshake or plaintext closes the connection."""
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
         credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
         sock = await socket_to(cluster[1])
@@ -248,7 +248,7 @@ async def test_what_is_not_protected_ends_a_link_that_is(tmp_path: Path, certifi
 
 
 async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
-    """Its files may be half copied at that moment, which is no reason to show nothing, or to end."""
+    """A node queries its peers with the credentials that it has loaded, because its files may be half replaced."""
     folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=2)
     async with stage(tmp_path, count=2, tls=folder) as cluster:
         shutil.copy(folder / "n2" / "tls.crt", folder / "n1" / "tls.crt")
@@ -258,7 +258,7 @@ async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
 
 
 async def test_a_program_without_tls_is_told_so(tmp_path: Path, certificates: Path) -> None:
-    """By a node that wants it; and a node without says so to a program that has it."""
+    """A TLS mismatch gives a clear error, whether the client or the node lacks TLS."""
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
         with pytest.raises(Refused, match="this node requires TLS: present a client certificate"):
             await dial(cluster[1].address, b"", "", timeout_s=DEADLINE_S)
@@ -269,7 +269,10 @@ async def test_a_program_without_tls_is_told_so(tmp_path: Path, certificates: Pa
 
 
 async def test_a_cluster_that_refuses_whoever_asks_is_not_down(tmp_path: Path, certificates: Path) -> None:
-    """Without a certificate, with a foreign one and without the role: who is told to start nodes ends good links."""
+    """A missing certificate, an untrusted one or a missing role gives the verdict ``refused``.
+
+    Reporting the cluster as down would lead an operator to restart healthy nodes.
+    """
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
         endpoints = [cluster[1].address]
         cluster[1].node.config.access["client/somebody"] = frozenset({Role.READ})
@@ -283,7 +286,7 @@ async def test_a_cluster_that_refuses_whoever_asks_is_not_down(tmp_path: Path, c
 
 
 async def test_five_hundred_slow_handshakes_hold_nobody_up(tmp_path: Path, certificates: Path) -> None:
-    """They hold places for guests until their time is up; an honest client is served beside them."""
+    """Stalled handshakes stay pending until they time out, and the node serves a valid client meanwhile."""
     hello = hello_of_tls_1_2()
     async with stage(tmp_path, count=1, tls=certificates, transport={"greeting_timeout_s": 1.0}) as cluster:
         slow = [await socket_to(cluster[1]) for _ in range(500)]
@@ -300,7 +303,7 @@ async def test_five_hundred_slow_handshakes_hold_nobody_up(tmp_path: Path, certi
 async def test_a_cluster_is_switched_over_node_by_node(
     tmp_path: Path, certificates: Path, modes: tuple[str, str]
 ) -> None:
-    """Nodes in neighbouring modes are linked, whoever dials."""
+    """Nodes in adjacent TLS modes connect to each other, whichever of them dials."""
     async with stage(tmp_path, tls=certificates, tls_mode=modes[0], starts=False) as cluster:
         middle = cluster[2]
         middle.config = attrs.evolve(middle.config, tls=attrs.evolve(middle.config.tls, mode=modes[1]))
@@ -312,7 +315,7 @@ async def test_a_cluster_is_switched_over_node_by_node(
 
 @pytest.mark.parametrize("mode", ["off", "accept-both", "required"])
 async def test_a_question_finds_out_how_a_node_speaks(tmp_path: Path, certificates: Path, mode: str) -> None:
-    """While a cluster is switched over: each by itself, whoever else is asking."""
+    """In the mode ``accept-both``, each request detects on its own whether the node uses TLS, even if concurrent."""
     credentials = Credentials(attrs.evolve(TlsOptions.in_folder(certificates / "ops"), mode="accept-both"))
     problems: list[str] = []
 
@@ -328,7 +331,10 @@ async def test_a_question_finds_out_how_a_node_speaks(tmp_path: Path, certificat
 
 
 async def test_who_has_not_greeted_when_the_authority_goes_does_not_stay(tmp_path: Path) -> None:
-    """With a stolen key he could shake hands just before, and greet just after."""
+    """Retiring a CA also closes connections that have finished the TLS handshake but have not sent ``Hello``.
+
+    Otherwise the holder of a stolen key could connect just before the CA is retired, and send ``Hello`` just after.
+    """
     folder = cluster_certificates(tmp_path / "certificates", NAME)
     stolen = Credentials(TlsOptions.in_folder(folder / "ops"))
     async with stage(tmp_path, count=1, tls=folder) as cluster:
@@ -357,12 +363,12 @@ async def test_who_has_not_greeted_when_the_authority_goes_does_not_stay(tmp_pat
 def problem_with(options: TlsOptions) -> str:
     with pytest.raises(ConfigError) as caught:
         Credentials(options)
-    assert caught.value.may_pass  # whoever renews them writes one after the other
+    assert caught.value.may_pass  # the error may be transient, because a renewal writes the files one by one
     return str(caught.value)
 
 
 def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path) -> None:
-    """Each with what to do; a key that others may read is no secret."""
+    """Each unusable TLS file gives a specific error. A private key that other users can read is rejected."""
     good = TlsOptions.in_folder(certificates / "n1")
     other = TlsOptions.in_folder(certificates / "n2")
     open_key, garbage = tmp_path / "open.key", tmp_path / "garbage"
@@ -384,7 +390,7 @@ def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path
 def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
     certificates: Path, valid: tuple[timedelta, timedelta]
 ) -> None:
-    """After a power cut a machine's clock may be set later than its node starts."""
+    """The error has exit code 3 for a restart, because after a power cut the node may start before the clock is set."""
     shown = forge(certificates, "untimely", f"replog://{NAME}/node/n1", valid_from=valid[0], valid_until=valid[1])
     with pytest.raises(ConfigError, match="correct the clock") as caught:
         Credentials(TlsOptions.in_folder(shown))
@@ -401,7 +407,7 @@ def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
 async def test_a_node_with_a_wrong_certificate_does_not_start(
     tmp_path: Path, certificates: Path, shown: str, sentence: str
 ) -> None:
-    """The others would refuse it; here it can be mended."""
+    """The node fails at startup, where the operator can fix the certificate, because its peers would reject it."""
     forge(certificates, "elsewhere", "replog://shop/node/n1")
     format_directory(tmp_path / "n1", node="n1", members=["n1"], cluster=NAME)
     config = ReplicaConfig(
@@ -413,13 +419,15 @@ async def test_a_node_with_a_wrong_certificate_does_not_start(
 
 @pytest.fixture
 def secrets(certificates: Path) -> list[str]:
-    """A line of every private key."""
+    """Return one line of every private key."""
     return [path.read_text().splitlines()[1] for path in certificates.rglob("*.key")]
 
 
 async def test_no_secret_is_told(tmp_path: Path, certificates: Path, secrets: list[str]) -> None:
-    """No key, no session's secret, no command and no query: not in a log, an error, a status, nor in what a bundle
-    gathers; whatever goes wrong."""
+    """Logs, errors and status reports never contain a private key, a session secret, a command or a query.
+
+    This also holds when connections are rejected.
+    """
     told: list[str] = []
     with capture_logs() as lines:
         async with stage(tmp_path, tls=certificates) as cluster:
@@ -431,13 +439,13 @@ async def test_no_secret_is_told(tmp_path: Path, certificates: Path, secrets: li
                 secret = client._io_loop.session.identity.secret
                 secrets += ["canary", secret.hex(), repr(secret)[2:-1]]
                 told.append(repr(await client.status()))
-            a_node = cluster[1].node.transport.trust.credentials  # which may ask for all of them
+            a_node = cluster[1].node.transport.trust.credentials  # a node may request every status part
             for part in STATUS_PARTS:
                 parts = await ask_part(cluster.endpoints, part, timeout_s=DEADLINE_S, tls=a_node)
                 assert parts.keys() == {"n1", "n2", "n3"}
                 told.append(repr(parts))
             async with connect(cluster.endpoints, tls=certificates / "foreign/ops") as foreigner:
-                while "its authority (CA) is not in the `ca` file" not in told[-1]:  # a busy node says it later
+                while "its authority (CA) is not in the `ca` file" not in told[-1]:  # a busy node may reject late
                     with pytest.raises(Unavailable) as unavailable:
                         await foreigner.submit(b"a", timeout=0.3)
                     told.append(repr(unavailable.value))

@@ -22,7 +22,7 @@ COUNT = ConnectionLimits(clients_wanted=2, clients=2, guests=3, visitors=2, desc
 
 
 class Guest:
-    """As much of a link as places see."""
+    """A fake link with only the attributes that ``ConnectionLimiter`` uses."""
 
     def __init__(self, host: str = "10.0.0.1", name: str = "") -> None:
         self.is_closed = False
@@ -41,14 +41,14 @@ def guests(places: ConnectionLimiter, count: int) -> list[Link]:
 
 
 def test_the_oldest_guest_goes_for_the_newest() -> None:
-    """Whoever greets at once is heard, whatever stands at the door."""
+    """The oldest pending connection is closed for the newest, so a client that handshakes promptly always gets in."""
     places = ConnectionLimiter(COUNT)
     all_guests = guests(places, 10)
     assert [link.is_closed for link in all_guests] == [True] * 7 + [False] * 3
 
 
 def test_clients_fill_their_places_and_visitors_have_others() -> None:
-    """The oldest visitor goes for the newest; a place that was left is free again."""
+    """One-shot connections have their own slots, where the newest evicts the oldest. Leaving frees a slot."""
     places = ConnectionLimiter(COUNT)
     refused = []
     for _ in range(3):
@@ -68,14 +68,17 @@ def test_clients_fill_their_places_and_visitors_have_others() -> None:
 
 
 def come(places: ConnectionLimiter, host: str, name: str = "") -> tuple[Link, str]:
-    """Somebody connects and greets."""
+    """Connect a client and complete its handshake. Return its link and the refusal, which is empty on success."""
     link = cast(Link, Guest(host, name))
     places.receive(link)
     return link, places.seat(link, is_visitor=False)
 
 
 def test_who_has_the_most_places_gives_one_up() -> None:
-    """Whoever comes from elsewhere, or under another name, gets in; and nobody takes a place from his equal."""
+    """At the limit, a client with another address or name evicts a connection of the client that has the most.
+
+    No client is evicted once each holds a single connection.
+    """
     places = ConnectionLimiter(ConnectionLimits(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
     greedy = [come(places, "10.0.0.1")[0] for _ in range(4)]
     assert "are in use" in come(places, "10.0.0.1")[1]
@@ -89,7 +92,7 @@ def test_who_has_the_most_places_gives_one_up() -> None:
 
 
 def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
-    """Where that is set; a place that was left is free again."""
+    """The optional limits per name and per address are enforced, and a closed connection frees its slot."""
     places = ConnectionLimiter(attrs.evolve(COUNT, clients=100), a_name_max=2, an_address_max=3)
     first, _ = come(places, "10.0.0.1", "shop")
     come(places, "10.0.0.2", "shop")
@@ -104,7 +107,7 @@ def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
 
 
 def test_a_flood_of_greetings_costs_its_own_address_places() -> None:
-    """Who takes a while to greet from elsewhere is waited for."""
+    """A flood of pending connections from one host does not evict another host's slow handshake."""
     places = ConnectionLimiter(COUNT)
     slow = cast(Link, Guest("10.0.0.2"))
     places.receive(slow)
@@ -114,7 +117,7 @@ def test_a_flood_of_greetings_costs_its_own_address_places() -> None:
 
 
 def test_no_descriptor_left_costs_the_oldest_guest() -> None:
-    """Never a client that is served."""
+    """When file descriptors run out, the oldest pending connection is closed, and never an established client's."""
     places = ConnectionLimiter(COUNT)
     (client,) = guests(places, 1)
     places.seat(client, is_visitor=False)
@@ -127,7 +130,7 @@ def test_no_descriptor_left_costs_the_oldest_guest() -> None:
 
 @pytest.mark.parametrize("descriptors", [16, 64, 256, 1024, 20_000])
 def test_places_follow_the_limit_of_open_files(descriptors: int) -> None:
-    """Together they never take more than there is, and what is too small is said."""
+    """The connection limits fit within the file descriptor limit, and a warning says when that limit is too low."""
     count = compute_connection_limits(2_000, 3, descriptors)
     assert count.clients >= 1
     if descriptors >= 256:
@@ -138,7 +141,10 @@ def test_places_follow_the_limit_of_open_files(descriptors: int) -> None:
 
 
 async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path: Path) -> None:
-    """A client is told why it is not let in; a peer that restarts comes in; a visitor is answered and does not stay."""
+    """When all client slots are in use, a new client is refused with the reason, but a restarted peer connects.
+
+    A one-shot connection gets its answer and is then closed.
+    """
     async with stage(tmp_path, transport={"connections_max": 3, "greeting_timeout_s": 1.5}) as cluster:
         leader = await cluster.leader()
         held = [await say_hello(leader, Hello(b"", 0, b"", "holds on")) for _ in range(3)]
@@ -162,7 +168,7 @@ async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path
 
 
 async def test_a_flood_that_says_nothing_keeps_nobody_out(tmp_path: Path) -> None:
-    """Guests wait at the door, and the one that speaks is let in."""
+    """Silent connections stay within the pending limit, and a client that sends its handshake is accepted."""
     async with stage(tmp_path, count=1) as cluster:
         places = cluster[1].node.transport.limiter
         places.count = ConnectionLimits(clients_wanted=50, clients=50, guests=5, visitors=2, descriptors=100)

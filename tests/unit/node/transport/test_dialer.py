@@ -19,7 +19,7 @@ N2 = NodeId(2)
 
 
 async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
-    """Nobody is where the log says; and once it was found it is looked for there first."""
+    """The dialer tries the second address when the first one is unreachable, and reconnects to it later."""
     reached: list[int] = []
     nobody, there = free_ports(2)
 
@@ -29,7 +29,7 @@ async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
         sock.close()
         if len(reached) == 2:
             nursery.cancel_scope.cancel()
-        await trio.sleep(0.01)  # long, for pauses this short
+        await trio.sleep(0.01)  # much longer than the redial delay
 
     dialling = PeerDialer(
         LinkLog(structlog.get_logger(), trio.current_time),
@@ -48,7 +48,7 @@ async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
 
 
 async def test_a_member_that_goes_in_the_moment_its_link_ends() -> None:
-    """The task that would dial again has been woken already; it ends, and takes nobody with it."""
+    """If a peer is removed just as its dial task wakes up, the task exits without dialing or raising."""
     linked = {N2}
     served: list[NodeId] = []
 

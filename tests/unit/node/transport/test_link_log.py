@@ -9,7 +9,7 @@ from replog.paxos.ballot import NodeId
 
 
 class Lines:
-    """An ``EventLog`` that keeps what it is told."""
+    """An ``EventLog`` that records its events."""
 
     def __init__(self) -> None:
         self.told: list[dict[str, Any]] = []
@@ -21,7 +21,7 @@ class Lines:
 
 
 class Notes:
-    """Notes on a clock that the test moves."""
+    """A ``LinkLog`` with a clock that the test controls."""
 
     def __init__(self) -> None:
         self.now_s = 100.0
@@ -30,7 +30,7 @@ class Notes:
 
 
 def test_a_host_is_told_once_a_minute_however_many_ports_it_has() -> None:
-    """The rest is counted, and told with the next line, whatever that is about."""
+    """Suppressed events are counted, and the host's next log line reports the count, whatever its event type."""
     one = Notes()
     for port in range(10_000):
         one.notes.of_stranger("greeting" if port % 2 else "dropped", f"10.0.0.9:{port}", f"reason {port}")
@@ -42,7 +42,7 @@ def test_a_host_is_told_once_a_minute_however_many_ports_it_has() -> None:
 
 
 def test_many_hosts_share_one_line_and_hide_no_host_that_is_known() -> None:
-    """What they grow is bounded, and the next minute begins with an empty table."""
+    """The table of hosts is bounded, and its old entries are dropped in the next interval."""
     one = Notes()
     one.notes.of_stranger("greeting", "[fe80::1]:7", "first")
     for number in range(3 * HOSTS_MAX):
@@ -57,7 +57,7 @@ def test_many_hosts_share_one_line_and_hide_no_host_that_is_known() -> None:
 
 
 def test_strangers_hide_nothing_of_a_peer() -> None:
-    """A refused peer is told of after any flood, where it was dialled and where it knocked."""
+    """A flood does not suppress the log line for a refused peer, on an outgoing or an incoming connection."""
     one = Notes()
     for port in range(2_000):
         one.notes.of_stranger("greeting", f"10.0.0.2:{port}", "closed")
@@ -68,7 +68,7 @@ def test_strangers_hide_nothing_of_a_peer() -> None:
 
 
 def test_a_peers_reasons_are_each_told_once_a_minute() -> None:
-    """A peer that is down for an hour takes an hour's lines, with how often it was tried."""
+    """Each reason for a failed dial is logged once a minute, with the number of suppressed attempts."""
     one = Notes()
     for _ in range(120):
         one.notes.of_peer("dial", NodeId(2), "connection refused")
@@ -79,7 +79,7 @@ def test_a_peers_reasons_are_each_told_once_a_minute() -> None:
 
 
 def test_nobody_has_more_to_say_than_fits_a_line() -> None:
-    """A refusal is in the other end's words, which may be as long as a frame, and stands in log and status."""
+    """A reason is truncated in the log and the status, because the remote end can make it as long as a frame."""
     one = Notes()
     one.notes.of_peer("refused", NodeId(2), "no" * 2**20, is_warning=True)
     one.notes.of_stranger("refused", "10.0.0.9:1", "no" * 2**20)
@@ -88,7 +88,7 @@ def test_nobody_has_more_to_say_than_fits_a_line() -> None:
 
 
 def test_a_stranger_that_claims_to_be_a_member_in_ever_other_ways_is_told_once_a_minute() -> None:
-    """Its reasons are its own words."""
+    """Varying the reason does not bypass the rate limit, because the remote end controls that text."""
     one = Notes()
     for number in range(1_000):
         one.notes.of_stranger("refused", f"10.0.0.9:{number}", f"incarnation {number}", claims="n2")
@@ -96,7 +96,7 @@ def test_a_stranger_that_claims_to_be_a_member_in_ever_other_ways_is_told_once_a
 
 
 def test_events_of_the_driver_pass_unless_a_client_is_behind_them() -> None:
-    """What a client can cause over and over is rare as well."""
+    """Driver events that a client can trigger repeatedly are rate-limited, and other driver events are not."""
     one = Notes()
     for number in range(50):
         one.notes.warning("client_dropped", other=f"10.0.0.9:{number}", reason="x")
@@ -106,7 +106,7 @@ def test_events_of_the_driver_pass_unless_a_client_is_behind_them() -> None:
 
 
 def test_what_an_administrator_did_is_told_each_time() -> None:
-    """Whatever came from his host before: it would hide him."""
+    """Audit events for completed actions are never rate-limited, so earlier events from the host cannot hide them."""
     one = Notes()
     one.notes.of_stranger("greeting", "10.0.0.9:1", "closed")
     for _ in range(3):
@@ -115,7 +115,7 @@ def test_what_an_administrator_did_is_told_each_time() -> None:
 
 
 def test_nobody_hides_what_he_is_refused_by_a_trifle() -> None:
-    """Each kind of request has its line, once a minute."""
+    """Denied requests are rate-limited per request type, so a harmless request cannot hide a dangerous one."""
     one = Notes()
     for what in ("StatusRequest", *100 * ["ChangeMembersRequest"], "StatusRequest"):
         one.notes.warning("audit_refused", other="10.0.0.9:1", who="client/shop", what=what, reason="x")
@@ -123,7 +123,7 @@ def test_nobody_hides_what_he_is_refused_by_a_trifle() -> None:
 
 
 def test_nobody_hides_what_another_name_is_refused() -> None:
-    """Not from the same host, and not by filling the table."""
+    """Denied requests are logged per client identity, even from one host and with a full table of hosts."""
     one = Notes()
     for number in range(2 * HOSTS_MAX):
         one.notes.of_stranger("greeting", f"[2001:db8::{number:x}]:7", "probe")

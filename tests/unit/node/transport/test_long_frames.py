@@ -19,7 +19,7 @@ PATIENCE_S = 10.0
 
 
 async def _receive(pauses_s: list[float], told: list[float]) -> int:
-    """A frame that comes in parts, each after its pause; returns how many frames came of it."""
+    """Send a frame in parts, each after its pause, and return the number of frames received."""
     near, far = socket.socketpair()
     link = Link(near, frozenset({Kind.PEER}))
     size = len(FRAME) // len(pauses_s) + 1
@@ -50,21 +50,24 @@ def run(pauses_s: list[float], told: list[float]) -> int:
 
 
 def test_a_peers_frame_may_take_long_as_long_as_it_goes_on() -> None:
-    """A megabyte over 1 Mbit/s takes longer than any silence is borne; the node hears that it is coming."""
+    """The timeout limits the pauses within a frame and not its total time, which can be long on a slow link.
+
+    The reader reports progress while the frame arrives.
+    """
     told: list[float] = []
     assert run([6.0] * 5, told) == 1
     assert len(told) == 3  # every part but the first and the last
 
 
 def test_of_a_frame_that_comes_quickly_nobody_hears() -> None:
-    """A fast network pays nothing."""
+    """A frame that arrives quickly causes no progress reports, so they cost nothing on a fast network."""
     told: list[float] = []
     assert run([0.001] * 20, told) == 1
     assert told == []
 
 
 def test_a_frame_that_is_not_gone_on_with_is_given_up() -> None:
-    """Whoever has begun one owes the rest."""
+    """A pause within a frame that exceeds the timeout raises ``trio.TooSlowError``."""
     with pytest.raises(BaseExceptionGroup) as found:
         run([1.0, 11.0], [])
     assert found.group_contains(trio.TooSlowError)

@@ -37,7 +37,7 @@ async def raw_socket(member: Member) -> socket.socket:
 
 
 async def say_hello(member: Member, hello: Hello) -> tuple[Link, Welcome]:
-    """A link of our own making, and what the node answered."""
+    """Open a raw connection, send ``hello``, and return the link and the node's ``Welcome``."""
     link = Link(await raw_socket(member), ANYTHING)
     link.write(encode_frame(Kind.HELLO, hello))
     with trio.fail_after(DEADLINE_S):
@@ -47,13 +47,13 @@ async def say_hello(member: Member, hello: Hello) -> tuple[Link, Welcome]:
 
 
 async def said(link: Link) -> list[object]:
-    """What the node says next."""
+    """Return the next messages that the node sends."""
     with trio.fail_after(DEADLINE_S):
         return [message for _, payload in await link.receive() for message in decode_payload(Kind.NODE, payload, list)]
 
 
 def submit(submission: Submission, secret: bytes, session: int = 0) -> bytes:
-    """The frame in which a client submits this."""
+    """Return the client frame that carries a submission."""
     return encode_frame(Kind.CLIENT, [Submit(session, msgspec.msgpack.encode(submission), secret)])
 
 
@@ -65,7 +65,7 @@ async def opened_session(link: Link, secret: bytes) -> int:
 
 
 async def is_dropped(link: Link) -> bool:
-    """Whether the node ends this link, whatever it still says."""
+    """Discard frames until the node closes the connection, and then return True."""
     with trio.fail_after(DEADLINE_S):
         while True:
             try:
@@ -76,7 +76,7 @@ async def is_dropped(link: Link) -> bool:
 
 
 async def is_serving(member: Member) -> bool:
-    """Whether the node still answers others."""
+    """Return whether the node answers a ping on a new connection."""
     link, welcome = await say_hello(member, Hello(b"", 0, b""))
     link.write(encode_frame(Kind.CLIENT, [Ping(7)]))
     with trio.fail_after(DEADLINE_S):
@@ -103,7 +103,7 @@ GARBAGE = {
 
 @pytest.mark.parametrize("name", GARBAGE)
 async def test_what_is_no_frame_ends_its_link_alone(tmp_path: Path, name: str) -> None:
-    """The link is dropped and counted; the node goes on."""
+    """The node closes and counts a connection that sends invalid data, and keeps serving others."""
     async with stage(tmp_path, count=1) as cluster:
         link = Link(await raw_socket(cluster[1]), ANYTHING)
         link.write(GARBAGE[name])
@@ -129,7 +129,7 @@ STRANGE = {
 
 @pytest.mark.parametrize("name", STRANGE)
 async def test_strange_requests_are_answered_or_ignored(tmp_path: Path, name: str) -> None:
-    """A well-formed frame with impossible numbers harms nobody."""
+    """A well-formed frame with impossible values neither closes the connection nor harms the cluster."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         link, _ = await say_hello(leader, Hello(b"", 0, b""))
@@ -148,7 +148,7 @@ async def test_strange_requests_are_answered_or_ignored(tmp_path: Path, name: st
     "beginning", [b"", encode_frame(Kind.HELLO, Hello(b"", 0, b""))[:7]], ids=["silent", "half a hello"]
 )
 async def test_who_does_not_greet_is_dropped(tmp_path: Path, beginning: bytes) -> None:
-    """A connection that says nothing holds a place only for a while."""
+    """The node closes a connection that does not complete its handshake within ``greeting_timeout_s``."""
     async with stage(tmp_path, count=1, transport={"greeting_timeout_s": 0.1}) as cluster:
         link = Link(await raw_socket(cluster[1]), ANYTHING)
         link.write(beginning)
@@ -157,7 +157,7 @@ async def test_who_does_not_greet_is_dropped(tmp_path: Path, beginning: bytes) -
 
 
 async def test_a_frame_that_is_never_finished_is_dropped(tmp_path: Path) -> None:
-    """Whether its beginning came alone or behind a whole frame; a link between two frames may be silent."""
+    """An incomplete frame times out, also after a complete one. A connection may stay idle between frames."""
     whole = encode_frame(Kind.CLIENT, [Ping(1)])
     async with stage(tmp_path, count=1, transport={"frame_timeout_s": 0.1}) as cluster:
         alone, behind, idle = [(await say_hello(cluster[1], Hello(b"", 0, b"")))[0] for _ in range(3)]
@@ -174,7 +174,7 @@ async def test_a_frame_that_is_never_finished_is_dropped(tmp_path: Path) -> None
 
 
 async def test_a_frame_that_trickles_is_waited_for(tmp_path: Path) -> None:
-    """Over a slow uplink a large command takes longer than the limit for one that stands still."""
+    """``frame_timeout_s`` limits stalls and not the total time, which can be long on a slow link."""
     frame = encode_frame(Kind.CLIENT, [Ping(1)])
     async with stage(tmp_path, count=1, transport={"frame_timeout_s": 0.5}) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
@@ -188,7 +188,7 @@ async def test_a_frame_that_trickles_is_waited_for(tmp_path: Path) -> None:
 
 
 async def test_a_link_knows_what_has_arrived_at_the_other_end() -> None:
-    """What the socket has taken may still be here, or on the way."""
+    """Bytes that the socket has accepted count as waiting until they reach the other end."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         ours = Link(socket.create_connection(server.getsockname()), ANYTHING)
         theirs = Link(server.accept()[0], ANYTHING)
@@ -208,7 +208,7 @@ async def test_a_link_knows_what_has_arrived_at_the_other_end() -> None:
 
 
 async def test_too_many_connections_are_not_taken(tmp_path: Path) -> None:
-    """A flood takes no more than the limit, and when it is over others are served."""
+    """The node refuses connections beyond ``connections_max``, and serves new clients once the flood has ended."""
     async with stage(tmp_path, count=1, transport={"connections_max": 20}) as cluster:
         links = [Link(await raw_socket(cluster[1]), ANYTHING) for _ in range(60)]
         for link in links:
@@ -221,7 +221,7 @@ async def test_too_many_connections_are_not_taken(tmp_path: Path) -> None:
 
 
 async def test_five_hundred_idle_connections_cost_nothing_but_their_place(tmp_path: Path) -> None:
-    """Others are served beside them, and all places are free again when they leave."""
+    """The node serves a client alongside 500 idle connections, and releases them all when they close."""
     async with stage(tmp_path) as cluster, AsyncExitStack() as stack:
         leader = await cluster.leader()
         for _ in range(500):
@@ -238,7 +238,7 @@ async def test_five_hundred_idle_connections_cost_nothing_but_their_place(tmp_pa
 
 
 async def test_a_client_that_says_nothing_for_long_is_let_go(tmp_path: Path) -> None:
-    """It may be gone without a word; a real client comes back when it has something to say."""
+    """The node closes an idle connection, whose client may be dead. A live client reconnects for its next request."""
     async with stage(tmp_path, count=1, node={"idle_timeout_s": 0.2}) as cluster, cluster.client() as client:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         await client.submit(b"a")
@@ -248,7 +248,7 @@ async def test_a_client_that_says_nothing_for_long_is_let_go(tmp_path: Path) -> 
 
 
 async def test_a_client_that_vanishes_leaves_its_command(tmp_path: Path) -> None:
-    """What it sent is done, once; its answer is nobody's; the node forgets it."""
+    """The command of a client that disconnects is applied once, and the node keeps no record of the connection."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
         for number in range(50):
@@ -265,7 +265,7 @@ async def test_a_client_that_vanishes_leaves_its_command(tmp_path: Path) -> None
 
 
 async def test_who_does_not_take_its_answers_is_dropped(tmp_path: Path) -> None:
-    """What is kept for it is bounded; when more has to be said to it, it has to come back and ask again."""
+    """The node disconnects a client whose unread replies exceed ``client_buffer_bytes_max``."""
     async with stage(tmp_path, transport={"client_buffer_bytes_max": 2_000_000}) as cluster:
         leader = await cluster.leader()
         lazy, _ = await say_hello(leader, Hello(b"", 0, b""))
@@ -280,7 +280,7 @@ async def test_who_does_not_take_its_answers_is_dropped(tmp_path: Path) -> None:
 
 
 async def test_a_reader_that_does_not_read_costs_nobody_else_anything(tmp_path: Path) -> None:
-    """It is not read either while its answers wait, so it costs the node a bounded buffer."""
+    """The node applies backpressure to a client that does not read its replies, so the reply buffer stays bounded."""
     limits = {"client_buffer_bytes_max": 2_000_000}
     async with stage(tmp_path, transport=limits) as cluster:
         leader = await cluster.leader()
@@ -295,7 +295,7 @@ async def test_a_reader_that_does_not_read_costs_nobody_else_anything(tmp_path: 
 
 
 async def test_a_frame_that_has_come_waits_for_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where many links are read at once and one frame takes the room, the others' are not looked at."""
+    """Under backpressure, the node defers a frame that it has already received, and sends ``Pong(0)`` meanwhile."""
     async with stage(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Ping(1)]))
@@ -344,9 +344,9 @@ def hello_of(member: Member, **changes: object) -> Hello:
     ],
 )
 async def test_a_stranger_is_refused_with_the_reason(tmp_path: Path, changes: dict[str, object], reason: str) -> None:
-    """Both ends hear why; the one that knocked in its welcome, the other in its log."""
+    """The connecting side gets the reason in the ``Welcome``, and the refusing node logs it."""
     async with stage(tmp_path) as cluster:
-        await cluster.linked()  # each knows the incarnation that it met first
+        await cluster.linked()  # each node records the first incarnation that it sees of a peer
         with capture_logs() as lines:
             link, welcome = await say_hello(cluster[1], hello_of(cluster[2], **changes))
             assert reason in welcome.refusal
@@ -359,7 +359,10 @@ async def test_a_stranger_is_refused_with_the_reason(tmp_path: Path, changes: di
 
 @pytest.mark.parametrize("number", [1, 2, 3])
 async def test_a_member_that_was_formatted_anew_is_refused(tmp_path: Path, number: int) -> None:
-    """It has forgotten what it promised (P9): no peer speaks with it, and it can read why in its own log too."""
+    """P9: a reformatted node has lost its promises, so every peer refuses it.
+
+    The reformatted node records the refusal too.
+    """
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         await cluster.linked()
@@ -383,7 +386,7 @@ async def test_a_member_that_was_formatted_anew_is_refused(tmp_path: Path, numbe
 
 
 async def test_a_newer_link_replaces_an_older_one(tmp_path: Path) -> None:
-    """A peer that comes back before its old link is known to be dead is not kept out."""
+    """A peer can reconnect before the node has detected that its old connection is dead."""
     async with stage(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         older, _ = await say_hello(cluster[1], hello_of(cluster[2]))
@@ -395,7 +398,7 @@ async def test_a_newer_link_replaces_an_older_one(tmp_path: Path) -> None:
 
 
 async def test_who_looks_for_another_node_harms_no_link(tmp_path: Path) -> None:
-    """A wrong address leads to a node that is linked already: the good link stays, and nobody is heard twice."""
+    """A peer that dials the wrong address is refused, and its existing connection to this node stays open."""
     async with stage(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         link, _ = await say_hello(cluster[1], hello_of(cluster[2], sought=1))
@@ -407,7 +410,7 @@ async def test_who_looks_for_another_node_harms_no_link(tmp_path: Path) -> None:
 
 
 async def test_a_node_at_another_nodes_address_is_noticed(tmp_path: Path) -> None:
-    """Addresses that were mixed up are said by name."""
+    """A node with swapped peer addresses logs which node answers at the wrong address."""
     async with stage(tmp_path, starts=False) as cluster:
         swapped = {NodeId(1): cluster[1].address, NodeId(2): cluster[3].address, NodeId(3): cluster[2].address}
         cluster[1].config = attrs.evolve(cluster[1].config, members=swapped)
@@ -418,11 +421,11 @@ async def test_a_node_at_another_nodes_address_is_noticed(tmp_path: Path) -> Non
             await eventually(lambda: any("answers at the address of" in str(line.get("reason")) for line in lines))
 
 
-# --- who hears whom ---
+# --- connection status ---
 
 
 async def test_a_node_says_whom_it_hears(tmp_path: Path) -> None:
-    """Empty for those that answer its heartbeats; and why not, once one is gone."""
+    """The status has an empty string for each peer that answers heartbeats, and a reason for each unreachable one."""
     async with stage(tmp_path) as cluster:
         one = cluster[1]
         await eventually(lambda: one.node.status().links == {"n2": "", "n3": ""})
@@ -434,7 +437,7 @@ async def test_a_node_says_whom_it_hears(tmp_path: Path) -> None:
 
 
 async def test_both_ends_say_why_a_link_was_refused(tmp_path: Path) -> None:
-    """Whoever dials: the one that was formatted anew, and those that remember it, report the same reason."""
+    """The reformatted node and its peers report the same reason, whichever of them dials."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         await cluster.linked()
@@ -450,7 +453,7 @@ async def test_both_ends_say_why_a_link_was_refused(tmp_path: Path) -> None:
 
 
 async def test_a_stranger_says_nothing_about_a_link_that_is_there(tmp_path: Path) -> None:
-    """Who pretends to be a member is refused; the member itself is heard as before."""
+    """Refusing an impostor does not change the status of the real member's connection."""
     async with stage(tmp_path) as cluster:
         await eventually(lambda: not any(cluster[1].node.status().links.values()))
         link, welcome = await say_hello(cluster[1], hello_of(cluster[2], incarnation=b"another life...."))
@@ -461,7 +464,10 @@ async def test_a_stranger_says_nothing_about_a_link_that_is_there(tmp_path: Path
 
 
 async def test_who_says_that_a_node_has_forgotten_something_is_asked_at_home(tmp_path: Path) -> None:
-    """P9: anybody can greet in a member's name where links are not protected, and the node would end for good."""
+    """P9: a node verifies a rollback claim at the peer's known address.
+
+    Without TLS, anybody can send a handshake in a member's name, and a false claim would stop the node permanently.
+    """
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         own = cluster[1].log.identity

@@ -1,4 +1,4 @@
-"""A node whose state is useless keeps asking for snapshots until one helps."""
+"""A node whose state is invalid keeps requesting snapshots until it gets a usable one."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def record(slot: int, ballot: Ballot, value: bytes = NO_OP) -> AcceptedSlot:
 
 
 def holding(checker: ProtocolChecker, node: NodeId, *records: AcceptedSlot) -> SimLogStore:
-    """A node was asked to accept ``records`` and has done so durably."""
+    """Simulate a node that receives an Accept for each of ``records`` and stores them durably."""
     store = disk(node)
     write = LogWrite(max(one.ballot for one in records), records, None)
     for one in records:
@@ -62,7 +62,7 @@ def holding(checker: ProtocolChecker, node: NodeId, *records: AcceptedSlot) -> S
 
 
 def caught(act: Callable[[], object]) -> str:
-    """The name of the checker that ``act`` offends."""
+    """Run ``act``, and return the name of the checker that reports a violation."""
     with pytest.raises(ViolationFound) as found:
         act()
     return found.value.violation.checker
@@ -72,7 +72,7 @@ def caught(act: Callable[[], object]) -> str:
 
 
 def test_an_acceptance_that_is_not_on_disk_is_not_answered() -> None:
-    """P1: Accepted before the write, and at a ballot above what the disk holds."""
+    """P1: a node must not send Accepted before the write, or for a higher ballot than the one on its disk."""
     checker = ProtocolChecker(THREE)
     empty = disk()
     assert caught(lambda: checker.on_sent(N1, 1, empty, Accepted(LOW, Slot(1), Slot(1)))) == "durable acceptance"
@@ -82,14 +82,14 @@ def test_an_acceptance_that_is_not_on_disk_is_not_answered() -> None:
 
 
 def test_a_promise_that_is_not_on_disk_is_not_answered() -> None:
-    """P1."""
+    """P1: a node must not send a Promise before the promise is durable."""
     checker = ProtocolChecker(THREE)
     promise = Promise(LOW, Slot(0), Slot(0), 0, 1, ())
     assert caught(lambda: checker.on_sent(N2, 1, disk(N2), promise)) == "durable promise"
 
 
 def test_a_ballot_that_is_not_on_disk_is_not_begun() -> None:
-    """P1, for one's own ballot."""
+    """P1: a candidate must not send a Prepare before its own ballot is durable."""
     checker = ProtocolChecker(THREE)
     assert caught(lambda: checker.on_sent(N1, 1, disk(), Prepare(LOW, Slot(1)))) == "durable ballot"
 
@@ -117,7 +117,7 @@ def test_a_ballot_is_begun_by_one_life_of_one_node() -> None:
 def test_a_node_that_lost_what_it_promised_says_nothing_that_counts(
     damage: Callable[[SimLogStore], None], message: Message
 ) -> None:
-    """P9, P10: no promise, acceptance, ballot or confirmation, however much of it is on the disk since."""
+    """P9, P10: a node with a damaged log must not promise, accept, prepare or confirm, even after new writes."""
     checker = ProtocolChecker(THREE)
     store = holding(checker, N1, record(1, LOW))
     checker.on_sent(N1, 1, store, Confirmed(LOW, 1))
@@ -131,14 +131,14 @@ def test_a_node_that_lost_what_it_promised_says_nothing_that_counts(
 
 
 def test_nothing_is_accepted_below_a_promise() -> None:
-    """P2: a record at a ballot below the promise that was durable before."""
+    """P2: a node must not accept a record at a ballot below its durable promise."""
     checker = ProtocolChecker(THREE)
     checker.on_accept_arrived(N1, N1, Accept(LOW, Slot(1), 0, NO_OP, Slot(0)))
     assert caught(lambda: checker.on_durable(N1, HIGH, LogWrite(None, (record(1, LOW),), None))) == "promise kept"
 
 
 def test_a_lesson_is_not_taken_for_a_vote() -> None:
-    """What was taught may be stored below the promise, and makes no quorum."""
+    """A record from a Learn message may be stored below the promise, and does not count towards a quorum."""
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
     store = holding(checker, N1, one)
@@ -155,7 +155,7 @@ def stamped(slot: int, time_ms: int) -> AcceptedSlot:
 
 
 def test_log_time_never_falls_along_the_log() -> None:
-    """P11: whoever stamped; what is no batch says nothing, and a slot counts once."""
+    """P11: log time must not decrease. Slots without a batch are ignored, and each slot is checked only once."""
     checker = ProtocolChecker(THREE)
     for one in (stamped(1, 700), record(2, LOW), stamped(3, 700), stamped(1, 600)):
         checker.on_stamped(one, 0.0)
@@ -163,7 +163,7 @@ def test_log_time_never_falls_along_the_log() -> None:
 
 
 def test_what_an_older_ballot_left_may_be_older() -> None:
-    """P4: it has to be adopted as it is, above slots that a ballot between has stamped."""
+    """P4: a leader must adopt an old ballot's value unchanged, even if an earlier slot has a later timestamp."""
     checker = ProtocolChecker(THREE)
     late = record(1, HIGH, encode_value(Batch(700, [])))
     holding(checker, N1, stamped(2, 600))
@@ -174,7 +174,7 @@ def test_what_an_older_ballot_left_may_be_older() -> None:
 
 
 def test_log_time_does_not_run_ahead() -> None:
-    """P11: where the clocks of a quorum are right."""
+    """P11: log time must not run ahead of real time while the clocks of a quorum are correct."""
     checker = ProtocolChecker(THREE)
     checker.on_stamped(stamped(1, 9_000), 1_000.0)
     checker.log_time_ahead_max_ms = 5_000
@@ -183,7 +183,7 @@ def test_log_time_does_not_run_ahead() -> None:
 
 
 def test_what_is_taught_is_chosen() -> None:
-    """P8: not merely accepted, and not what lost."""
+    """P8: a Learn must not carry a value that is only accepted, or one that differs from the chosen value."""
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
     store = holding(checker, N1, one)
@@ -199,7 +199,7 @@ def test_what_is_taught_is_chosen() -> None:
 
 
 def test_a_log_keeps_what_it_calls_chosen() -> None:
-    """P7: neither a late acceptance nor a restart puts another value there."""
+    """P7: neither a late acceptance nor a restart may put another value in a slot that the log marks as chosen."""
     checker = ProtocolChecker(THREE)
     one, other = record(1, LOW), record(1, HIGH, encode_value(Batch(7, [])))
     store = holding(checker, N1, one)
@@ -225,7 +225,7 @@ def test_a_log_keeps_what_it_calls_chosen() -> None:
     ids=["promise", "acceptance", "newer acceptance", "position", "members"],
 )
 def test_what_was_durable_is_there_at_the_next_start(forgotten: LogWrite) -> None:
-    """P1: whatever became of the process, unless the node abstains for it; and nothing else is there."""
+    """P1: a restart must recover all durable data, unless the node abstains because its disk is damaged."""
     checker = ProtocolChecker(THREE)
     before, found = holding(checker, N1, record(1, LOW)), holding(checker, N1, record(1, LOW))
     checker.on_recovered(N1, before, found)
@@ -236,14 +236,14 @@ def test_what_was_durable_is_there_at_the_next_start(forgotten: LogWrite) -> Non
 
 
 def test_what_was_never_durable_is_not_there_at_the_next_start() -> None:
-    """P1: a torn record is an end."""
+    """P1: recovery must not return a record that was never durable, such as a torn write."""
     checker = ProtocolChecker(THREE)
     found = holding(checker, N1, record(1, LOW))
     assert caught(lambda: checker.on_recovered(N1, disk(N1), found)) == "durable data survives a restart"
 
 
 def test_a_node_reads_what_is_on_its_disk() -> None:
-    """And nothing where nothing is, or damage."""
+    """A log read must return the durable record, or nothing if the slot is empty or damaged."""
     checker = ProtocolChecker(THREE)
     store = holding(checker, N1, record(1, LOW), record(2, LOW))
     store.damage(Slot(2))
@@ -260,7 +260,7 @@ def test_a_node_reads_what_is_on_its_disk() -> None:
 
 
 def test_positions_rise_as_long_as_a_process_lives() -> None:
-    """A restart may begin lower: what was applied and not flushed is applied again."""
+    """Positions may decrease only across a restart, after which the node reapplies its unflushed slots."""
     checker = ProtocolChecker(THREE)
     checker.on_positions(N1, 1, (Slot(5), Slot(4)))
     checker.on_positions(N1, 2, (Slot(5), Slot(3)))
@@ -281,7 +281,7 @@ def test_chosen_needs_a_quorum_at_one_ballot() -> None:
 
 
 def test_a_slot_has_one_value() -> None:
-    """P5: another node takes another value, which it does hold."""
+    """P5: a node must not release a value other than the chosen one, even if its own log holds that value."""
     checker = ProtocolChecker(THREE)
     other = encode_value(Batch(7, []))
     store = holding(checker, N1, record(1, LOW))
@@ -292,18 +292,18 @@ def test_a_slot_has_one_value() -> None:
 
 
 def test_what_is_released_is_in_the_nodes_own_log() -> None:
-    """P7: chosen by the others is not enough."""
+    """P7: a chosen slot must also be durable on the node that applies it."""
     checker = ProtocolChecker(THREE)
     holding(checker, N1, record(1, LOW))
     holding(checker, N2, record(1, LOW))
     assert caught(lambda: checker.on_released(N3, record(1, LOW), disk(N3))) == "a slot is durable before it is applied"
     floored = disk(N3)
     floored.install_floor(Slot(1), THREE)
-    checker.on_released(N3, record(1, LOW), floored)  # a received state holds it
+    checker.on_released(N3, record(1, LOW), floored)  # an installed snapshot covers the slot
 
 
 def test_states_do_not_differ() -> None:
-    """Two replicas stand at one slot with two digests."""
+    """Replicas that have applied the same slot must have the same digest."""
     checker = ProtocolChecker(THREE)
     checker.on_applied(N1, Slot(3), b"one")
     checker.on_applied(N2, Slot(3), b"one")
@@ -311,7 +311,7 @@ def test_states_do_not_differ() -> None:
 
 
 def test_a_damaged_value_is_not_chosen() -> None:
-    """P10: a quorum may hold it, and it is still not what its first leader made."""
+    """P10: a value with a wrong checksum must not be chosen, even if a quorum holds it."""
     checker = ProtocolChecker(THREE)
     damaged = AcceptedSlot(Slot(1), LOW, crc32c.crc32c(NO_OP) ^ 1, NO_OP)
     store = holding(checker, N1, damaged)
@@ -323,7 +323,7 @@ def test_a_damaged_value_is_not_chosen() -> None:
 
 
 class PhaseOne:
-    """n2 asks for promises at the ballot ``HIGH``; others hold what they hold."""
+    """Phase 1 of n2 at the ballot ``HIGH``, in which each node in ``held`` promises and reports its record."""
 
     def __init__(self, **held: AcceptedSlot) -> None:
         self.checker = ProtocolChecker(THREE)
@@ -344,7 +344,10 @@ class PhaseOne:
 
 
 def test_a_leader_proposes_what_the_disks_of_its_promises_held() -> None:
-    """P3, P4: neither overlooked nor replaced; above it everything is free."""
+    """P3, P4: a leader must re-propose the highest-ballot value of its promises.
+
+    It may propose any value in later slots.
+    """
     held, new = record(2, LOW, encode_value(Batch(1, []))), encode_value(Batch(2, []))
     PhaseOne(n1=held).propose(record(1, HIGH), held, record(3, HIGH, new))
     assert (
@@ -355,7 +358,7 @@ def test_a_leader_proposes_what_the_disks_of_its_promises_held() -> None:
 
 
 def test_a_leader_need_not_go_by_every_promise() -> None:
-    """One that came too late counts for nothing; but the same quorum has to explain every proposal."""
+    """A leader may ignore a late promise, but a single quorum of promises must justify all of its proposals."""
     one, other = (record(slot, LOW, encode_value(Batch(slot, []))) for slot in (1, 2))
     PhaseOne(n1=one, n3=other).propose(one, record(2, HIGH))
     PhaseOne(n1=one, n3=other).propose(record(1, HIGH), other)
@@ -373,7 +376,7 @@ def acknowledged(place: tuple[int, int], *, reply: bytes = b" 1 @0", payload: by
 
 
 def ended(*payloads: bytes, results: list[Receipt | None] | None = None, error: ReplogError | None = None) -> Call:
-    """A call with a deadline of one second."""
+    """Return a finished call with a deadline of one second."""
     call = Call(payloads, 1.0)
     call.results = list(results or call.results)
     call.first_sequence = 1
@@ -382,7 +385,7 @@ def ended(*payloads: bytes, results: list[Receipt | None] | None = None, error: 
 
 
 def test_a_command_that_began_later_stands_later() -> None:
-    """Real time order: it was asked when place (5, 0) had been told, and ended at or below it."""
+    """Real-time order: a command submitted after position (5, 0) was acknowledged must get a later position."""
     history = History()
     history.on_acknowledged(acknowledged((5, 0)), (0, 0))
     assert history.floor == (5, 0)
@@ -390,7 +393,7 @@ def test_a_command_that_began_later_stands_later() -> None:
 
 
 def test_a_linearizable_read_sees_what_was_told_before_it_began() -> None:
-    """A stale one need not."""
+    """A linearizable read must see every write that was acknowledged before it began. A stale read need not."""
     history = History()
     history.on_acknowledged(acknowledged((5, 0)), (0, 0))
     history.on_answered(Answered(b"r", Slot(4), b""), None)
@@ -398,14 +401,17 @@ def test_a_linearizable_read_sees_what_was_told_before_it_began() -> None:
 
 
 def test_two_reads_do_not_go_back_in_time() -> None:
-    """The second linearizable read began when the first had been answered, from a later state."""
+    """A linearizable read must not see an older state than a read that finished before it began."""
     history = History()
     history.on_answered(Answered(b"r", Slot(6), b""), (0, 0))
     assert caught(lambda: history.on_answered(Answered(b"r", Slot(5), b""), history.floor)) == "linearizable read"
 
 
 def test_a_read_is_answered_on_a_later_word_only() -> None:
-    """What others said before it came is of an earlier time, however often they were asked; a lone voter needs none."""
+    """A read needs a confirmation round that began after the read arrived.
+
+    A retransmitted Confirm is not a new round. A sole voter needs no confirmation.
+    """
     checker, alone = ReadChecker(), Membership(1, (N1,))
     for number in (1, 1, 2):
         checker.on_asked(N1, Confirm(LOW, number))
@@ -420,7 +426,7 @@ def test_a_read_is_answered_on_a_later_word_only() -> None:
 
 
 class Log:
-    """Three chosen slots: a session, and two commands of it; and what a client was rightly told."""
+    """A chosen log and its correct replies. By default it has three slots: a session's opening and two commands."""
 
     def __init__(self, *submissions: Submission) -> None:
         chosen = submissions or (
@@ -448,7 +454,7 @@ class Log:
 
 
 def test_a_true_history_is_clean() -> None:
-    """What really happened offends nobody."""
+    """A correct history causes no violation."""
     log = Log()
     for replies, payload in zip(log.replies, (b"r=a", b"r=b"), strict=True):
         log.history.acknowledged.append(
@@ -467,7 +473,7 @@ def test_a_true_history_is_clean() -> None:
 
 
 def test_an_answered_command_is_in_the_log() -> None:
-    """Nothing acknowledged is lost: the place is empty, or the reply was another one."""
+    """An acknowledgement is a violation if its log position is empty or produced a different reply."""
     log = Log()
     log.history.acknowledged.append(acknowledged((9, 0)))
     assert log.judge() == ["nothing acknowledged is lost"]
@@ -477,7 +483,7 @@ def test_an_answered_command_is_in_the_log() -> None:
 
 
 def test_an_answer_is_that_of_its_own_command() -> None:
-    """Nothing acknowledged is lost: the reply is the log's at that place, where another command stands."""
+    """An acknowledgement is a violation if its position holds another command, even if the reply matches."""
     log = Log()
     reply = log.replies[1].replies[0]
     log.history.acknowledged.append(acknowledged((3, 0), reply=reply, payload=b"r=a"))
@@ -486,7 +492,7 @@ def test_an_answer_is_that_of_its_own_command() -> None:
 
 @pytest.mark.parametrize("error", [Unavailable, Overloaded, StorageFull, CommandTooLarge])
 def test_what_a_caller_was_told_is_not_done_never_runs(error: type[ReplogError]) -> None:
-    """The whole call: none of it is in the log, now or later."""
+    """If a call fails with an error that means "not applied", none of its commands may appear in the log."""
     log = Log()
     log.history.on_call_ended(ended(b"r=other", b"r=b", error=error("no")), 1, (0, 0), 0.0)
     assert log.judge() == ["a command reported as not applied never runs"]
@@ -494,7 +500,7 @@ def test_what_a_caller_was_told_is_not_done_never_runs(error: type[ReplogError])
 
 @pytest.mark.parametrize("error", [OutcomeUnknown, SessionExpired])
 def test_what_may_have_been_done_may_run_or_not(error: type[ReplogError]) -> None:
-    """Its caller was told that nobody knows; what comes of it later must be true all the same."""
+    """A call with an unknown outcome may or may not be applied, but a late result must still match the log."""
     log = Log()
     call = ended(b"r=other", b"r=b", error=error("who knows"))
     log.history.on_call_ended(call, 1 << 20, (0, 0), 0.0)
@@ -504,7 +510,7 @@ def test_what_may_have_been_done_may_run_or_not(error: type[ReplogError]) -> Non
 
 
 def test_a_call_is_answered_whole_in_order_and_in_time() -> None:
-    """Every command has a result unless an error says why not, behind those before it, by the deadline."""
+    """A call must end by its deadline, with either all results in log order or an error that explains their absence."""
     history = History()
     done = Receipt(b"", 5, 1)
 
@@ -519,7 +525,7 @@ def test_a_call_is_answered_whole_in_order_and_in_time() -> None:
 
 
 def test_a_read_ends_with_an_answer_or_without_one_in_time() -> None:
-    """What came of it is an answer, or that there was none."""
+    """A read must end by its deadline, and never with ``OutcomeUnknown``."""
     history = History()
     read = Read(b"r", 1.0, is_stale=True)
     read.error = OutcomeUnknown("a read has none")
@@ -529,7 +535,7 @@ def test_a_read_ends_with_an_answer_or_without_one_in_time() -> None:
 
 
 def test_a_command_is_answered_at_one_place() -> None:
-    """Exactly once: the same number of the same session stands twice."""
+    """Exactly once: one sequence number of a session must not be acknowledged at two log positions."""
     log = Log()
     first, second = (Acknowledged(1 << 20, 1, b"r=a", (r.slot, 0), r.replies[0], is_failed=False) for r in log.replies)
     log.history.acknowledged += [first, second]
@@ -537,7 +543,7 @@ def test_a_command_is_answered_at_one_place() -> None:
 
 
 def test_a_command_runs_once() -> None:
-    """Exactly once: two sessions, or a broken memory of one, run the same command."""
+    """Exactly once: the same command must not run twice under different sequence numbers."""
     log = Log(
         OpenSession(b"n" * 16),
         Commands(1 << 20, 1, 1, [b"r=a"], b"n" * 16),
@@ -547,47 +553,47 @@ def test_a_command_runs_once() -> None:
 
 
 def test_a_read_agrees_with_the_log() -> None:
-    """The answer is not what the state was at the slot it is said to be from."""
+    """A read's answer must match the state at the slot that the node reported with it."""
     log = Log()
     log.history.answered.append(Answered(b"r", Slot(2), b"r=b"))
     assert log.judge() == ["read agrees with the log"]
 
 
 def test_what_was_refused_is_not_in_the_log() -> None:
-    """A refusal says "surely not done": nothing stands in the log more often than some node took it."""
+    """A refusal means "not applied", so a submission must not be in the log more often than nodes admitted it."""
     log = Log()
     submission = next(iter(log.checker.taken))
-    log.checker.taken[submission] += 1  # taken again, and never proposed
+    log.checker.taken[submission] += 1  # admitted again, but never proposed
     assert log.judge() == []
     log.checker.taken[submission] = 0
     assert log.judge() == ["a refused submission is not in the log"]
 
 
 def test_the_log_has_no_gaps() -> None:
-    """A slot below one that was released was never released."""
+    """Every slot below a released slot must have been released too."""
     log = Log()
     del log.checker.chosen[Slot(2)]
     assert log.judge() == ["no gaps"]
 
 
 def test_a_replay_of_the_log_gives_the_replicas_state() -> None:
-    """All replicas may agree with each other and still be wrong."""
+    """The checker replays the log itself, because all replicas may agree with each other and still be wrong."""
     log = Log()
     log.checker.digests[Slot(2)] = (b"other", N1)
     assert log.judge() == ["equal digest"]
 
 
 def test_what_the_state_machine_says_of_itself_counts() -> None:
-    """A state machine's own invariants are asked at the end."""
+    """The final check includes the state machine's own invariants."""
     log = Log(OpenSession(b"n" * 16), Commands(1 << 20, 1, 1, [b"spoiled=a"], b"n" * 16))
     assert log.judge() == ["state machine"]
 
 
-# --- what it costs ---
+# --- resource bounds ---
 
 
 def test_what_a_node_keeps_and_sends_has_bounds() -> None:
-    """One entry too many, or one message."""
+    """Exceeding a size limit by one entry, or the message limit by one message, is a violation."""
     checker = ProtocolChecker(THREE)
     burst = MESSAGES_BURST + MESSAGES_PER_S
     checker.on_measured(N1, [Size("proposals", 3, 3)], burst, 1.0)
@@ -596,7 +602,7 @@ def test_what_a_node_keeps_and_sends_has_bounds() -> None:
 
 
 def test_a_client_sends_again_in_measure() -> None:
-    """So many times a second, whatever it is told; another second and another client count for themselves."""
+    """Retries are limited to ``ATTEMPTS_PER_S_MAX``, counted separately for each client and each second."""
     history = History()
     for _ in range(ATTEMPTS_PER_S_MAX):
         history.on_again(1, 7.5)

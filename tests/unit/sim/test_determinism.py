@@ -14,7 +14,7 @@ SEEDS = (2246, 2239)
 
 
 def story(seed: int, hash_seed: str) -> list[str]:
-    """The story of ``seed`` as another process tells it."""
+    """Replay ``seed`` in a subprocess with the given hash seed, and return the lines of its trace."""
     done = subprocess.run(
         [sys.executable, "-m", "replog", "sim", "--replay", str(seed)],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
@@ -27,7 +27,7 @@ def story(seed: int, hash_seed: str) -> list[str]:
 
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[1:])])
 def test_the_same_seed_tells_the_same_story_under_any_hash_seed(seed: int) -> None:
-    """No set, dict of hashes or id() decides anything."""
+    """The simulation must not depend on set order, on hash values or on ``id()``."""
     told = story(seed, "0")
     assert len(told) > 400
     assert told == story(seed, "1")
@@ -35,12 +35,12 @@ def test_the_same_seed_tells_the_same_story_under_any_hash_seed(seed: int) -> No
 
 
 def test_another_seed_tells_another_story() -> None:
-    """The comparison above is not empty."""
+    """Traces differ between seeds, which shows that comparing them for equality is meaningful."""
     assert story(SEEDS[0], "0") != story(SEEDS[1], "0")
 
 
 def test_a_machine_of_the_working_directory_is_found_under_other_hash_seeds(tmp_path: Path) -> None:
-    """In a notebook and under ``python -c`` an empty entry of ``sys.path`` stands for it."""
+    """In a notebook and under ``python -c``, ``sys.path`` names the working directory with an empty entry."""
     (tmp_path / "own.py").write_text("from replog.sim.workload import Register\nclass Own(Register): ...\n")
     program = "from replog.sim import run_seed; print(run_seed(0, state_machine='own:Own', steps=300).violation)"
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)

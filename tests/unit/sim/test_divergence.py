@@ -20,7 +20,7 @@ from replog.state_machine import Command, State
 
 
 class Signed(Register):
-    """Writes beside each command whose hand it was, where the hand is not the usual one."""
+    """A register that also stores the marker ``hand``, if it is not empty, so that its state diverges."""
 
     def __init__(self, hand: bytes) -> None:
         self._hand = hand
@@ -35,10 +35,10 @@ class Signed(Register):
 def simulate(
     seed: int, hands: dict[int, bytes], fingerprint: str = ""
 ) -> tuple[dict[NodeId, set[str]], dict[NodeId, Host]]:
-    """What each of three nodes told of its state in one life, and how they stand a while after its faults have ended.
+    """Simulate three nodes under faults, and return each node's ``state_*`` events and the hosts after recovery.
 
-    ``hands`` are by node, the usual one where there is none. All nodes report ``fingerprint``. Without one, they
-    compare digests in heartbeats, as a cluster does before its upgrade is finalized.
+    ``hands`` maps a node to the marker that makes its state diverge. All nodes report ``fingerprint``. Without one,
+    they compare digests in heartbeats, as a cluster does before its upgrade is finalized.
     """
     told: dict[NodeId, set[str]] = defaultdict(set)
 
@@ -48,7 +48,7 @@ def simulate(
             told[NodeId(int(words[0][1:]))].add(words[1])
 
     def look_away(_node: NodeId, _slot: Slot, _digest: bytes) -> None:
-        """States differ: that is what the nodes have to find."""
+        """Disable the simulator's digest check, because the nodes must detect the divergence themselves."""
 
     with mock.patch.multiple(swarm, DEPLOY_RATE=0, OLD_CLUSTER_RATE=0, UPGRADE_RATE=0):
         simulation = Simulation(seed, replicas=3, workload=RegisterWorkload(), steps=0, trace=hear)
@@ -60,7 +60,7 @@ def simulate(
         host.code = Code(fingerprint, partial(Signed, hands.get(node, b"")))
         host.options.node = attrs.evolve(
             host.options.node, log_tail_slots=10_000
-        )  # a state that is fetched would make two odd ones of one
+        )  # a snapshot could copy the divergent state to a second node
         host.start()
     for client in simulation.clients:
         client.start()
@@ -84,7 +84,7 @@ SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6)
 @pytest.mark.parametrize("fingerprint", ["", "same"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_odd_one_ends_after_every_fault(seed: int, fingerprint: str) -> None:
-    """And only it; the others know that they are right."""
+    """Only the divergent node stops, and the other two report no contradiction."""
     told, hosts = simulate(seed, {2: b"n2"}, fingerprint)
     assert "state_diverged" in told[NodeId(2)]
     replicas = {node: host.replica for node, host in hosts.items()}
@@ -95,7 +95,7 @@ def test_the_odd_one_ends_after_every_fault(seed: int, fingerprint: str) -> None
 @pytest.mark.parametrize("fingerprint", ["", "same"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_three_states_are_told_after_every_fault(seed: int, fingerprint: str) -> None:
-    """By all three, for as long as it is so."""
+    """If all three states differ, every node keeps running and keeps reporting the contradiction."""
     told, hosts = simulate(seed, {1: b"n1", 2: b"n2", 3: b"n3"}, fingerprint)
     assert all("state_contradicted" in told[NodeId(node)] for node in (1, 2, 3))
     up = [replica for node in (1, 2, 3) if (replica := hosts[NodeId(node)].replica) is not None]

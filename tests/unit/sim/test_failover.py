@@ -14,7 +14,7 @@ from .failover import measure, percentile
 def test_a_leader_whose_links_close_is_replaced_within_three_heartbeats_and_two_ballots(
     replicas: int, delay_s: float
 ) -> None:
-    """Suspicion at once, and order among the candidates: no timeout and hardly ever a duel."""
+    """Failover is fast because a closed connection raises suspicion at once and the candidates take turns."""
     found = measure(range(50), replicas=replicas, delay_s=delay_s)
     assert statistics.median(one.intervals for one in found) < 3.0
     assert percentile([one.ballots for one in found], 0.99) <= 2

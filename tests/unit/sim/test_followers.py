@@ -23,7 +23,7 @@ from replog.wire.client_messages import Entries, LogEntry
     ids=["what was never chosen", "with a gap", "nothing is gone"],
 )
 def test_a_follower_that_is_told_something_else_than_the_log_says_so(told: Entries) -> None:
-    """A value that nobody chose, a slot that is not the next one, a floor that is none."""
+    """A subscriber reports a value that was never chosen, a gap in the slots, and an invalid compaction point."""
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
     for host in simulation.hosts.values():
         host.start()

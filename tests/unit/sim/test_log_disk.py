@@ -27,7 +27,7 @@ def disk_of(seed: int) -> SimDisk:
 
 
 def opened(disk: SimDisk, *, is_journaled: bool = True) -> JournaledLogStore:
-    """As a starting process does it."""
+    """Open and recover the log, as a starting process does."""
     store = disk.open(is_journaled=is_journaled, clock=lambda: 0.0)
     store.recover()
     disk.follow_log()
@@ -41,7 +41,7 @@ def write(*slots: int, ballot: Ballot = BALLOT, chosen_through: int = 0, size: i
 
 
 def some_step(store: JournaledLogStore, disk: SimDisk, chance: random.Random) -> None:
-    """Something that a writer does."""
+    """Perform a random write, checkpoint, compaction or floor installation."""
     match chance.choice(("write", "write", "write", "checkpoint", "compact", "floor")):
         case "write":
             first = disk.chosen_through + 1
@@ -58,7 +58,7 @@ def some_step(store: JournaledLogStore, disk: SimDisk, chance: random.Random) ->
 
 @pytest.mark.parametrize("seed", range(LIVES))
 def test_a_start_finds_what_is_durable_wherever_the_power_went(seed: int) -> None:
-    """Between any two steps of the disk, and within the journal's, of a write, a checkpoint, a start or a stop."""
+    """Recovery returns the durable data after a power cut during a write, a checkpoint, a start or a stop."""
     chance, disk = random.Random(f"life {seed}"), disk_of(seed)
     store = opened(disk)
     for _step in range(STEPS):
@@ -83,7 +83,7 @@ def test_a_start_finds_what_is_durable_wherever_the_power_went(seed: int) -> Non
 @pytest.mark.parametrize("damaged", [2, 3, 4])
 @pytest.mark.parametrize("seed", range(10))
 def test_a_flipped_bit_of_what_waits_costs_the_vote_and_what_stands_behind_it(seed: int, damaged: int) -> None:
-    """Whichever bit: what came before it is kept."""
+    """A flipped bit in the journal marks the log as damaged, and recovery keeps only the records before it."""
     disk = disk_of(seed)
     store = opened(disk)
     store.write([write(1)])
@@ -99,7 +99,7 @@ def test_a_flipped_bit_of_what_waits_costs_the_vote_and_what_stands_behind_it(se
 
 
 def test_a_damaged_promise_is_one_in_the_journal_if_it_waits_there() -> None:
-    """Else the log's; either costs the vote."""
+    """A promise is damaged in the journal before a checkpoint and in the log after it. Recovery reports both."""
     for is_waiting in (True, False):
         disk = disk_of(0)
         store = opened(disk)
@@ -112,7 +112,10 @@ def test_a_damaged_promise_is_one_in_the_journal_if_it_waits_there() -> None:
 
 
 def test_a_full_disk_takes_a_promise_and_as_many_slots_as_go() -> None:
-    """Nothing is written of what finds no room, and what was journaled before finds its own."""
+    """A full disk rejects a new slot without a partial write, but still allows a checkpoint and a promise.
+
+    Compaction makes room for new slots.
+    """
     disk = disk_of(0)
     store = opened(disk)
     store.write([write(1, 2, chosen_through=2)])
@@ -130,7 +133,7 @@ def test_a_full_disk_takes_a_promise_and_as_many_slots_as_go() -> None:
 
 
 def test_a_journal_that_finds_no_room_is_done_without() -> None:
-    """And said so."""
+    """If there is no space for the journal, the store opens without one and reports why."""
     disk = disk_of(0)
     disk.log.slots_free = 0
     assert "the disk is full" in opened(disk).lack

@@ -41,7 +41,7 @@ _T = TypeVar("_T")
 STEPS = 1_500
 ROOM_BYTES = 2**26
 SEED = 15
-"""Three long lives with many commands and reads."""
+"""A seed that gives three long process runs with many commands and reads."""
 
 
 def as_it_is(answer: Any) -> Any:
@@ -49,7 +49,7 @@ def as_it_is(answer: Any) -> Any:
 
 
 class Eavesdropper(Recorder):
-    """Remembers what must not be in a record."""
+    """A recorder that also collects the sensitive data which a redacted recording must not contain."""
 
     def __init__(self, path: Path, **options: Any) -> None:
         super().__init__(path, **options)
@@ -86,7 +86,7 @@ def record_lives(
     tune: Callable[[HostOptions], None] = lambda _options: None,
     on_record: Callable[[Eavesdropper], None] = lambda _recorder: None,
 ) -> list[Path]:
-    """Every life of every process of one simulated cluster."""
+    """Simulate a cluster, and return the path of the recording of each process run."""
     simulation = Simulation(seed, replicas=3, workload=RegisterWorkload(), steps=STEPS, trace=None)
     recorders: list[Eavesdropper] = []
 
@@ -118,7 +118,7 @@ def longest(paths: list[Path]) -> Path:
 
 
 def accepts_one(turn: Turn) -> bool:
-    """Whether all that came was one new slot, which was written."""
+    """Return whether the driver iteration received only one Accept and wrote it to the log."""
     match turn.events:
         case [PeerMessages(_, [Accept()])]:
             return any(isinstance(entry, Call) and " writes slots " in entry.line for entry in turn.entries)
@@ -126,12 +126,12 @@ def accepts_one(turn: Turn) -> bool:
 
 
 def first_accept(paths: list[Path]) -> tuple[Path, Turn]:
-    """A turn of a follower, and its record."""
+    """Return the first driver iteration that handles a single Accept, with the path of its recording."""
     return next((path, turn) for path in paths for turn in turns_of(path) if accepts_one(turn))
 
 
 def rewrite(path: Path, change: Callable[[Turn], Turn]) -> None:
-    """The record with other turns."""
+    """Rewrite a recording in place, applying ``change`` to each driver iteration."""
     frames = [frame if isinstance(frame, Beginning) else change(frame) for frame in read_frames(path)]
     path.write_bytes(MAGIC + b"".join(map(encode_frame, frames)))
 
@@ -139,7 +139,7 @@ def rewrite(path: Path, change: Callable[[Turn], Turn]) -> None:
 @pytest.mark.parametrize("is_with_contents", [False, True])
 @pytest.mark.parametrize("seed", [1, 2, 8, 20, 103])
 def test_every_simulated_life_can_be_lived_again(tmp_path: Path, seed: int, is_with_contents: bool) -> None:
-    """Elections, installs, damage, full disks and failures: all of it follows from what is recorded."""
+    """A recording holds everything needed to replay elections, snapshot installs, corruption and disk failures."""
     for path in record_lives(tmp_path, seed, is_with_contents=is_with_contents):
         told = replayed(path)
         assert told.difference is None, str(told.difference)
@@ -147,7 +147,7 @@ def test_every_simulated_life_can_be_lived_again(tmp_path: Path, seed: int, is_w
 
 
 def test_turns_that_are_cut_short_are_cut_at_the_same_place(tmp_path: Path) -> None:
-    """Applying takes longer than a turn may: where the clock cut it is recorded."""
+    """The recording notes where the time limit interrupted applying, so the replay stops at the same point."""
 
     def tune(options: HostOptions) -> None:
         options.apply_s = 0.007
@@ -161,7 +161,7 @@ def test_turns_that_are_cut_short_are_cut_at_the_same_place(tmp_path: Path) -> N
 
 
 def test_what_comes_within_a_turn_is_recorded_in_its_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A port may say something while it is called, as a log that is written without a thread does."""
+    """A port may queue an event while the driver calls it, as a log that writes without a thread does."""
     write = SimLogPort.write
 
     def talkative(port: SimLogPort, ticket: int, asked: LogWrite, *, may_wait: bool) -> bool:
@@ -176,7 +176,7 @@ def test_what_comes_within_a_turn_is_recorded_in_its_place(tmp_path: Path, monke
 
 
 def test_nothing_that_a_driver_goes_by_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a record can't answer is refused while it is made; a report on the node may ask for it all the same."""
+    """The recorder fails an assertion if the driver reads a value that a replay could not supply."""
     settings_to_tell = ApplyQueue._propose_settings
 
     def look_past(applying: ApplyQueue) -> bool:
@@ -190,7 +190,7 @@ def test_nothing_that_a_driver_goes_by_is_left_out(tmp_path: Path, monkeypatch: 
 
 @pytest.mark.parametrize("is_right", [True, False])
 def test_a_checksum_without_contents_is_right_where_it_was(is_right: bool) -> None:
-    """The core refuses in another life what it refused in the first."""
+    """Redaction keeps valid checksums valid and invalid ones invalid, so a replay rejects the same messages."""
     contents = Contents(is_kept=False)
     value = encode_value(Batch(1_700_000_000_000, [b"no submission", b"\x92\x01 nor this"]))
     ballot, crc = Ballot(1, NodeId(1)), crc32c.crc32c(value) if is_right else 7
@@ -212,7 +212,7 @@ def test_a_checksum_without_contents_is_right_where_it_was(is_right: bool) -> No
 
 @pytest.mark.parametrize("is_with_contents", [False, True])
 def test_contents_are_written_when_they_are_asked_for_and_not_else(tmp_path: Path, is_with_contents: bool) -> None:
-    """Commands and reads with their answers, secrets and keys are in no frame of a node's record, or in one."""
+    """Commands, reads, replies, secrets and session keys are recorded only if contents are enabled."""
     heard: set[bytes] = set()
     found: set[bytes] = set()
 
@@ -231,7 +231,7 @@ def test_contents_are_written_when_they_are_asked_for_and_not_else(tmp_path: Pat
 
 
 def test_another_program_is_told_at_the_event_where_it_shows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An acceptor that lets an Accept lie: the node wrote and answered where this one does not."""
+    """If the replayed code ignores an Accept, the replay reports a difference at that event."""
     path, turn = first_accept(record_lives(tmp_path))
     (event,) = turn.events
     assert isinstance(event, PeerMessages)
@@ -252,7 +252,7 @@ def test_another_program_is_told_at_the_event_where_it_shows(tmp_path: Path, mon
 
 
 def test_another_record_is_told_at_the_event_where_it_shows(tmp_path: Path) -> None:
-    """An event is taken away: what the node did in that turn does not follow any more."""
+    """If an event is removed from the recording, the replay reports a difference in that driver iteration."""
     path, accepting = first_accept(record_lives(tmp_path))
     rewrite(path, lambda turn: msgspec.structs.replace(turn, events=[]) if turn == accepting else turn)
     difference = replayed(path).difference
@@ -262,7 +262,7 @@ def test_another_record_is_told_at_the_event_where_it_shows(tmp_path: Path) -> N
 
 
 def test_what_changes_silently_is_told_at_its_turn(tmp_path: Path) -> None:
-    """Nothing was called otherwise, but the node stood elsewhere afterwards."""
+    """The replay reports a different node state after a driver iteration, even if all calls were the same."""
     path = longest(record_lives(tmp_path))
 
     def elsewhere(turn: Turn) -> Turn:
@@ -275,7 +275,7 @@ def test_what_changes_silently_is_told_at_its_turn(tmp_path: Path) -> None:
 
 
 def test_a_record_that_is_cut_anywhere_is_lived_as_far_as_it_is_whole(tmp_path: Path) -> None:
-    """A process that is killed leaves a part of a frame; a byte that is wrong ends the record, too."""
+    """The replay stops without a difference at a truncated frame, as a killed process leaves, or at a corrupt byte."""
     path = longest(record_lives(tmp_path))
     data, turns = path.read_bytes(), replayed(path).turns
     for cut in range(len(data) // 2, len(data), 997):
@@ -288,7 +288,7 @@ def test_a_record_that_is_cut_anywhere_is_lived_as_far_as_it_is_whole(tmp_path: 
 
 
 def test_what_is_no_record_is_refused(tmp_path: Path) -> None:
-    """Another file, another version, and a piece of a record without its beginning."""
+    """The replay rejects a missing file, another file type, another version and a recording without its first frame."""
     path = tmp_path / "some.record"
     for data in (b"", b"SQLite format 3", b"replog record 0\n", MAGIC, MAGIC + b"\0\0"):
         path.write_bytes(data)
@@ -301,7 +301,10 @@ def test_what_is_no_record_is_refused(tmp_path: Path) -> None:
 def test_a_record_keeps_its_beginning_and_its_newest_turns_in_the_room_it_has(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The beginning is lived, the newest turns are told, and what was between is gone."""
+    """At its size limit, a recording drops the middle.
+
+    The beginning is replayed, and the newest driver iterations are only printed.
+    """
     monkeypatch.setattr(recording, "RECORD_BYTES_MIN", 0)
     whole = longest(record_lives(tmp_path))
     (tmp_path / "small").mkdir()
@@ -319,7 +322,7 @@ def test_a_record_keeps_its_beginning_and_its_newest_turns_in_the_room_it_has(
 
 
 def test_the_life_before_is_kept_once(tmp_path: Path) -> None:
-    """A node that is started again by a supervisor does not write over the life that ended."""
+    """A restart keeps the previous run's recording as ``.before``, and replaces any older one."""
     path = longest(record_lives(tmp_path))
     data = path.read_bytes()
     path.with_name(path.name + ".newest").write_bytes(MAGIC)
@@ -331,7 +334,7 @@ def test_the_life_before_is_kept_once(tmp_path: Path) -> None:
 
 
 def test_a_record_that_can_not_be_written_is_let_go(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node goes on, and what was written till then can be lived again."""
+    """After a failed write the node continues, and the part that was already recorded can be replayed."""
     write, left = os.write, [40]
 
     def fill(descriptor: int, data: bytes) -> int:
@@ -346,7 +349,7 @@ def test_a_record_that_can_not_be_written_is_let_go(tmp_path: Path, monkeypatch:
 
 
 def test_the_command_tells_a_record_and_what_differs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit code 0 and 1, as lines and as JSON."""
+    """The command exits with 0 for an identical replay and 1 for a difference, in text and in JSON mode."""
     path = longest(record_lives(tmp_path))
     words = ["sim", "--replay-record", str(path)]
     assert run(build_app(words), words) == 0

@@ -66,7 +66,7 @@ FAULTS = {
 
 @pytest.mark.long
 def test_every_fault_there_is_strikes_and_nothing_is_violated() -> None:
-    """A fault that never strikes tests nothing: each is counted where it happens, and 200 lives meet them all."""
+    """Every fault type is injected at least once within 200 seeds, because a fault that never occurs tests nothing."""
     counted: Counter[str] = Counter()
     linearizable = stale = 0
     for seed in range(200):
@@ -83,13 +83,13 @@ def test_every_fault_there_is_strikes_and_nothing_is_violated() -> None:
 
 @pytest.mark.parametrize("replicas", [1, 3, pytest.param(5, marks=pytest.mark.long)])
 def test_the_size_of_the_cluster_can_be_given(replicas: int) -> None:
-    """A cluster of any size keeps its promises."""
+    """Clusters of each size run without a violation."""
     for seed in range(3):
         assert run_seed(seed, replicas=replicas).violation is None
 
 
 def test_that_the_members_change_can_be_given() -> None:
-    """Then each of these lives has seven nodes, and some reach other members; else nobody is there to become one."""
+    """With ``changes=True`` the membership changes without a violation, and with ``changes=False`` it never changes."""
     changed = [run_seed(seed, changes=True) for seed in range(6)]
     assert [result.violation for result in changed] == [None] * 6
     assert sum(result.faults.get("members_changed", 0) for result in changed) > 20
@@ -112,14 +112,14 @@ def test_a_cluster_of_seven_changes_membership() -> None:
 
 
 def test_a_state_machine_that_is_not_deterministic_is_found() -> None:
-    """At the slot where two replicas first differ, in one sentence."""
+    """The digest checker detects replicas that store different random numbers."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Dice")
     assert result.violation is not None
     assert result.violation.checker == "equal digest"
 
 
 def test_a_set_that_is_iterated_over_is_found() -> None:
-    """All replicas of a simulation agree on its order; a process with another hash seed does not."""
+    """Replicas in one process share a set's order, so the check uses a process with another hash seed."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:SetOrder")
     assert result.violation is not None
     assert result.violation.checker == "equal digest"
@@ -127,7 +127,7 @@ def test_a_set_that_is_iterated_over_is_found() -> None:
 
 
 def test_rows_that_a_machine_keeps_in_itself_are_found() -> None:
-    """A process has one machine, which stays when its state is replaced."""
+    """A state machine instance outlives a snapshot install, so a value that it caches becomes stale."""
     machine = "tests.unit.sim.broken_machines:Remembers"
     results = (run_seed(seed, state_machine=machine, changes=False) for seed in range(100))
     violation = next(result.violation for result in results if result.violation)  # only some seeds install a snapshot
@@ -135,7 +135,7 @@ def test_rows_that_a_machine_keeps_in_itself_are_found() -> None:
 
 
 def test_a_state_that_is_used_wrongly_is_found_at_the_first_command() -> None:
-    """The command fails on every replica alike, so nothing differs; but it is a mistake."""
+    """Misuse of the state API is a violation, although the command fails identically on every replica."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Misused")
     assert result.violation is not None
     assert result.violation.checker == "state machine"
@@ -143,13 +143,13 @@ def test_a_state_that_is_used_wrongly_is_found_at_the_first_command() -> None:
 
 
 def test_ctrl_c_in_a_command_ends_the_run_and_is_no_finding() -> None:
-    """One replica would have failed the command that the others ran."""
+    """Treating Ctrl-C as a command failure would make one replica diverge and cause a false violation."""
     with pytest.raises(KeyboardInterrupt):
         run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Struck")
 
 
 def test_a_machine_that_fails_every_command_is_told(capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing is violated when a command exits, but a clean run of failures says little."""
+    """A command that raises ``SystemExit`` is no violation, but the summary reports the failed commands."""
     words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Exits", "--jobs", "1")
     code, out = sim("--seeds", "1:3", *words, capsys=capsys)
     assert code == 0
@@ -157,14 +157,14 @@ def test_a_machine_that_fails_every_command_is_told(capsys: pytest.CaptureFixtur
 
 
 def test_a_state_machine_of_ones_own_is_run_with_random_commands() -> None:
-    """Any bytes at all: a state machine has to give every command a defined outcome."""
+    """Without a workload, the simulator submits random bytes, and every command must have a defined outcome."""
     result = run_seed(0, state_machine="tests.unit.sim.broken_machines:Counter")
     assert result.violation is None
     assert result.commands_applied > 0
 
 
 def test_a_cluster_that_answers_nobody_makes_no_progress() -> None:
-    """The progress phase is a check: here nobody can vote."""
+    """The progress check fails if no node can vote."""
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
     for host in simulation.hosts.values():
         host.disk.damage_promise()
@@ -174,7 +174,7 @@ def test_a_cluster_that_answers_nobody_makes_no_progress() -> None:
 
 
 def test_many_seeds_are_added_up_and_stop_after_enough_violations() -> None:
-    """The report counts what ran, and names each violation's seed."""
+    """The report sums the seeds that ran, and the run stops at ``violations_max``."""
     clean = run_seeds(range(4), processes=1)
     assert (clean.seeds, clean.violations) == (4, [])
     assert clean.steps == sum(run_seed(seed).steps for seed in range(4))
@@ -186,13 +186,13 @@ def test_many_seeds_are_added_up_and_stop_after_enough_violations() -> None:
 
 
 def sim(*words: str, capsys: pytest.CaptureFixture[str]) -> tuple[int, str]:
-    """Exit code and output of ``replog sim``."""
+    """Run ``replog sim``, and return its exit code and output."""
     code = run(build_app(["sim", *words]), ["sim", *words])
     return int(code), capsys.readouterr().out
 
 
 def test_the_command_reports_in_json(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit 0 when clean; the keys a build's script reads."""
+    """A clean run exits with 0, and its JSON report has the keys that build scripts read."""
     code, out = sim("--seeds", "0:3", "--replicas", "3", "--jobs", "1", "--json", capsys=capsys)
     report = json.loads(out)
     assert code == 0
@@ -224,7 +224,7 @@ def test_the_replay_command_repeats_the_membership_option(membership: str, capsy
 
 
 def test_the_command_ends_with_one_and_says_how_to_replay(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit 1 when something was violated, with the seed, the checker and a sentence."""
+    """A violation gives exit code 1, and the report has the seed, the checker and the replay command."""
     words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Dice", "--jobs", "1")
     code, out = sim("--seeds", "0:1", *words, "--json", capsys=capsys)
     (violation,) = json.loads(out)["violations"]
@@ -236,7 +236,7 @@ def test_the_command_ends_with_one_and_says_how_to_replay(capsys: pytest.Capture
 
 
 def test_what_this_machine_lacks_is_no_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a descriptor for the process that replays a log, nothing is known of the log."""
+    """If the subprocess that replays the log cannot start, the simulator raises ``Lacking``, not a violation."""
 
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
@@ -251,14 +251,14 @@ def test_what_this_machine_lacks_is_no_violation(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize("words", ["--replicas=-1", "--replicas=0", "--replicas=99999", "--steps=0", "--steps=-1"])
 @pytest.mark.parametrize("asked", ["--seeds=0:1", "--replay=0"])
 def test_sizes_that_can_not_be_meant_are_refused(asked: str, words: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """None of them is a default in disguise, a defect, or a run that never ends."""
+    """An out-of-range size is a configuration error, and does not cause a default, a crash or an endless run."""
     assert run(build_app(), ["sim", asked, words]) == ConfigError.exit_code
     assert f"error: {words.replace('=', ' ')}: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("jobs", [-1, 0, 99_999])
 def test_no_processes_are_no_processes(jobs: int) -> None:
-    """Nor as many as no machine has."""
+    """A job count below 1, or an absurdly large one, is a configuration error."""
     assert run(build_app(), ["sim", "--seeds=0:1", "--jobs", str(jobs)]) == ConfigError.exit_code
     if jobs < 1:
         with pytest.raises(ConfigError, match="processes must be at least 1"):
@@ -267,6 +267,6 @@ def test_no_processes_are_no_processes(jobs: int) -> None:
 
 @pytest.mark.parametrize("wrong", [{"seed": "1"}, {"seed": None}, {"replicas": 2.0}, {"steps": "9"}])
 def test_a_seed_that_can_not_be_meant(wrong: dict[str, Any]) -> None:
-    """Anything hashable would make a life, and none that could be had again from the command line."""
+    """A seed must be an integer, because the command line could not reproduce a run with any other seed."""
     with pytest.raises(ConfigError, match=f"{next(iter(wrong))} must be an integer"):
         run_seed(**{"seed": 1, **wrong})

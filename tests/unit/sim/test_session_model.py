@@ -19,7 +19,7 @@ OPENED = SessionOpened(KEY, SESSION)
 
 
 class Log:
-    """Slots, each a second after the one before, and what somebody says that came of them."""
+    """Feeds the session model a slot for each second, together with the outcomes claimed for that slot."""
 
     def __init__(self) -> None:
         self.ran: dict[Place, Ran] = {}
@@ -28,7 +28,7 @@ class Log:
         assert self.offends(OpenSession(KEY), OPENED) is False
 
     def run(self, *payloads: bytes, late_ms: int = 0) -> None:
-        """The state machine is given the commands of the next slot; the second one fails."""
+        """Record that the state machine ran the commands of the next slot, and that the second one failed."""
         slot = Slot(self.slot + 1)
         for offset, payload in enumerate(payloads):
             command = Command(payload, slot, offset, SESSION, 1000 * slot - late_ms)
@@ -42,13 +42,13 @@ class Log:
 
 
 def answers(first: int, *replies: bytes, failed: int) -> Replies:
-    """To commands of slot 2."""
+    """Return the replies to commands in slot 2."""
     return Replies(SESSION, first, Slot(2), first - 1, list(replies), [failed])
 
 
 @pytest.mark.parametrize("late_ms", [0, 1000])
 def test_a_command_has_the_time_of_its_slot(late_ms: int) -> None:
-    """Not that of the slot in which its session was last used."""
+    """A command gets its own slot's timestamp, and not that of the slot in which its session was last used."""
     log = Log()
     log.run(b"a", b"b", late_ms=late_ms)
     commands = Commands(SESSION, 1, 1, [b"a", b"b"], KEY)
@@ -56,7 +56,10 @@ def test_a_command_has_the_time_of_its_slot(late_ms: int) -> None:
 
 
 def test_a_repeated_answer_is_the_first_one() -> None:
-    """The same of them have failed, wherever a client begins to ask again; it is free to miss what it has."""
+    """A resent command must get its original reply and failure flag.
+
+    Replies that the client has acknowledged may be omitted.
+    """
     log = Log()
     log.run(b"a", b"b", b"c")
     assert not log.offends(Commands(SESSION, 1, 1, [b"a", b"b", b"c"], KEY), answers(1, b"a", b"no", b"c", failed=1))
@@ -68,7 +71,7 @@ def test_a_repeated_answer_is_the_first_one() -> None:
 
 
 def test_a_command_without_room_is_run_by_the_next_submission_of_its_slot() -> None:
-    """The first one had it, too, and was told to send it again."""
+    """A command that was rejected with ``SequenceGap`` may run from a later submission in the same slot."""
     log = Log()
     log.run(b"a", b"b")
     asked = [Commands(SESSION, 1, 1, [b"a", b"b"], KEY), Commands(SESSION, 2, 2, [b"b"], KEY)]
@@ -82,7 +85,7 @@ def test_a_command_without_room_is_run_by_the_next_submission_of_its_slot() -> N
 
 
 def test_a_session_is_gone_when_the_log_says_so() -> None:
-    """For being idle as long as the settings bear it, and not before."""
+    """A session may expire only after it has been idle for the time that the replicated settings allow."""
     commands = Commands(SESSION, 1, 1, [b"a"], KEY)
     assert Log().offends(commands, SessionGone(SESSION))
     log = Log()
@@ -91,7 +94,7 @@ def test_a_session_is_gone_when_the_log_says_so() -> None:
 
 
 def test_of_too_many_sessions_the_right_one_goes() -> None:
-    """Of those that ran nothing the one that was asked for least recently."""
+    """Among the sessions that have run no command, the least recently requested one is evicted."""
     log, older, newer = Log(), b"o" * 16, b"n" * 16
     assert not log.offends(SessionSettings(2, 60, 10))
     assert not log.offends(OpenSession(older), SessionOpened(older, 3 << 20))

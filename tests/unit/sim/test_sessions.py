@@ -7,7 +7,7 @@ from replog.paxos.ballot import Slot
 
 
 def test_sessions_come_back_in_the_order_they_were_applied() -> None:
-    """Repeats take no place of their own: two sessions touched at one place keep their order over a restart."""
+    """Two sessions that were last used in the same slot keep their eviction order across a restart."""
     options = SessionOptions(sessions_max=2)
     before = Sessions(options, ())
     older = before.open(b"first", Slot(1), 0, 0)

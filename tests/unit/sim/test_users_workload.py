@@ -52,7 +52,7 @@ _numbers = itertools.count()
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):  # type: ignore[no-untyped-def]
-    """Runs a seed with some parts of a sound module exchanged."""
+    """Return a function that runs a seed on a correct module in which the given parts are replaced."""
     monkeypatch.syspath_prepend(tmp_path)
 
     def run(seed: int, **parts: str) -> SeedResult:
@@ -64,7 +64,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):  # type: ignore[no-unt
 
 
 def test_commands_of_any_length_are_answered(run) -> None:  # type: ignore[no-untyped-def]
-    """Some of our own lives have room for a few short commands only; that is no reason to call a cluster stuck."""
+    """Some seeds use limits that fit only a few short commands, which must not make long commands look like a stall."""
     long = "b'%d.%d' % (client, number) + bytes(random.choice((300, 30_000)))"
     assert [run(seed, command=long).violation for seed in range(6)] == [None] * 6
 
@@ -80,7 +80,7 @@ def test_commands_of_any_length_are_answered(run) -> None:  # type: ignore[no-un
     ],
 )
 def test_a_wrong_workload_is_no_fault_of_the_cluster(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]
-    """And no clean run either."""
+    """An invalid workload raises ``ConfigError``, instead of giving a violation or a clean run."""
     with pytest.raises(ConfigError, match=said):
         run(1, **parts)
 
@@ -95,14 +95,14 @@ def test_a_wrong_workload_is_no_fault_of_the_cluster(parts: dict[str, str], said
     ],
 )
 def test_a_wrong_state_machine_is_explained(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]
-    """In the words of its author's mistake."""
-    violation = run(0, **parts).violation  # a seed whose log is replayed elsewhere
+    """The violation's message names the mistake in the state machine."""
+    violation = run(0, **parts).violation  # this seed's log is also replayed in another process
     assert violation is not None
     assert said in violation.sentence
 
 
 def test_what_always_fails_is_said(run) -> None:  # type: ignore[no-untyped-def]
-    """It violates nothing; whoever wrote it should know all the same, and why."""
+    """Commands and queries that always fail are no violation, but the findings report their errors."""
     findings = run(1, query="view.put(b'k', b'v')", apply="raise KeyError('no such account')").findings
     assert findings.failure == "KeyError: 'no such account'"
     assert findings.queries_failed > 0

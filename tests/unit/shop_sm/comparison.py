@@ -179,8 +179,7 @@ def order_cut_down(number: int) -> Iterator[tuple[int, c.Command]]:
     """Yield (elapsed ms, command) steps that cancel parts of an order at the free shipping threshold.
 
     A small order with stored product names keeps its shipping charge. The large order is paid and shipped with an
-    outdated
-    unit count, and then two clerks record the same returned item.
+    outdated unit count, and then two clerks record the same returned item.
     """
     pot, spoon, order = f"pot-{number}", f"spoon-{number}", f"large-{number}"
     for sku, price_minor in ((pot, 1_000), (spoon, 101)):

@@ -34,13 +34,13 @@ Shop = Callable[..., Done]
 
 @pytest.fixture
 def log() -> MemoryLog:
-    """One shop in memory serves a whole test."""
+    """Return the in-memory shop that all commands of one test share."""
     return MemoryLog()
 
 
 @pytest.fixture
 def shop(log: MemoryLog, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Shop:
-    """Runs ``shop`` with the given words in this process."""
+    """Return a function that runs the ``shop`` command in this process with the given arguments."""
 
     @asynccontextmanager
     async def open_shop(endpoints: Sequence[str], timeout_s: float) -> AsyncIterator[ShopClient]:

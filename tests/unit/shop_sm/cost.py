@@ -282,7 +282,7 @@ async def restarts(folder: Path, order_count: int, products: int) -> dict[str, f
 
 
 async def _place_until_killed(cluster: LocalCluster, log: Client, first: int, products: int) -> int:
-    """Place orders for two seconds, then kill the replica; returns how many were answered."""
+    """Place orders for two seconds, then kill the replica. Return the number of acknowledged orders."""
     rng, placed = random.Random(2), 0
     until_s = time.perf_counter() + 2.0
     while time.perf_counter() < until_s:

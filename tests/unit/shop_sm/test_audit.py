@@ -1,4 +1,4 @@
-"""Audits find every fault in a wrong state, find none in a correct one, and work in pages."""
+"""Audits detect each kind of corruption, report nothing on a correct state, and read the state in pages."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ DAMAGES = [
 
 
 class OneReplica:
-    """Stale reads of a shop in memory; ``between`` runs after each."""
+    """A fake replica that serves stale reads from an in-memory shop and calls ``between`` after each read."""
 
     name = "n1"
 
@@ -133,7 +133,7 @@ class OneReplica:
 
 @pytest.mark.parametrize("damage", DAMAGES, ids=lambda damage: damage.__name__)
 async def test_every_damage_is_found_in_pages_and_in_one_walk(damage: Callable[[ShopUnderTest], None]) -> None:
-    """A state that is wrong in one place is found out by both audits."""
+    """Both the invariant check and the paged audit detect a state that is corrupt in one place."""
     shop = busy_shop()
     damage(shop)
     assert shop.violations()
@@ -143,7 +143,7 @@ async def test_every_damage_is_found_in_pages_and_in_one_walk(damage: Callable[[
 
 @pytest.mark.parametrize("limit", [1, 3, 7, 10_000])
 def test_pages_of_any_size_cover_every_record_once(limit: int) -> None:
-    """Joined, the pages hold every record, and their books balance."""
+    """The audit pages together count every record once, and each account's balances sum to zero."""
     shop = busy_shop()
     cursor, count, sums = b"", 0, dict[str, int]()
     while True:
@@ -161,7 +161,11 @@ def test_pages_of_any_size_cover_every_record_once(limit: int) -> None:
 
 
 async def test_a_replica_that_moves_is_walked_again_and_never_called_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Books of a walk over two states are not closed; a replica that comes to rest has its books closed."""
+    """An audit does not check balances across a state that changed during the scan.
+
+    If the replica stops changing, a later scan succeeds. If it keeps changing, the audit reports no slot and no
+    violation.
+    """
     monkeypatch.setattr(replica_audit, "PAGE_RECORDS", 5)
     shop = busy_shop()
     moves = 0
@@ -182,7 +186,7 @@ async def test_a_replica_that_moves_is_walked_again_and_never_called_wrong(monke
 
 
 async def test_replicas_at_one_slot_that_differ_are_named() -> None:
-    """Totals that differ at the same slot are a disagreement; at different slots they are not."""
+    """Replicas with different record counts disagree only if they were audited at the same slot."""
     shop = busy_shop()
     one = await audit_replica(OneReplica(shop))
     other = ReplicaAudit("n2", one.applied_through, one.record_count + 1, [], {}, one.totals)
@@ -192,7 +196,7 @@ async def test_replicas_at_one_slot_that_differ_are_named() -> None:
 
 
 def as_told_before(answer: Any) -> Any:
-    """Without the fields that have a default: those came later, and an older replica leaves them out."""
+    """Return ``answer`` as an older replica would send it, without the newer fields that have defaults."""
     match answer:
         case list():
             return [as_told_before(item) for item in answer]
@@ -203,7 +207,7 @@ def as_told_before(answer: Any) -> Any:
 
 
 async def test_replicas_of_two_releases_show_the_same_shop() -> None:
-    """An audit during an update names none that differ but in what the older ones don't tell."""
+    """An audit during a rolling upgrade ignores the fields that older replicas do not send."""
     shop = busy_shop()
     shop.do(SetTerms("USD", 190_000))
     newer = await audit_replica(OneReplica(shop))
@@ -213,7 +217,10 @@ async def test_replicas_of_two_releases_show_the_same_shop() -> None:
 
 
 async def test_one_endpoint_leads_to_every_replica() -> None:
-    """Whoever knows of more members says so; the one that is away is missed, a witness and a removed one are not."""
+    """Discovery from one endpoint also uses the membership that the other nodes report.
+
+    It reports the unreachable member, and skips the witness and the removed node.
+    """
     with fake_cluster(5) as nodes:
         nodes[1].status = {"membership_version": 7, "voters": ["n1", "n2", "n3", "n4"], "witnesses": ["n3"]}
         nodes[3].mood = "hangs_up"

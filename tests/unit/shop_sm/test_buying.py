@@ -37,7 +37,7 @@ REQUEST = bytes(16)
 
 
 def taxed_shop() -> ShopUnderTest:
-    """19 % on top, shipping 4.99 below 50.00."""
+    """Return a stocked shop that adds 19 % tax and charges 4.99 for shipping on orders below 50.00."""
     shop = stocked_shop()
     shop.do(SetTerms("USD", 190_000, 499, 5_000))
     return shop
@@ -45,12 +45,12 @@ def taxed_shop() -> ShopUnderTest:
 
 @pytest.mark.parametrize(("amount", "tax"), [(0, 0), (2, 0), (4, 1), (6, 2), (10, 2), (50, 12), (1_000_001, 250_000)])
 def test_half_of_a_minor_unit_goes_to_the_even_neighbour(amount: int, tax: int) -> None:
-    """At 25 %: 2 gives 0.5, which is 0; 6 gives 1.5, which is 2."""
+    """Tax rounds half to even. At 25 %, the tax on 2 is 0.5 and rounds to 0; the tax on 6 is 1.5 and rounds to 2."""
     assert tax_minor(amount, 250_000) == tax
 
 
 def test_a_cart_says_what_the_check_out_will_cost() -> None:
-    """Line by line, tax and shipping included; the check-out takes that price and empties the cart."""
+    """A cart shows its total with per-line tax and shipping. Checkout accepts only that total and empties the cart."""
     shop = taxed_shop()
     shop.do(SetCart("ann", "tea", 3))
     shop.do(SetCart("ann", "pot", 1))
@@ -79,7 +79,7 @@ def test_a_cart_says_what_the_check_out_will_cost() -> None:
 
 
 def test_a_cart_that_changed_in_another_tab_is_left_alone() -> None:
-    """What was ordered is what the first tab showed; what the second put in stays."""
+    """Checkout with an outdated cart revision places the order and leaves the cart unchanged."""
     shop = taxed_shop()
     shown = shop.do(SetCart("ann", "tea", 1))
     assert isinstance(shown, r.CartChanged)
@@ -91,7 +91,7 @@ def test_a_cart_that_changed_in_another_tab_is_left_alone() -> None:
 
 
 def test_a_cart_is_filled_as_it_was_seen_or_not_at_all() -> None:
-    """It was ordered meanwhile, which is one revision: no line of the older form is taken, whichever place it has."""
+    """``FillCart`` is atomic, and is refused if a checkout has changed the cart's revision in the meantime."""
     shop = taxed_shop()
     lines = [Wanted("tea", 1), Wanted("pot", 1)]
     shown = shop.do(FillCart("ann", lines, 0))
@@ -107,7 +107,10 @@ def test_a_cart_is_filled_as_it_was_seen_or_not_at_all() -> None:
 
 @pytest.mark.parametrize("cancelled", [(1,), (4,), (1, 3), (1, 1, 1, 1)])
 def test_what_is_left_of_a_large_order_is_not_sent_for_nothing(cancelled: tuple[int, ...]) -> None:
-    """Five pots cost no shipping, and one does. It is never dearer to cancel one than to keep it."""
+    """A partial cancellation that drops an order below the free shipping threshold adds the shipping charge.
+
+    The remainder costs the same as a new order for those units, and no cancellation raises the total.
+    """
     shop = taxed_shop()
     alone = shop.do(CheckOut("o-1", "ann", [Wanted("pot", 5 - sum(cancelled))], keeps_terms=True))
     placed = shop.do(CheckOut("o-2", "ann", [Wanted("pot", 5)], keeps_terms=True))
@@ -125,7 +128,10 @@ def test_what_is_left_of_a_large_order_is_not_sent_for_nothing(cancelled: tuple[
 
 
 def test_cancelling_one_cheap_thing_makes_no_order_dearer() -> None:
-    """It takes the order below the sum from which shipping is free: that costs what was saved, and no more."""
+    """The shipping charge added by a partial cancellation is capped at the price of the cancelled goods.
+
+    An order placed without ``keeps_terms`` keeps its free shipping.
+    """
     shop = taxed_shop()
     shop.do(PutProduct("spoon", "Spoon", 100, "USD"))
     shop.do(AdjustStock("spoon", 5, "x"))
@@ -144,7 +150,10 @@ def test_cancelling_one_cheap_thing_makes_no_order_dearer() -> None:
 
 
 def test_a_part_of_a_paid_order_comes_back_once() -> None:
-    """Its goods return to stock once, its money is owed once, and the rest can still be cancelled as a whole."""
+    """A repeated partial cancellation restocks the goods and owes the refund only once.
+
+    The rest of the order can still be cancelled.
+    """
     shop = taxed_shop()
     placed = shop.do(CheckOut("o-1", "ann", [Wanted("tea", 4), Wanted("pot", 1)]))
     assert isinstance(placed, r.OrderPlaced)
@@ -166,7 +175,10 @@ def test_a_part_of_a_paid_order_comes_back_once() -> None:
 
 
 def test_what_comes_back_is_in_stock_and_its_price_is_owed_once() -> None:
-    """All of it may come back; what has not left can't, and what has left is not cancelled."""
+    """A return restocks the goods and owes the refund only once, and may cover all remaining units.
+
+    An order accepts returns only after shipping, and partial cancellations only before.
+    """
     shop = taxed_shop()
     placed = shop.do(CheckOut("o-1", "ann", [Wanted("tea", 4), Wanted("pot", 1)]))
     assert isinstance(placed, r.OrderPlaced)
@@ -191,7 +203,7 @@ def test_what_comes_back_is_in_stock_and_its_price_is_owed_once() -> None:
 
 
 def test_a_return_is_no_cancellation_of_the_same_name() -> None:
-    """The customer called hers as the merchant calls his: it is refused, not answered as done."""
+    """A return that reuses a cancellation's reference is refused rather than treated as a retry, and vice versa."""
     shop = taxed_shop()
     placed = shop.do(CheckOut("o-1", "ann", [Wanted("tea", 4)]))
     assert isinstance(placed, r.OrderPlaced)
@@ -210,7 +222,10 @@ def test_a_return_is_no_cancellation_of_the_same_name() -> None:
 
 
 def test_a_key_has_one_answer_for_a_day() -> None:
-    """A refusal is remembered like a success; another request under the key is refused; after a day it is new."""
+    """An idempotency key caches its result for a day, even if the result is a refusal.
+
+    A different request with the same key is refused. Keys are scoped by customer, and expired keys are deleted.
+    """
     shop = taxed_shop()
     too_much = Once("ann", "key-1", REQUEST, CheckOut("o-1", "ann", [Wanted("tea", 11)]))
     refused = shop.do(too_much)
@@ -227,7 +242,10 @@ def test_a_key_has_one_answer_for_a_day() -> None:
 
 
 def test_accounts_keep_a_hash_and_end_sessions() -> None:
-    """A name is given once, a second sign-up changes no password, and what is no hash is refused."""
+    """Account names are unique, a repeated sign-up changes nothing, and a plaintext password is refused.
+
+    ``ChangeLogin`` increments the counter that revokes existing sessions.
+    """
     shop = stocked_shop()
     assert shop.do(SignUp("c-1", "Eve", HASH)) == r.CustomerRegistered("c-1")
     assert shop.do(SignUp("c-2", "Eve", HASH)) == r.NameTaken("Eve")
@@ -239,7 +257,7 @@ def test_accounts_keep_a_hash_and_end_sessions() -> None:
 
 
 def test_events_are_numbered_and_begin_when_somebody_listens(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each change tells what it changed; the oldest are forgotten."""
+    """After ``OpenFeed``, each change records a numbered event with its kind and subject. Old events are deleted."""
     shop = stocked_shop()
     shop.do(OpenFeed())
     shop.do(CheckOut("o-1", "ann", [Wanted("tea", 1)]))

@@ -49,7 +49,7 @@ def test_a_change_raises_the_revision_and_the_same_content_does_not() -> None:
 
 
 def test_withdrawing_is_a_revision_and_putting_revives() -> None:
-    """A withdrawn product comes back by being put again, unless it is to stay as it is."""
+    """``PutProduct`` puts a withdrawn product back on sale unless ``keeps_withdrawn`` is set."""
     shop = stocked_shop()
     assert shop.do(WithdrawProduct("tea")) == ProductStored("tea", 2)
     assert shop.do(WithdrawProduct("tea")) == ProductStored("tea", 2)
@@ -88,7 +88,7 @@ def test_withdrawing_is_a_revision_and_putting_revives() -> None:
     ],
 )
 def test_a_field_out_of_bounds_is_refused_by_name(command: PutProduct | RegisterCustomer, field: str) -> None:
-    """Over-long text, a negative price and their like are results that name the field, and change nothing."""
+    """An invalid field gives an ``InvalidField`` result that names the field, and nothing is stored."""
     shop = ShopUnderTest()
     result = shop.do(command)
     assert isinstance(result, InvalidField)
@@ -97,7 +97,7 @@ def test_a_field_out_of_bounds_is_refused_by_name(command: PutProduct | Register
 
 
 def test_an_adjustment_happens_once_under_its_reference() -> None:
-    """Goods booked twice under one delivery note are booked once, and answer as the first time."""
+    """A repeated stock adjustment with the same reference is applied once and returns the original result."""
     shop = stocked_shop()
     assert shop.do(AdjustStock("tea", 5, "delivery-2")) == StockAdjusted("tea", 15)
     assert shop.do(AdjustStock("tea", -1, "broken")) == StockAdjusted("tea", 14)
@@ -109,7 +109,7 @@ def test_an_adjustment_happens_once_under_its_reference() -> None:
 
 
 def test_stock_never_goes_below_zero_nor_above_its_bound() -> None:
-    """An adjustment that would is refused."""
+    """An adjustment that would make the stock negative, or that names an unknown SKU, is refused."""
     shop = stocked_shop()
     assert shop.do(AdjustStock("tea", -11, "lost")) == OutOfStock("tea", 11, 10)
     assert shop.do(AdjustStock("nothing", 1, "d")) == UnknownSku("nothing")
@@ -117,7 +117,10 @@ def test_stock_never_goes_below_zero_nor_above_its_bound() -> None:
 
 
 def test_units_received_stay_in_range(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The bound of units received is kept (lowered here, for reaching it takes nine million deliveries)."""
+    """An adjustment cannot push the units received above ``RECEIVED_MAX``.
+
+    The test lowers the limit, because reaching the real one takes nine million deliveries.
+    """
     monkeypatch.setattr("shop_sm.handlers.catalogue.RECEIVED_MAX", 12)
     shop = stocked_shop()
     assert isinstance(shop.do(AdjustStock("tea", 3, "delivery-2")), AmountTooLarge)
@@ -125,7 +128,7 @@ def test_units_received_stay_in_range(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_customers_name_is_unique() -> None:
-    """One id, one name, both ways; the same registration again answers as the first time."""
+    """Customer ids and names map one to one. A repeated registration returns the original result."""
     shop = stocked_shop()
     assert shop.do(RegisterCustomer("ann", "Ann")) == CustomerRegistered("ann")
     assert shop.do(RegisterCustomer("ann", "Anne")) == CustomerDiffers("ann", "Ann")
@@ -137,7 +140,7 @@ def test_a_customers_name_is_unique() -> None:
 
 @pytest.mark.parametrize("currency", ["XYZ", "XAU", "usd", "US", "USDX", "\u0406UR"])
 def test_what_is_no_currency_is_refused(currency: str) -> None:
-    """Nobody can say how many decimals it has, so nobody can say what a price in it is."""
+    """An unknown currency is refused, because a price has no meaning without the currency's number of decimals."""
     shop = ShopUnderTest()
     refusal = InvalidField("currency", "must be one of ISO 4217, like USD")
     assert shop.do(PutProduct("tea", "Tea", 500, currency)) == refusal
@@ -146,7 +149,7 @@ def test_what_is_no_currency_is_refused(currency: str) -> None:
 
 @pytest.mark.parametrize("name", ["a/b", "..", "-x", "[/]", "a b", "a&b=c?#%"])
 def test_what_was_stored_under_a_looser_rule_is_found_and_changed(name: str) -> None:
-    """Ids that are taken no longer are still those of what is there."""
+    """Existing records stay readable and usable even if current validation would reject their ids."""
     shop = stocked_shop()
     for kind, record in ((keys.PRODUCT, b"tea"), (keys.CUSTOMER, b"ann")):
         shop.store.write({kind + name.encode(): shop.store.get(kind + record)})
@@ -165,7 +168,10 @@ def test_what_was_stored_under_a_looser_rule_is_found_and_changed(name: str) -> 
 
 
 def test_a_change_of_what_was_seen_is_refused_once_it_is_another() -> None:
-    """The same change again is none of somebody else; revision 0 is for what is not there."""
+    """``ChangeProduct`` is refused if the product's revision is not the expected one.
+
+    Repeating the same change is not a conflict. Revision 0 means that the product does not exist.
+    """
     shop = stocked_shop()
     dearer = PutProduct("tea", "Tea", 300, "USD")
     for _ in range(2):

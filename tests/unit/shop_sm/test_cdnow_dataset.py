@@ -22,12 +22,12 @@ def sample() -> list[cdnow_dataset.Purchase]:
 
 
 def test_the_sample_sums_to_what_is_known() -> None:
-    """6,919 orders of 2,357 customers: 16,479 CDs for 244,091.94 dollars."""
+    """The sample has 6,919 orders from 2,357 customers, with 16,479 CDs for 244,091.94 dollars."""
     assert cdnow_dataset.totals_of(sample()) == cdnow_dataset.SAMPLE_TOTALS
 
 
 def test_equal_lines_are_different_orders() -> None:
-    """Lines that are the same letter for letter get ids of their own."""
+    """Identical lines in the file get distinct order ids."""
     purchases = sample()
     contents = Counter((p.customer, p.day, p.units, p.cents) for p in purchases)
     assert any(count > 1 for count in contents.values())
@@ -46,7 +46,7 @@ def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int
 
 
 def test_the_catalogue_holds_what_the_file_sells_and_no_more() -> None:
-    """Stock booked and pieces ordered are equal for each product."""
+    """For each product, the import adds exactly as much stock as its orders consume."""
     imported = cdnow_dataset.Import("sample", sample())
     stock = {c.sku: c.delta for c in imported.catalogue() if isinstance(c, AdjustStock)}
     wanted: Counter[str] = Counter()
@@ -59,7 +59,7 @@ def test_the_catalogue_holds_what_the_file_sells_and_no_more() -> None:
 
 
 def test_the_first_orders_come_out_to_the_cent_and_once() -> None:
-    """Loaded twice over, 500 orders show the file's totals, an empty stock and no violation."""
+    """Loading 500 orders twice gives the file's totals, no remaining stock and no invariant violation."""
     imported = cdnow_dataset.Import("sample", sample()[:500])
     shop = ShopUnderTest()
     for _ in range(2):
@@ -80,7 +80,7 @@ def test_the_first_orders_come_out_to_the_cent_and_once() -> None:
 
 
 def test_both_kinds_of_file_are_read(tmp_path: Path) -> None:
-    """The master file has a header and one customer column, the sample two and none."""
+    """The parser reads both the master file (header, one customer column) and the sample (no header, two)."""
     path = tmp_path / "orders.txt"
     path.write_bytes(b" customer_id  date number_of_cds  dollar_value\r\n 00001 19970101  1   11.77\r\n")
     expected = cdnow_dataset.Purchase(line=2, customer="00001", day=9_862, units=1, cents=1_177)
@@ -95,7 +95,7 @@ def test_both_kinds_of_file_are_read(tmp_path: Path) -> None:
     "line", ["00001 19970101 1", "x 19970101 1 1.00", "1 19971301 1 1.00", "1 19970101 0 1.00", "1 19970101 1 1.005"]
 )
 def test_a_line_that_is_no_order_stops_the_import(tmp_path: Path, line: str) -> None:
-    """Nothing is guessed: the error names the line."""
+    """A malformed line raises a ``FileError`` that gives the line number."""
     path = tmp_path / "orders.txt"
     path.write_text(f"00001 19970101 1 1.00\n{line}\n")
     with pytest.raises(cdnow_dataset.FileError, match="line 2"):
@@ -128,7 +128,7 @@ def test_columns_under_unknown_names_are_not_read_by_position(tmp_path: Path) ->
 
 @pytest.mark.parametrize("text", ["", "customer_id date number_of_cds dollar_value\n"])
 def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: str) -> None:
-    """The export that wrote the file may have been interrupted."""
+    """A file without orders is an error, because the export that wrote it may have been interrupted."""
     path = tmp_path / "orders.txt"
     path.write_text(text)
     with pytest.raises(cdnow_dataset.FileError, match="no order"):
@@ -137,7 +137,11 @@ def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: 
 
 @pytest.mark.parametrize("date", ["19700101", "19600229", "21490607", "99991231"])
 def test_a_day_on_which_nothing_can_be_booked_stops_the_import(tmp_path: Path, date: str) -> None:
-    """The first of January 1970 is what programs write for no date; it would be booked on the day of the import."""
+    """A date outside the bookable range is an error.
+
+    This includes 1970-01-01, which programs write for a missing date. The shop would book such an order on the day of
+    the import.
+    """
     path = tmp_path / "orders.txt"
     path.write_text(f"00001 {date}  1   11.77")
     with pytest.raises(cdnow_dataset.FileError, match=f"line 1: date {date}"):

@@ -35,7 +35,7 @@ async def opened_shop() -> ShopClient:
 
 
 async def test_an_order_goes_through_its_life_by_typed_calls() -> None:
-    """Each step answers a value of its own type."""
+    """The client takes an order from placement to delivery, and each call returns a typed result."""
     shop = await opened_shop()
     placed = await shop.place_order("o-1", "ann", [("tea", 2)])
     assert isinstance(placed, OrderPlaced)
@@ -51,7 +51,7 @@ async def test_an_order_goes_through_its_life_by_typed_calls() -> None:
 
 
 async def test_a_cart_is_bought_and_a_part_of_it_given_back() -> None:
-    """With the tax and shipping that the shop adds, and a customer who signed up herself."""
+    """The client covers sign-up, a cart with tax and shipping, checkout, partial cancellation and refund."""
     shop = await opened_shop()
     assert isinstance(await shop.sign_up("bea", "Bea", "$argon2id$"), CustomerRegistered)
     assert isinstance(await shop.set_terms("USD", 100_000, shipping_minor=500, free_from_minor=10_000), TermsSet)
@@ -71,7 +71,7 @@ async def test_a_cart_is_bought_and_a_part_of_it_given_back() -> None:
 
 
 async def test_questions_have_typed_answers() -> None:
-    """What is there comes as its type, what is not as ``NotFound``."""
+    """A query returns a typed answer, or ``NotFound`` if the record does not exist."""
     shop = await opened_shop()
     assert isinstance(await shop.product("tea"), ProductAnswer)
     assert isinstance(await shop.product("cup"), NotFound)
@@ -81,7 +81,7 @@ async def test_questions_have_typed_answers() -> None:
 
 
 async def test_lists_are_paged_unseen() -> None:
-    """250 orders come as one list, newest first, though a page holds 100."""
+    """The client's iterators fetch pages transparently: 250 orders arrive newest first, though a page holds 100."""
     shop = await opened_shop()
     for number in range(250):
         await shop.place_order(f"o-{number:03}", "ann", [("tea", 1)])
@@ -94,7 +94,7 @@ async def test_lists_are_paged_unseen() -> None:
 
 @pytest.mark.parametrize("page_max", [1, 2, 1_000])
 async def test_whoever_is_owed_money_is_found(monkeypatch: pytest.MonkeyPatch, page_max: int) -> None:
-    """For a whole order and for parts of others, wherever they stand, on several days and in two currencies."""
+    """``debts`` lists each order with a full or partial refund due once, across statuses, days and currencies."""
     monkeypatch.setattr("shop_sm.model.refunds_due.PAGE_MAX", page_max)
     shop = await opened_shop()
     await shop.put_product("cup", "Cup", 100, "EUR")
@@ -124,7 +124,7 @@ async def test_whoever_is_owed_money_is_found(monkeypatch: pytest.MonkeyPatch, p
 
 
 async def test_a_batch_has_a_result_for_each_command_or_one_refusal() -> None:
-    """Its size is bounded, and the refusal says so."""
+    """``run_batch`` returns one result per command, or a single refusal if the batch is too large."""
     shop = await opened_shop()
     results = await shop.run_batch([PutProduct("cup", "Cup", 1, "USD"), ShipOrder("o-1")])
     assert [type(result) for result in results] == [ProductStored, UnknownOrder]

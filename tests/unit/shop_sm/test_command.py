@@ -1,4 +1,4 @@
-"""The ``shop`` command as a person uses it, over a log in memory."""
+"""Tests of the ``shop`` command line, run against an in-memory log."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def open_for_business(shop: Shop) -> None:
 
 
 def test_an_order_from_the_command_line(shop: Shop) -> None:
-    """Placed, paid, shipped and delivered, each in one sentence; shown with its lines and total."""
+    """The CLI places, pays, ships and delivers an order, and shows its lines and total."""
     open_for_business(shop)
     placed = shop("order", "place", "o-1001", "--customer", "c-1", "tea-250=2")
     assert placed.code == 0
@@ -40,7 +40,7 @@ def test_an_order_from_the_command_line(shop: Shop) -> None:
 
 
 def test_a_refusal_is_a_sentence_on_stderr_and_exit_code_4(shop: Shop) -> None:
-    """Nothing on stdout, so that a pipe sees no result where there is none."""
+    """A refused command writes its message to stderr and nothing to stdout, so a pipe receives no false result."""
     open_for_business(shop)
     refused = shop("order", "place", "o-1", "--customer", "c-1", "tea-250=101")
     assert (refused.code, refused.out) == (ExitCode.REFUSED, "")
@@ -53,7 +53,7 @@ def test_a_refusal_is_a_sentence_on_stderr_and_exit_code_4(shop: Shop) -> None:
 
 
 def test_every_output_has_a_json_form(shop: Shop) -> None:
-    """One object with a schema number and fields by name; statuses as words, days as dates."""
+    """``--json`` prints one object with a schema version and named fields. Statuses are words, and days are dates."""
     open_for_business(shop)
     shop("order", "place", "o-1", "--customer", "c-1", "tea-250=2")
     order = shop("order", "show", "o-1", "--json").fields
@@ -71,7 +71,7 @@ def test_every_output_has_a_json_form(shop: Shop) -> None:
 
 
 def test_a_list_that_is_cut_says_so_and_how_to_go_on(shop: Shop) -> None:
-    """Page after page shows every product once; the last page says that it is the last."""
+    """A truncated list prints the ``--after`` option for the next page, and paging returns each product once."""
     skus = [f"tea-{number:02}" for number in range(7)]
     for sku in skus:
         shop("product", "put", sku, "--name", "Tea", "--price", "1")
@@ -108,7 +108,7 @@ def test_a_list_that_is_cut_says_so_and_how_to_go_on(shop: Shop) -> None:
     ],
 )
 def test_a_wrong_word_is_told_what_is_right(shop: Shop, words: tuple[str, ...]) -> None:
-    """Usage errors end with 2 and say what to write instead; nothing was tried."""
+    """Invalid arguments exit with the usage code and print an error message without a traceback."""
     done = shop(*words)
     assert done.code == ExitCode.USAGE
     assert done.err
@@ -116,7 +116,7 @@ def test_a_wrong_word_is_told_what_is_right(shop: Shop, words: tuple[str, ...]) 
 
 
 def test_a_file_is_loaded_once_however_often_it_is_run(shop: Shop, tmp_path: Path) -> None:
-    """The second run says that everything is there, and the totals stay."""
+    """Loading the same file twice succeeds and counts each order once."""
     path = tmp_path / "orders.txt"
     path.write_text("00001 19970101 1 11.77\n00001 19970101 1 11.77\n00002 19970112 2 29.33\n")
     first = shop("load", path, "--json").fields
@@ -130,7 +130,7 @@ def test_a_file_is_loaded_once_however_often_it_is_run(shop: Shop, tmp_path: Pat
 
 
 def test_every_word_of_the_help_leads_to_a_command() -> None:
-    """The lazily imported functions exist under the names the tree gives them."""
+    """Each command in the command tree has a function of the expected name in its lazily imported module."""
     import importlib
 
     for group, (_, words) in GROUPS.items():
@@ -142,7 +142,7 @@ def test_every_word_of_the_help_leads_to_a_command() -> None:
 
 
 def test_help_lists_every_word(shop: Shop) -> None:
-    """A person finds all there is from ``shop --help``."""
+    """``shop --help`` lists every command group and top-level command."""
     text = shop("--help").out
     for word in (*GROUPS, *WORDS):
         assert word in text
@@ -153,7 +153,7 @@ HOSTILE = ["[/]", "[bold]x[/bold]", "\x1b[2Jgone", "a\nb", ":tea:", "\u202eevil"
 
 @pytest.mark.parametrize("name", HOSTILE, ids=ascii)
 def test_names_are_printed_as_they_are(shop: Shop, name: str) -> None:
-    """A name that looks like markup, a colour or a line of its own is shown, in every list and sentence."""
+    """The CLI prints names literally instead of interpreting markup, and escapes their control characters."""
     assert shop("product", "put", "tea", f"--name={name}", "--price", "2.50").code == 0
     person = normalize_name(name)
     assert shop("customer", "add", "c-1", f"--name={name}").out.strip() == f"c-1 is registered as {shown(person)}"
@@ -174,7 +174,7 @@ def test_names_are_printed_as_they_are(shop: Shop, name: str) -> None:
     "word", ["[/]", "\x1b[2J", "a/b", "..", "-x", "", " ", "\u0661", "a\u00a0b", "[red]"], ids=ascii
 )
 def test_an_id_that_is_none_is_a_sentence(shop: Shop, word: str) -> None:
-    """Whatever step it is given to: the code says that nothing was done, and the word is shown."""
+    """Each order command refuses an invalid id, without reporting a defect or echoing terminal escapes."""
     open_for_business(shop)
     for step in ("pay", "ship", "deliver", "cancel", "refund --amount=1", "show"):
         told = shop("order", *step.split(), "--", word)
@@ -186,7 +186,7 @@ def test_an_id_that_is_none_is_a_sentence(shop: Shop, word: str) -> None:
 
 @pytest.mark.parametrize("quantity", ["\u0662", "1.5", "1_0", "+-1", "--1", "2\u00b2", "1e3", "9" * 5_000, ""])
 def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> None:
-    """Nothing is rounded, and no digit of another script is read as one that looks like another."""
+    """A quantity that is not an integer in ASCII digits is a usage error; it is never rounded or converted."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", f"tea-250={quantity}").code == ExitCode.USAGE
     assert shop("stock", "adjust", "--reference", "r", "--", "tea-250", quantity).code == ExitCode.USAGE
@@ -194,7 +194,7 @@ def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> Non
 
 @pytest.mark.parametrize("seconds", ["nan", "inf", "-1", "0", "1e300", "\u0661", "1_0", "x"])
 def test_a_time_is_one(shop: Shop, seconds: str) -> None:
-    """For whoever waits, and for an order that waits for its payment."""
+    """``--timeout`` and ``--pay-within-s`` reject invalid durations with a usage error."""
     open_for_business(shop)
     place = ("order", "place", "o-1", "--customer", "c-1", "tea-250=1")
     for option in ("--pay-within-s", "--timeout"):
@@ -204,7 +204,7 @@ def test_a_time_is_one(shop: Shop, seconds: str) -> None:
 
 
 def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
-    """The payer reads that it was recorded and goes back; whoever looks at the order sees it."""
+    """Paying a cancelled order reports that the payment is recorded and a refund is due. ``order show`` lists it."""
     open_for_business(shop)
     shop("order", "place", "o-1", "--customer", "c-1", "tea-250=2")
     shop("order", "cancel", "o-1")
@@ -219,7 +219,7 @@ def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
 
 
 def test_a_price_is_one_of_its_currency(shop: Shop) -> None:
-    """500 francs are 500, and what no table knows is refused before anything is sent."""
+    """A price is parsed with its currency's number of decimals, and an unknown currency is a usage error."""
     assert shop("product", "put", "tea", "--name", "Tea", "--price", "500", "--currency", "XOF").code == 0
     assert "500 XOF" in shop("product", "list").out
     for currency in ("XYZ", "usd", "[/]"):
@@ -228,7 +228,7 @@ def test_a_price_is_one_of_its_currency(shop: Shop) -> None:
 
 
 def test_what_is_not_given_of_a_product_stays_as_it_is(shop: Shop) -> None:
-    """A new price is one in the old currency, and takes no picture away; another currency needs a price of its own."""
+    """``product put`` keeps the fields that are not given. Changing the currency requires a new price."""
     put = ("product", "put", "tea")
     assert "needs both --name and --price" in shop(*put, "--price", "2").err
     assert shop(*put, "--name", "Tea", "--price", "2", "--currency", "EUR", "--picture-url", "/tin.svg").code == 0
@@ -250,13 +250,16 @@ def test_what_is_not_given_of_a_product_stays_as_it_is(shop: Shop) -> None:
 
 @pytest.mark.parametrize("name", ["", " ", "\u200b", "\u2800"], ids=ascii)
 def test_a_product_has_a_name_that_can_be_seen(shop: Shop, name: str) -> None:
-    """Nobody could click on another one."""
+    """A product name needs a visible character, because a customer could not click on an invisible name."""
     done = shop("product", "put", "tea", f"--name={name}", "--price", "1")
     assert (done.code, "at least one visible character" in done.err) == (ExitCode.USAGE, True)
 
 
 def test_a_name_of_bytes_that_are_no_text_is_refused(shop: Shop) -> None:
-    """A terminal with another encoding sends them; without them it would be another name."""
+    """A name that is not valid UTF-8 is a usage error.
+
+    A terminal with another encoding can send such bytes, and dropping them would change the name.
+    """
     name = os.fsdecode(b"Ren\xe9")
     for words in (
         ("customer", "add", "c-1", "--name", name),
@@ -267,7 +270,7 @@ def test_a_name_of_bytes_that_are_no_text_is_refused(shop: Shop) -> None:
 
 
 def test_a_number_of_pieces_that_is_wrong_is_counted_again(shop: Shop) -> None:
-    """Nobody is told that a part was cancelled if none was, and an order of nothing is a word that was left out."""
+    """Shipping with the wrong ``--units`` asks for a recount. An order or return without lines is a usage error."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
@@ -278,7 +281,10 @@ def test_a_number_of_pieces_that_is_wrong_is_counted_again(shop: Shop) -> None:
 
 
 def test_an_order_is_shown_with_all_that_its_total_is_made_of(shop: Shop, log: MemoryLog) -> None:
-    """Goods, shipping and tax sum to it, whatever the products are called; a cancelled part is told beside them."""
+    """``order show`` lists the goods, shipping, tax, total and the refund due for a cancelled part.
+
+    A product whose SKU is "total" does not collide with the total row.
+    """
     open_for_business(shop)
     assert shop("product", "put", "total", "--name", "Total", "--price", "1").code == 0
     assert shop("stock", "adjust", "total", "5", "--reference", "d-1").code == 0
@@ -297,18 +303,18 @@ def test_an_order_is_shown_with_all_that_its_total_is_made_of(shop: Shop, log: M
         ["for part", "2.97 USD owed"],
         ["ship to", "Ann, Totnes"],
     ]
-    assert shop("order", "pay", "o-1").code == 0  # the same payment again, of what it was when it was paid
+    assert shop("order", "pay", "o-1").code == 0  # a retry sends the amount that was originally paid
 
 
 @pytest.mark.parametrize("words", [("x" * 65,), ("--after", "x" * 65)])
 def test_what_is_too_long_for_a_sku_is_said_of_a_list_too(shop: Shop, words: tuple[str, ...]) -> None:
-    """It is a mistake of whoever typed it, and no defect."""
+    """An over-long SKU prefix or ``--after`` value is reported as a usage error, not as a defect."""
     done = shop("product", "list", *words)
     assert (done.code, done.err) == (ExitCode.USAGE, "error: prefix, after: must be at most 64 characters\n")
 
 
 def test_a_load_counts_what_is_there_and_not_what_was_refused(shop: Shop, tmp_path: Path) -> None:
-    """To the cent, in its sentence and as JSON."""
+    """The text and JSON summaries of ``shop load`` exclude refused orders from their totals."""
     path = tmp_path / "orders.txt"
     path.write_text("00001 19970101 20000 11.00\n00002 19970102 2 5.00\n")
     done = shop("load", path)
@@ -319,7 +325,10 @@ def test_a_load_counts_what_is_there_and_not_what_was_refused(shop: Shop, tmp_pa
 
 
 def test_a_password_is_changed_and_never_said_to_be(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
-    """Who has one keeps it when she is added again; the same again is well, another password or role is refused."""
+    """Only ``customer password`` changes a password.
+
+    Repeating ``customer add`` succeeds with the same password and role, and is refused if either differs.
+    """
     old, new = tmp_path / "old", tmp_path / "new"
     old.write_text("correct horse\n")
     new.write_text("another horse\n")
@@ -339,7 +348,7 @@ def test_a_password_is_changed_and_never_said_to_be(shop: Shop, log: MemoryLog, 
 
 
 def test_a_refund_is_of_all_that_is_owed(shop: Shop, log: MemoryLog) -> None:
-    """Of a part, of the rest after it, and of both at once: then nothing is due any more."""
+    """``order refund`` records the refund of a cancelled part, of the remainder, or of both at once."""
     open_for_business(shop)
     for order in ("o-1", "o-2"):
         assert shop("order", "place", order, "--customer", "c-1", "tea-250=3").code == 0
@@ -379,7 +388,10 @@ def test_a_refund_needs_no_amount_unless_parts_were_cancelled(shop: Shop, log: M
 
 
 def test_a_refund_that_is_said_again_is_the_same_one(shop: Shop, log: MemoryLog) -> None:
-    """Its answer was lost, and as much is owed for another part by now, or for the rest: that was not sent."""
+    """A retried refund returns its original result, even if the same amount is now owed for another part.
+
+    A retry after a lost reply must not mark other money as refunded.
+    """
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
@@ -399,7 +411,7 @@ def test_a_refund_that_is_said_again_is_the_same_one(shop: Shop, log: MemoryLog)
 
 
 def test_a_refund_of_what_is_not_owed_is_told_so(shop: Shop, log: MemoryLog) -> None:
-    """With what went back, and when; with what is unknown, if it is a part's name."""
+    """A refund with nothing owed is refused, and the error lists earlier refunds or the unknown cancellation."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
@@ -418,7 +430,11 @@ def test_a_refund_of_what_is_not_owed_is_told_so(shop: Shop, log: MemoryLog) -> 
 
 
 def test_money_that_nobody_sent_is_not_recorded_as_sent(shop: Shop, log: MemoryLog) -> None:
-    """Another parcel came back while a clerk was at the bank; the same where a part was cancelled before money came."""
+    """A refund or payment is refused if ``--amount`` differs from the amount due.
+
+    For example, a second parcel is returned while the clerk refunds the first, or a part is cancelled before the
+    payment arrives.
+    """
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     log.shop.do(CancelLines("o-1", "fewer", [Wanted("tea-250", 1)]))
@@ -436,7 +452,7 @@ def test_money_that_nobody_sent_is_not_recorded_as_sent(shop: Shop, log: MemoryL
 
 
 def test_a_payment_that_comes_twice_says_that_its_order_was_cancelled(shop: Shop) -> None:
-    """Whoever reads that it is paid would pack it."""
+    """Repeating a payment after cancellation reports the current status, so that nobody ships the order as paid."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     for _ in range(2):
@@ -456,7 +472,7 @@ def test_a_payment_that_comes_twice_says_that_its_order_was_cancelled(shop: Shop
     ],
 )
 def test_what_was_done_otherwise_before_is_told_with_a_way_on(shop: Shop, words: tuple[str, ...], step: str) -> None:
-    """Who books a second delivery under the first one's number wants another number, not a riddle."""
+    """When a reference, id or name is already used with other content, the error says what to do instead."""
     open_for_business(shop)
     done = shop(*words)
     assert done.code == ExitCode.REFUSED
@@ -464,7 +480,10 @@ def test_what_was_done_otherwise_before_is_told_with_a_way_on(shop: Shop, words:
 
 
 def test_what_the_card_paid_goes_back_by_itself(shop: Shop, log: MemoryLog) -> None:
-    """Recorded as paid back it would stay with the shop; who gave it back by hand says so."""
+    """``order refund`` rejects an order paid by card, which is refunded automatically, unless given ``--by-hand``.
+
+    Otherwise the order would be marked as refunded while the shop still had the money.
+    """
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1", "--reference", "o-1~1-2ee").code == 0

@@ -32,9 +32,10 @@ def outcome_of(*replicas: ReplicaSummary) -> Outcome:
 @pytest.mark.xdist_group("processes")
 @pytest.mark.parametrize("kills", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(5, marks=pytest.mark.long)])
 def test_the_demonstration_ends_with_the_known_sums_on_every_replica(kills: int) -> None:
-    """Three processes, leaders killed under load, and exactly the sample's orders, customers, units and cents on each.
+    """The demo kills leaders under load, and all three replicas end with exactly the sample's totals.
 
-    Every kill is felt: with five the load would be over before the second if it did not wait for the first one's end.
+    Each kill must interrupt the load. With five kills, the load would finish before the second kill if it did not wait
+    for the first failover to end.
     """
     environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
     done = subprocess.run(
@@ -59,13 +60,13 @@ def test_the_demonstration_ends_with_the_known_sums_on_every_replica(kills: int)
 
 
 def test_the_known_sums_are_the_samples() -> None:
-    """The file that is carried sums to what its source says."""
+    """The bundled sample file has the totals that its source publishes."""
     with sample_file() as path:
         assert totals_of(read_purchases(path)) == KNOWN
 
 
 def test_an_outcome_is_right_if_all_replicas_show_what_is_known() -> None:
-    """Same slot, same digest, same sums, three times."""
+    """The outcome is right if all three replicas have the same slot, the same digest and the expected totals."""
     outcome = outcome_of(ONE, TWO, THREE)
     assert outcome.is_right
     assert outcome.fields()["ok"] is True
@@ -87,7 +88,7 @@ def test_an_outcome_is_right_if_all_replicas_show_what_is_known() -> None:
 def test_an_outcome_with_anything_amiss_is_wrong(
     replicas: tuple[ReplicaSummary, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """One replica that differs in anything is enough, and both outputs say so."""
+    """One differing or missing replica makes the outcome wrong, in both the JSON and the text output."""
     outcome = outcome_of(*replicas)
     assert not outcome.is_right
     assert outcome.fields()["ok"] is False
@@ -96,13 +97,13 @@ def test_an_outcome_with_anything_amiss_is_wrong(
 
 
 def test_the_worst_replica_is_the_one_reported() -> None:
-    """No number in the JSON object is better than that of the replica that shows least."""
+    """The JSON output reports the totals of the replica with the lowest figures."""
     short = attrs.evolve(KNOWN, orders=1, revenue_minor=5)
     fields = outcome_of(ONE, shown("n2", totals=short), THREE).fields()
     assert (fields["orders"], fields["revenue_minor"]) == (1, 5)
 
 
 def test_all_wrong_alike_is_still_wrong() -> None:
-    """Three replicas that agree on the wrong sums lost the same order."""
+    """The outcome is wrong if all replicas agree on wrong totals, as when they all lose the same order."""
     short = attrs.evolve(KNOWN, orders=KNOWN.orders - 1)
     assert not outcome_of(*(shown(node, totals=short) for node in ("n1", "n2", "n3"))).is_right

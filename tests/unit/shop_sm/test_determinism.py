@@ -46,12 +46,12 @@ APPLIED = [
     "queries",
     "answers",
 ]
-"""Every module that ``apply`` and ``query`` run; a new one that ``shop`` imports is missing here and fails the test."""
+"""The modules that ``apply`` and ``query`` run. A test fails if ``shop`` imports a module that is not listed."""
 
 MODULES_BANNED = {"time", "datetime", "random", "os", "locale", "secrets", "uuid", "threading", "math", "decimal"}
 NAMES_BANNED = {"hash", "id", "float", "set", "frozenset", "globals", "open", "input", "vars", "dir"}
 METHODS_BANNED = {"casefold", "lower", "upper", "title", "popitem", "isnumeric", "isidentifier"}
-"""``lower`` and its like follow the Unicode tables of a Python version."""
+"""Methods such as ``lower`` depend on the Unicode tables of the Python version."""
 
 
 def sources() -> dict[str, ast.Module]:
@@ -60,7 +60,7 @@ def sources() -> dict[str, ast.Module]:
 
 
 def banned(tree: ast.AST) -> list[str]:
-    """What in a source could differ between two replicas."""
+    """Return the constructs in ``tree`` that could behave differently on two replicas."""
     found: list[str] = []
     for node in ast.walk(tree):
         match node:
@@ -85,16 +85,17 @@ def banned(tree: ast.AST) -> list[str]:
 
 @pytest.mark.parametrize("module", APPLIED)
 def test_nothing_banned_is_used(module: str) -> None:
-    """No clock, randomness, float, set, ``hash()``, locale or Unicode-table method in what a replica runs.
+    """Replicated code uses no clock, randomness, float, set, ``hash()``, locale or Unicode-dependent method.
 
-    ``name.lower()`` of a status for a person's sentence is the one exception: ASCII, and not part of any reply.
+    The one exception is ``name.lower()`` on a status in a human-readable message. It is ASCII and is not part of any
+    reply.
     """
     found = banned(sources()[module])
     assert found == ([".lower()"] if module == "results" else [])
 
 
 def test_every_module_that_is_applied_is_read() -> None:
-    """The list of modules read is what ``shop`` reaches by import."""
+    """``APPLIED`` lists exactly the modules that ``shop`` imports, directly or transitively."""
     trees = sources()
     root, reached = Path(shop_sm.__file__).parent, {"shop"}
     for _ in APPLIED:
@@ -124,12 +125,12 @@ def test_every_module_that_is_applied_is_read() -> None:
     ],
 )
 def test_the_reader_finds_what_is_banned(source: str) -> None:
-    """The check itself is checked: each banned thing is found."""
+    """``banned`` detects each of these nondeterministic constructs."""
     assert banned(ast.parse(source))
 
 
 def digest_of_history(seed: int, steps: int) -> str:
-    """The Applier's digest after a random history."""
+    """Return the Applier's digest after a random history."""
     shop, model = ShopUnderTest(), ModelShop()
     for ms, command in history(random.Random(seed), model, steps):
         shop.wait(ms)

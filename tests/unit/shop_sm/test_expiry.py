@@ -25,7 +25,7 @@ def place(shop: ShopUnderTest, order: str, pay_within_ms: int, quantity: int = 1
 
 
 def test_an_overdue_order_returns_its_goods_with_the_next_command() -> None:
-    """One millisecond before it is due an order holds its goods; when it is due it does not."""
+    """An unpaid order reserves its stock until one millisecond before its deadline, and releases it at the deadline."""
     shop = stocked_shop()
     place(shop, "o-1", 1_000, quantity=10)
     shop.now_ms += 999
@@ -37,7 +37,7 @@ def test_an_overdue_order_returns_its_goods_with_the_next_command() -> None:
 
 
 def test_a_late_payment_is_owed_back_even_while_others_wait_to_expire() -> None:
-    """What is due is over for its payer, whether or not a command has closed it yet; the money is not forgotten."""
+    """A payment after the deadline is recorded as a refund due, even if the order has not been expired yet."""
     shop = stocked_shop()
     for number in range(EXPIRED_PER_COMMAND_MAX + 2):
         place(shop, f"o-{number}", 1_000 + number)
@@ -55,7 +55,7 @@ def test_a_late_payment_is_owed_back_even_while_others_wait_to_expire() -> None:
 
 
 def test_each_command_closes_a_few_and_soonest_due_first() -> None:
-    """Expiry is bounded work a command, in order of due time whatever the order of placing."""
+    """Each command expires a bounded number of orders, by earliest deadline rather than by order of placement."""
     shop = stocked_shop()
     for number in range(10):
         place(shop, f"o-{number}", 1_000 - number)
@@ -68,7 +68,7 @@ def test_each_command_closes_a_few_and_soonest_due_first() -> None:
 
 
 def test_a_sweep_closes_what_is_due_and_says_what_is_left() -> None:
-    """``ExpireOrders`` works a backlog off in as large steps as it is told."""
+    """``ExpireOrders`` expires up to the requested number of orders and reports whether more are overdue."""
     shop = stocked_shop()
     for number in range(10):
         place(shop, f"o-{number}", 1_000)
@@ -80,7 +80,7 @@ def test_a_sweep_closes_what_is_due_and_says_what_is_left() -> None:
 
 
 def test_paid_orders_do_not_expire() -> None:
-    """An order paid in time stays, and the next one due is still found behind it."""
+    """An order that was paid in time does not expire, and the unpaid orders that fall due after it still do."""
     shop = stocked_shop()
     place(shop, "o-1", 1_000)
     place(shop, "o-2", 2_000)

@@ -40,7 +40,7 @@ async def test_the_whole_sample_comes_out_to_the_cent() -> None:
 
 
 async def test_failures_neither_lose_nor_double_an_order(autojump_clock: object) -> None:
-    """With every fifth command failing, half of those after they were done, the totals are the file's."""
+    """The load gives the file's totals although a fifth of the commands fail, half of them after being applied."""
     imported, log = first_orders(600), MemoryLog(trouble=0.2)
     progress = await Loader(ShopClient(log), imported, outstanding=32).load()
     assert progress.repeats > 50
@@ -50,7 +50,7 @@ async def test_failures_neither_lose_nor_double_an_order(autojump_clock: object)
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_an_interrupted_load_goes_on_where_it_must(seed: int, autojump_clock: object) -> None:
-    """Cancelled at any point, and again, a load that is run to its end shows the file's totals."""
+    """A load that is cancelled several times at random points resumes and ends with the file's totals."""
     rng = random.Random(seed)
     imported, log = first_orders(600), MemoryLog(ShopUnderTest(version=1 + seed % 2), trouble=0.05)
     resumed_at = []

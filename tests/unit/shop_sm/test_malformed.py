@@ -36,7 +36,7 @@ def test_any_bytes_have_a_result(payload: bytes) -> None:
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, len(ORDER) - 1), st.integers(0, 255), st.integers(0, len(ORDER)))
 def test_any_damaged_order_has_a_result(position: int, byte: int, length: int) -> None:
-    """An order with one byte changed, or cut short, is an order, a refusal or malformed; never half an order."""
+    """An order command with one byte changed, or truncated, returns a result and leaves the invariants intact."""
     shop = stocked_shop()
     damaged = bytearray(ORDER)
     damaged[position] = byte
@@ -55,7 +55,7 @@ json_like = st.recursive(
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, 13), st.lists(json_like, max_size=6))
 def test_any_fields_have_a_result(tag: int, fields: list[object]) -> None:
-    """A right tag with wrong fields is a result too."""
+    """A command with a valid tag and arbitrary fields returns a result and leaves the invariants intact."""
     shop = stocked_shop()
     decode_result(shop.do_bytes(msgspec.msgpack.encode([tag, *fields])))
     assert shop.violations() == []
@@ -65,7 +65,7 @@ def test_any_fields_have_a_result(tag: int, fields: list[object]) -> None:
     "text", ["\x00", "\x7f", "a\nb", "…", "\u202e", "\U0001d4b6", "a/b", "..", "-x", "[/]", "50%", "a b", "a?b"]
 )
 def test_odd_characters_are_refused_in_ids_and_kept_in_names(text: str) -> None:
-    """A name may be anything a person is called; an id is a word anywhere."""
+    """Unusual characters are stored unchanged in a product name, but are refused in a SKU."""
     shop = stocked_shop()
     assert shop.do(PutProduct("odd", text, 1, "USD")) is not None
     assert shop.product("odd").name == text
@@ -74,12 +74,12 @@ def test_odd_characters_are_refused_in_ids_and_kept_in_names(text: str) -> None:
 
 @pytest.mark.parametrize("quantity", [2**64, -(2**70)])
 def test_a_number_that_no_replica_could_read_is_refused_before_it_is_sent(quantity: int) -> None:
-    """As a ``ValueError``, which services answer with "not understood"."""
+    """Encoding an integer beyond 64 bits raises ``ValueError``, which services report as an invalid request."""
     with pytest.raises(ValueError, match="64 bits"):
         encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", quantity)]))
 
 
 def test_a_batch_does_not_nest() -> None:
-    """Batches in batches would make the work of a command unbounded."""
+    """A nested batch is malformed, because nesting would make the work of one command unbounded."""
     inner = msgspec.Raw(encode_command(Batch([])))
     assert isinstance(decode_result(stocked_shop().do_bytes(msgspec.msgpack.encode([12, [inner]]))), Malformed)

@@ -20,7 +20,7 @@ lines = st.lists(st.builds(c.Wanted, skus, st.sampled_from([0, 1, 2, 7, 10_001])
 
 
 class ShopAndModel(RuleBasedStateMachine):
-    """Every rule is one command on both; they must answer the same and show the same."""
+    """Each rule runs one command on the shop and the model, which must agree on the result and the state."""
 
     def __init__(self) -> None:
         super().__init__()

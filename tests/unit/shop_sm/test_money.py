@@ -1,4 +1,4 @@
-"""Money to text and back, exactly."""
+"""Amounts of money convert to text and back exactly."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from shop_sm.model.money import format_money, parse_money
 
 @given(st.integers(0, 10**15), st.sampled_from(["USD", "JPY", "XOF", "KWD", "CLF"]))
 def test_what_is_written_reads_back(minor: int, currency: str) -> None:
-    """No amount changes on its way through text."""
+    """Formatting an amount and parsing it again returns the same amount."""
     text = format_money(minor, currency).removesuffix(f" {currency}").replace(",", "")
     assert parse_money(text, currency) == minor
 
 
 def test_amounts_look_as_people_write_them() -> None:
-    """Thousands apart, as many decimals as the currency has."""
+    """Formatted amounts have thousands separators and the currency's number of decimals."""
     assert format_money(24_409_194, "USD") == "244,091.94 USD"
     assert format_money(-5, "EUR") == "-0.05 EUR"
     assert format_money(1_999, "JPY") == "1,999 JPY"
@@ -28,7 +28,7 @@ def test_amounts_look_as_people_write_them() -> None:
 
 
 def test_every_currency_is_of_the_table() -> None:
-    """ISO 4217, with the decimals it says; whatever is in nobody's table is refused instead of having hundredths."""
+    """The currency table follows ISO 4217. An unknown currency is refused rather than given two decimals."""
     counts = Counter(DECIMALS.values())
     assert (len(DECIMALS), counts[0], counts[3], counts[4]) == (166, 17, 7, 2)
     assert all(len(name) == 3 and name.isascii() and name.isupper() for name in DECIMALS)
@@ -39,12 +39,12 @@ def test_every_currency_is_of_the_table() -> None:
 
 @pytest.mark.parametrize("text", ["", "1,00", "1.005", "-1", "one", "1.", ".5", "1e3", "\u0661", "1.\u0661"])
 def test_what_is_no_amount_is_refused(text: str) -> None:
-    """Nothing is rounded or guessed."""
+    """A malformed amount raises ``ValueError``; it is never rounded or guessed."""
     with pytest.raises(ValueError, match="is not a valid amount"):
         parse_money(text, "USD")
 
 
 def test_more_than_a_command_can_hold_is_refused() -> None:
-    """A key that was held down is a mistake of the person, not of the program."""
+    """An amount too large for a command, such as one typed with a stuck key, raises ``ValueError``."""
     with pytest.raises(ValueError, match="is too large"):
         parse_money("9" * 18, "USD")

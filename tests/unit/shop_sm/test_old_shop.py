@@ -19,7 +19,7 @@ Sent = list[tuple[int, bytes, bytes]]
 
 
 def old_shop() -> tuple[Sent, dict[bytes, bytes]]:
-    """Commands with their replies, and the records they left; ``old_shop.py`` wrote it."""
+    """Return the commands, replies and resulting records that ``old_shop.py`` recorded."""
     packed = lzma.decompress(Path(__file__).with_name("old_shop.xz").read_bytes())
     sent, records = msgspec.msgpack.decode(packed, type=tuple[Sent, list[tuple[bytes, bytes]]])
     return sent, dict(records)
@@ -36,7 +36,10 @@ def test_old_commands_give_the_old_bytes() -> None:
 
 
 def test_an_old_return_is_answered_as_it_was() -> None:
-    """Under the reference of a cancellation it was taken for that one, when no command told the two apart."""
+    """A return without ``tells_kinds`` that reuses a cancellation's reference is treated as a retry of it.
+
+    Older releases answered this way, so the same log must still give the same reply.
+    """
     shop = stocked_shop()
     shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 4)]))
     shop.do(PayOrder("o-1", 1_000, "USD", "p1"))
@@ -49,7 +52,7 @@ def test_an_old_return_is_answered_as_it_was() -> None:
 
 
 def test_an_old_state_is_sound_and_goes_on() -> None:
-    """Nothing in it breaks a rule, an old order can be cut down, and events begin when somebody wants them."""
+    """A state in the first format satisfies the invariants, and accepts ``OpenFeed`` and a partial cancellation."""
     _, records = old_shop()
     shop = ShopUnderTest()
     shop.store.write(dict(records))

@@ -54,7 +54,7 @@ PAID = PayOrder("o-1", 2_499, "USD", "payment-1")
 
 
 def test_placing_reserves_and_prices_by_the_catalogue() -> None:
-    """An order holds its goods and keeps the prices of the moment it was placed."""
+    """Placing an order reserves its stock and fixes its prices, which later catalogue changes do not affect."""
     shop = stocked_shop()
     assert shop.do(TWO_TEAS) == OrderPlaced("o-1", 2_499, "USD", 3, MONDAY_MS, MONDAY_MS + 1_800_000)
     shop.do(PutProduct("tea", "Tea", 999, "USD"))
@@ -91,7 +91,7 @@ def test_placing_reserves_and_prices_by_the_catalogue() -> None:
     ],
 )
 def test_a_refused_order_changes_nothing(command: PlaceOrder, refusal: Refusal | type[Refusal]) -> None:
-    """Whatever is wrong with an order is a defined result, and not one of its lines is reserved."""
+    """An invalid order returns the matching refusal and leaves the store unchanged."""
     shop = stocked_shop()
     before = dict(shop.store.scan(b"", None))
     result = shop.do(command)
@@ -112,7 +112,7 @@ def test_what_is_withdrawn_or_in_another_currency_can_not_be_ordered() -> None:
 
 
 def test_the_same_order_again_answers_as_the_first_time_in_any_session() -> None:
-    """An order id makes an order happen once, also when it comes back later, in another session, at other prices."""
+    """A repeated order returns its original result, even a day later, in a new session and after a price change."""
     shop = stocked_shop()
     first = shop.do(TWO_TEAS)
     shop.do(PAID)
@@ -125,7 +125,7 @@ def test_the_same_order_again_answers_as_the_first_time_in_any_session() -> None
 
 
 def test_an_order_id_with_other_content_is_refused() -> None:
-    """An id names one order: other lines, customer or terms under it are refused."""
+    """Reusing an order id with different lines, customer or terms is refused."""
     shop = stocked_shop()
     shop.do(TWO_TEAS)
     for other in (
@@ -140,7 +140,7 @@ def test_an_order_id_with_other_content_is_refused() -> None:
 
 
 def test_two_equal_orders_with_different_ids_are_two_orders() -> None:
-    """Content never makes two orders one."""
+    """Orders are deduplicated by id only, never by content."""
     shop = stocked_shop()
     for order in ("o-1", "o-2"):
         assert isinstance(shop.do(PlaceOrder(order, "ann", [Wanted("tea", 2)])), OrderPlaced)
@@ -148,7 +148,7 @@ def test_two_equal_orders_with_different_ids_are_two_orders() -> None:
 
 
 def test_paying_takes_exactly_the_total_once() -> None:
-    """Another amount is refused, the same payment again answers as the first time, another payment is not taken."""
+    """A payment must match the order's total. A retry returns the original result, and a second payment is refused."""
     shop = stocked_shop()
     shop.do(TWO_TEAS)
     assert shop.do(PayOrder("o-9", 2_499, "USD", "payment-1")) == UnknownOrder("o-9")
@@ -206,7 +206,7 @@ def order_at(status: Status) -> ShopUnderTest:
 @pytest.mark.parametrize("action", list(STEPS))
 @pytest.mark.parametrize("status", list(TO))
 def test_every_step_from_every_status_is_taken_or_refused_with_the_reason(status: Status, action: Action) -> None:
-    """The life cycle has exactly the steps written here; goods, revenue and lists follow each of them."""
+    """An order allows exactly the transitions in ``ALLOWED``, and each one updates the stock, revenue and counts."""
     shop = order_at(status)
     result = shop.do(STEPS[action])
     after = ALLOWED.get((status, action))
@@ -225,14 +225,17 @@ def test_every_step_from_every_status_is_taken_or_refused_with_the_reason(status
 
 @pytest.mark.parametrize("status", [Status.REFUND_DUE, Status.REFUNDED])
 def test_an_order_takes_no_second_payment(status: Status) -> None:
-    """However it ended."""
+    """An order that was paid and then cancelled or refunded refuses a second payment."""
     shop = order_at(status)
     assert shop.do(PayOrder("o-1", 2_499, "USD", "payment-2")) == AlreadyPaid("o-1", "payment-1")
     assert shop.stock("tea") == (10, 0, 0)
 
 
 def test_a_second_payment_of_an_order_leaves_no_trace_and_says_so() -> None:
-    """Its reference stays free, its money is in no sum, and whoever took it reads that it is his to give back."""
+    """A second payment changes no record, and the refusal tells the caller to refund it.
+
+    Its reference can still pay another order.
+    """
     shop = order_at(Status.PAID)
     before = list(shop.store.scan(b"", None))
     refused = shop.do(PayOrder("o-1", 2_499, "USD", "payment-2"))
@@ -245,7 +248,7 @@ def test_a_second_payment_of_an_order_leaves_no_trace_and_says_so() -> None:
 
 
 def test_money_for_a_cancelled_order_is_owed_back() -> None:
-    """It is recorded once, is never revenue, and its refund ends the story."""
+    """A payment for a cancelled order is recorded once, as a refund due rather than revenue, and can be refunded."""
     shop = order_at(Status.CANCELLED)
     for _time in range(2):
         shop.now_ms += 1_000
@@ -261,7 +264,10 @@ def test_money_for_a_cancelled_order_is_owed_back() -> None:
 
 
 def test_payments_that_are_tried_are_kept_with_their_order() -> None:
-    """Each once, a bounded number, and none for an order that is over: nobody would look there any more."""
+    """An order records each payment attempt once, up to a limit.
+
+    A closed order refuses new attempts, because nothing would check them any more.
+    """
     shop = stocked_shop()
     placed = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 1)]))
     for number in [*range(PAYMENTS_TRIED_MAX), 0]:
@@ -278,7 +284,10 @@ def test_payments_that_are_tried_are_kept_with_their_order() -> None:
 
 
 def test_a_payment_pays_one_order() -> None:
-    """Whatever became of that order; a payment that was refused may pay another."""
+    """A payment reference pays only one order, even after that order is cancelled or refunded.
+
+    The reference of a refused payment stays available.
+    """
     shop = order_at(Status.PAID)
     shop.do(PlaceOrder("o-2", "ann", [Wanted("tea", 2)]))
     assert shop.do(PayOrder("o-2", 1, "USD", "payment-2")) == WrongAmount("o-2", 500, "USD")
@@ -291,14 +300,14 @@ def test_a_payment_pays_one_order() -> None:
 
 
 def test_steps_of_an_unknown_order_are_refused() -> None:
-    """There is nothing to ship that was not ordered, however long its name."""
+    """A command for an unknown order returns ``UnknownOrder``, with an over-long id truncated to 64 characters."""
     shop = stocked_shop()
     assert shop.do(ShipOrder("o-1")) == UnknownOrder("o-1")
     assert shop.do(CancelOrder("o" * 100_000)) == UnknownOrder("o" * 64)
 
 
 def test_a_batch_runs_in_order_and_each_command_stands_alone() -> None:
-    """Commands of a batch see those before them; a refused one leaves the others be."""
+    """Each command in a batch sees the effects of earlier ones, and a refusal does not affect the others."""
     shop = stocked_shop()
     result = shop.do(Batch([TWO_TEAS, ShipOrder("o-1"), PAID, ShipOrder("o-1")]))
     assert isinstance(result, BatchDone)
@@ -309,7 +318,7 @@ def test_a_batch_runs_in_order_and_each_command_stands_alone() -> None:
 
 
 def test_no_sum_leaves_its_range(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An order or a day above the bound of money is refused, before anything is taken."""
+    """An order or payment that would exceed the daily money limit is refused with ``AmountTooLarge``."""
     monkeypatch.setattr("shop_sm.handlers.orders.DAY_MINOR_MAX", 5_000)
     shop = stocked_shop()
     assert isinstance(shop.do(PlaceOrder("o-0", "ann", [Wanted("pot", 3)])), AmountTooLarge)

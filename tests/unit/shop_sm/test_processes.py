@@ -1,4 +1,4 @@
-"""The shop on three real replicas: an interrupted load is exact, and an audit finds what is wrong."""
+"""Tests of the shop on real replica processes: interrupted loads end exactly, and audits detect corruption."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def environment() -> dict[str, str]:
 
 
 async def run_shop(cluster: LocalCluster, *words: object) -> tuple[int, dict[str, Any]]:
-    """Exit code and JSON object of a finished command."""
+    """Run a ``shop`` command to completion, and return its exit code and JSON output."""
     done = await trio.run_process(
         shop(*words, "--endpoints", ",".join(cluster.endpoints), "--json"),
         capture_stdout=True,
@@ -67,10 +67,10 @@ async def load_first(cluster: LocalCluster, count: int) -> None:
 
 
 async def break_off_a_load(cluster: LocalCluster, client: ShopClient, orders: int, by: signal.Signals) -> int:
-    """Start ``shop load``, send it a signal once that many orders are in; returns its exit code."""
+    """Start ``shop load``, send it signal ``by`` once the shop has ``orders`` orders, and return its exit code."""
     command = shop("load", "--endpoints", ",".join(cluster.endpoints), "--outstanding", "64")
     quiet = partial(trio.run_process, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
-    async with trio.open_nursery() as nursery:  # which does not end before the process
+    async with trio.open_nursery() as nursery:  # waits for the process to exit
         process: trio.Process = await nursery.start(partial(quiet, command, env=environment()))
         with trio.fail_after(DEADLINE_S):
             while orders_in(await client.totals()) < orders:  # noqa: ASYNC110 - another process: no event to wait for
@@ -81,7 +81,7 @@ async def break_off_a_load(cluster: LocalCluster, client: ShopClient, orders: in
 
 
 async def test_a_load_that_is_interrupted_and_killed_ends_exact() -> None:
-    """Stopped by Ctrl-C, killed, and run again to its end: every order once, and the file's sums to the cent."""
+    """A load that is stopped by SIGINT, then by SIGKILL, and then run to completion gives the file's exact totals."""
     with sample_file() as path:
         known = totals_of(read_purchases(path))
     async with local_cluster(state_machine="shop_sm:Shop") as cluster:
@@ -100,7 +100,11 @@ async def test_a_load_that_is_interrupted_and_killed_ends_exact() -> None:
 
 
 async def test_an_audit_compares_all_replicas_and_says_who_was_not_there() -> None:
-    """All three are sound at one slot; with one dead two are, and the command ends with 3, whoever is asked."""
+    """An audit checks all three replicas at one slot.
+
+    With one replica down, it checks the other two, names the unreachable one and exits with 3. A single endpoint gives
+    the same report.
+    """
     async with local_cluster(state_machine="shop_sm:Shop") as cluster:
         await load_first(cluster, 300)
         code, fields = await run_shop(cluster, "audit")
@@ -119,7 +123,7 @@ async def test_an_audit_compares_all_replicas_and_says_who_was_not_there() -> No
 
 
 async def test_an_audit_of_a_shop_that_loses_stock_ends_with_1() -> None:
-    """Every replica of a leaky shop shows the product whose books do not balance."""
+    """The audit of a shop that loses stock exits with 1 and names the affected product on every replica."""
     async with local_cluster(state_machine="tests.unit.shop_sm.leaky_shop:LeakyShop") as cluster:
         async with opened_shop(cluster) as client:
             await client.put_product("tea", "Tea", 250, "USD")
@@ -136,7 +140,7 @@ async def test_an_audit_of_a_shop_that_loses_stock_ends_with_1() -> None:
 
 
 async def test_what_is_no_shop_is_refused_with_a_sentence() -> None:
-    """A command sent to replicas that run something else says so, without a traceback."""
+    """Against a cluster that runs another state machine, commands fail with an error that names ``shop_sm:Shop``."""
     async with local_cluster(replicas=1, state_machine="tests.unit.shop_sm.echo:Echo") as cluster:
         for words in (("totals",), ("audit",), ("product", "show", "tea"), ("customer", "add", "c", "--name", "C")):
             code, fields = await run_shop(cluster, *words)

@@ -34,7 +34,7 @@ from .shop_under_test import ShopUnderTest, stocked_shop
 
 
 def shop_with_orders() -> ShopUnderTest:
-    """Five orders of ann, one a day from day 100 on, the even ones paid; one of bob."""
+    """Return a shop with five orders by ann, one a day from day 100, and one by bob. Ann's even orders are paid."""
     shop = stocked_shop()
     shop.do(RegisterCustomer("bob", "Bob"))
     shop.do(RegisterCustomer("ann2", "Ann the second"))
@@ -48,7 +48,7 @@ def shop_with_orders() -> ShopUnderTest:
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 5, 100])
 def test_a_customers_orders_come_newest_first_in_pages_without_gap_or_repeat(limit: int) -> None:
-    """Pages of any size join to the whole list, and end."""
+    """For any page size, the pages together hold the customer's complete order list, newest first."""
     shop = shop_with_orders()
     seen: list[str] = []
     cursor = b""
@@ -64,7 +64,7 @@ def test_a_customers_orders_come_newest_first_in_pages_without_gap_or_repeat(lim
 
 
 def test_orders_of_one_day_come_in_order_of_time_whatever_their_currencies() -> None:
-    """A customer who buys in euros, in dollars and in euros again sees the last one first; who packs, the first one."""
+    """Orders of one day sort by time across currencies: newest first by customer, and oldest first by status."""
     shop = stocked_shop()
     shop.do(PutProduct("cup", "Cup", 100, "EUR"))
     shop.do(AdjustStock("cup", 9, "d-1"))
@@ -83,7 +83,7 @@ def test_orders_of_one_day_come_in_order_of_time_whatever_their_currencies() -> 
 
 
 def test_a_customer_without_orders_has_an_empty_page() -> None:
-    """A customer whose id begins like another's sees nothing of that one's orders."""
+    """A customer does not see the orders of another customer whose id has the same prefix."""
     shop = shop_with_orders()
     assert shop.ask(CustomerOrdersQuery("ann2")) == OrdersPage([], b"")
     assert shop.ask(CustomerOrdersQuery("nobody")) == NotFound("customer", "nobody")
@@ -91,7 +91,7 @@ def test_a_customer_without_orders_has_an_empty_page() -> None:
 
 @pytest.mark.parametrize("limit", [1, 2, 100])
 def test_orders_by_status(limit: int) -> None:
-    """Paid ones come oldest first, placed ones soonest due first."""
+    """Paid orders are listed oldest first, and unpaid orders by earliest payment deadline."""
     shop = shop_with_orders()
     for status, expected in (
         (Status.PAID, ["o-0", "o-2", "o-4"]),
@@ -111,7 +111,7 @@ def test_orders_by_status(limit: int) -> None:
 
 
 def test_products_by_prefix_in_pages() -> None:
-    """A prefix selects, ``after`` goes on, and the last page says so."""
+    """``ProductsQuery`` filters by SKU prefix and continues from ``after``. The last page has an empty cursor."""
     shop = ShopUnderTest()
     for sku in ("tea-1", "tea-2", "tea-3", "teapot", "cup"):
         shop.do(PutProduct(sku, sku, 1, "USD"))
@@ -128,7 +128,7 @@ def test_products_by_prefix_in_pages() -> None:
 
 
 def test_low_stock_leaves_out_what_is_withdrawn() -> None:
-    """Low stock is what somebody should order again."""
+    """The low stock list omits withdrawn products, because they need no restocking."""
     shop = stocked_shop()
     shop.do(PutProduct("cup", "Cup", 1, "USD"))
     shop.do(PutProduct("old", "Old", 1, "USD"))
@@ -159,7 +159,7 @@ def test_low_stock_looks_at_a_bounded_number_of_products(monkeypatch: pytest.Mon
 
 
 def test_customers_by_id_and_by_name() -> None:
-    """Both lead to the same customer."""
+    """Looking up a customer by id or by name gives the same answer."""
     shop = stocked_shop()
     by_id = shop.ask(CustomerQuery("ann"))
     assert by_id == shop.ask(CustomerQuery(name="Ann")) == CustomerAnswer("ann", "Ann", shop.now_ms)
@@ -167,7 +167,7 @@ def test_customers_by_id_and_by_name() -> None:
 
 
 def test_days_add_up_to_the_totals() -> None:
-    """The totals are the sum of the days, day by day in order."""
+    """``DaysQuery`` returns the days in order, and their figures add up to the shop's totals."""
     shop = shop_with_orders()
     page = shop.ask(DaysQuery(limit=2))
     assert isinstance(page, DaysPage)
@@ -182,7 +182,7 @@ def test_days_add_up_to_the_totals() -> None:
 
 
 def test_stock_alone() -> None:
-    """Stock can be asked for without the catalogue's text."""
+    """``StockQuery`` returns a product's stock without its catalogue text."""
     assert shop_with_orders().ask(StockQuery("tea")) == StockAnswer("tea", 5, 2, 3, 10)
 
 
@@ -207,12 +207,12 @@ def test_stock_alone() -> None:
     ],
 )
 def test_there_is_an_answer_to_what_can_not_be_found(query: Query) -> None:
-    """Unknown names and impossible limits are answers, not errors."""
+    """A query with an unknown id or an invalid limit returns ``NotFound`` or ``InvalidQuery`` instead of raising."""
     assert isinstance(shop_with_orders().ask(query), NotFound | InvalidQuery)
 
 
 def test_an_order_shows_its_whole_life() -> None:
-    """Times, payment and terms are part of the answer."""
+    """``OrderQuery`` returns the order's timestamps, payment deadline, payment reference and totals."""
     shop = stocked_shop()
     shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)], 9_999, 5_000))
     placed_ms = shop.now_ms

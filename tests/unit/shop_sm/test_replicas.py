@@ -79,7 +79,7 @@ async def test_nothing_is_sent_while_a_replica_is_older(
 async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It may be an older replica that resumes. One that keeps hanging counts as down."""
+    """A client waits for a hanging replica, which may resume with older code. One that keeps hanging counts as down."""
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     monkeypatch.setattr(replicas, "ANSWERED_WITHIN_S", DEADLINE_S)
     monkeypatch.setattr(replicas, "HANGING_POLLS_MAX", 2)
@@ -101,7 +101,7 @@ async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
 
 
 async def test_another_clusters_node_is_no_older_replica(tmp_path: Path) -> None:
-    """It may have the address of a member that is gone for good."""
+    """The survey treats another cluster's node as absent, because it may have taken over a lost member's address."""
     async with stage(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:
         assert (await survey_replicas(log, DEADLINE_S)).older == ("n1", "n2", "n3")
         of_another = attrs.evolve(await log.status(), cluster_id="00" * 16)

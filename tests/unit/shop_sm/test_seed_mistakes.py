@@ -1,6 +1,6 @@
-"""The eleven mistakes of the system this project replaces, one test or two for each, named for it.
+"""Regression tests for the eleven mistakes of the system that this project replaces, numbered by mistake.
 
-Those about ordering run shop orders through the real core; those about the shop through the real state machine.
+The consensus tests run shop orders through the real Paxos core. The shop tests use the real state machine.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ SECOND = encode_command(PlaceOrder("o-2", "bob", [Wanted("pot", 1)]))
 
 
 def orders_released(trio: Trio, node: NodeId) -> list[tuple[int, bytes]]:
-    """(slot, submission) of everything a node released, no-ops and membership left out."""
+    """Return (slot, submission) for everything that ``node`` released to apply, except no-ops and membership values."""
     found = []
     for one in trio.released[node]:
         value = decode_value(one.value)
@@ -70,7 +70,7 @@ def submit(trio: Trio, order: bytes) -> None:
 
 
 def test_1_a_later_order_does_not_overwrite_a_chosen_one() -> None:
-    """Each order has a slot of its own, on every replica the same, and keeps it when others follow."""
+    """Each order gets its own slot, the same on every replica, and later orders do not change it."""
     trio = Trio()
     trio.run(1.0)
     submit(trio, FIRST)
@@ -84,7 +84,7 @@ def test_1_a_later_order_does_not_overwrite_a_chosen_one() -> None:
 
 
 def test_2_an_accepted_order_found_in_phase_1_is_adopted() -> None:
-    """A candidate told of an accepted order proposes that order again before anything of its own."""
+    """A candidate that learns of an accepted order in phase 1 proposes that order before any value of its own."""
     order = encode_value(SlotBatch(1, [FIRST]))
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
@@ -96,7 +96,7 @@ def test_2_an_accepted_order_found_in_phase_1_is_adopted() -> None:
 
 
 def test_3_a_restarted_server_remembers_what_it_promised_and_accepted() -> None:
-    """A promise and an acceptance leave only after the write; from what was written, no lower ballot gets a vote."""
+    """An acceptor replies only after its write. After a restart, it rejects lower ballots and reports its vote."""
     turn = Outbox(N1)
     role = acceptor(turn)
     role.on_accept(N2, accept(1, ballot(5, 2)))
@@ -118,7 +118,7 @@ def test_3_a_restarted_server_remembers_what_it_promised_and_accepted() -> None:
 
 
 def test_4_an_acceptor_that_missed_the_prepare_accepts() -> None:
-    """At or above the promise is enough; equality is not asked for."""
+    """An acceptor accepts any ballot at or above its promise, not only the ballot that it promised."""
     turn = Outbox(N1)
     role = acceptor(turn, recovered(promise=ballot(2, 3)))
     role.on_accept(N2, accept(1, ballot(7, 2)))
@@ -128,7 +128,7 @@ def test_4_an_acceptor_that_missed_the_prepare_accepts() -> None:
 
 
 def test_5_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> None:
-    """A ballot names its node, and a restarted node begins above whatever it promised."""
+    """A ballot contains its node's id, and a restarted node uses only ballots above its stored promise."""
     assert ballot(3, 1) != ballot(3, 2)
     assert ballot(3, 1) < ballot(3, 2) < ballot(4, 1)
     started = [
@@ -155,7 +155,7 @@ def test_5_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> N
 
 
 def test_6_a_retried_request_is_not_a_second_order() -> None:
-    """The same command again, in its session or in another, answers as the first time and takes no more goods."""
+    """A command resent in the same or a new session reserves no more stock, and keeps its original result."""
     shop = stocked_shop()
     first = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))
     payload = encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))
@@ -166,7 +166,7 @@ def test_6_a_retried_request_is_not_a_second_order() -> None:
 
 
 def test_6_ids_and_dates_are_the_same_on_every_server() -> None:
-    """Two replicas that apply the same log hold the same bytes: dates are the log's, ids the client's."""
+    """Two replicas that apply the same log store identical bytes: dates come from the log, and ids from the client."""
     one, other = ShopUnderTest(), ShopUnderTest()
     for shop in (one, other):
         for command in (FIRST, SECOND):
@@ -176,7 +176,7 @@ def test_6_ids_and_dates_are_the_same_on_every_server() -> None:
 
 
 def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
-    """An order chosen while a server was away reaches it when it is back, in the same slot."""
+    """A node that was down when an order was chosen learns it on its return, in the same slot."""
     trio = Trio()
     trio.run(1.0)
     away = next(node for node in THREE.voters if node != trio.leader())
@@ -190,7 +190,7 @@ def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
 
 
 def test_7_a_minority_of_the_members_orders_nothing() -> None:
-    """The quorum is of the members, not of those who answer: a leader cut off alone chooses nothing and steps down."""
+    """A quorum counts all members, reachable or not, so an isolated leader chooses nothing and steps down."""
     trio = Trio()
     trio.run(1.0)
     alone = trio.leader()
@@ -204,7 +204,7 @@ def test_7_a_minority_of_the_members_orders_nothing() -> None:
 
 
 def test_8_an_order_is_checked_before_anything_is_stored() -> None:
-    """Unknown products and customers, quantities of none or less and missing stock leave no trace."""
+    """An order with an unknown product or customer, an invalid line or too little stock changes no record."""
     shop = stocked_shop()
     before = dict(shop.store.scan(b"", None))
     for customer, lines, refusal in (
@@ -220,7 +220,7 @@ def test_8_an_order_is_checked_before_anything_is_stored() -> None:
 
 
 def test_8_paid_comes_after_the_payment_and_money_is_whole() -> None:
-    """Nothing ships unpaid, only the exact sum pays, and no float is anywhere near it."""
+    """An unpaid order cannot be shipped, only the exact amount pays it, and its total is an integer."""
     shop = stocked_shop()
     placed = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 3)]))
     assert isinstance(placed, OrderPlaced)
@@ -232,7 +232,7 @@ def test_8_paid_comes_after_the_payment_and_money_is_whole() -> None:
 
 
 def test_9_what_was_accepted_but_never_chosen_is_not_copied() -> None:
-    """A server is not told that an order is chosen because another one holds it: it must have a quorum's votes."""
+    """A value is chosen only with a quorum's votes, not because a single acceptor holds it."""
     lone = AcceptedSlot(Slot(1), ballot(1, 1), 1, encode_value(SlotBatch(1, [FIRST])))
     role, _ = leading()
     assert role.inflight.chosen_through == 0
@@ -264,7 +264,7 @@ def test_10_an_order_costs_one_round_and_a_read_no_write() -> None:
 
 
 def test_10_when_the_coordinator_dies_another_goes_on() -> None:
-    """No process is needed: after its leader's death the cluster takes orders again."""
+    """The cluster has no single point of failure: after the leader dies, a new leader accepts orders."""
     trio = Trio()
     trio.run(1.0)
     submit(trio, FIRST)
@@ -280,11 +280,11 @@ def test_10_when_the_coordinator_dies_another_goes_on() -> None:
 
 
 FOREIGN = {"change_feed_follower.py", "payments.py"}
-"""Where a payment provider's code runs, which may raise anything: it is logged, and tried again."""
+"""Files that call a payment provider, which may raise any exception. They log the error and retry."""
 
 
 def test_11_no_error_is_swallowed_in_the_shop() -> None:
-    """The sources hold no handler that hides an error: each one answers, raises or goes on with a defined value."""
+    """The shop has no bare ``except``, no handler that only passes, and no broad handler outside ``FOREIGN``."""
     root = Path(shop_sm.__file__).parent
     for path in sorted(root.rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -297,7 +297,7 @@ def test_11_no_error_is_swallowed_in_the_shop() -> None:
 
 
 def test_11_the_log_holds_no_password_and_a_stranger_no_vote() -> None:
-    """No command has a field for a secret, and a node outside the membership is not heard."""
+    """No command has a field for a secret, and a Prepare from a non-member does not disturb the leader."""
     fields = {
         field.lower()
         for kind in vars(shop_sm.commands).values()
@@ -316,7 +316,7 @@ def test_11_the_log_holds_no_password_and_a_stranger_no_vote() -> None:
 
 
 def test_6_a_session_that_is_gone_says_so_instead_of_running_twice() -> None:
-    """An expired session's command is not run; the order's own id then tells whether it was done."""
+    """A command in an expired session gets ``SessionGone``. In a new session, the order id deduplicates a retry."""
     shop = stocked_shop()
     first = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))
     shop.now_ms += 365 * 86_400_000

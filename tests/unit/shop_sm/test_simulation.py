@@ -12,7 +12,7 @@ SEEDS = 20
 @pytest.mark.long  # ``make sim-shop`` runs more of them
 @pytest.mark.parametrize("first", range(0, SEEDS, 10))
 def test_no_seed_breaks_an_invariant_of_the_shop(first: int) -> None:
-    """Crashes, lost messages and partitions leave every replica's shop whole (2,000 seeds: ``replog sim``)."""
+    """The shop's invariants survive crashes, message loss and partitions. Use ``replog sim`` for 2,000 seeds."""
     commands_applied = 0
     for seed in range(first, first + 10):
         result = run_seed(seed, state_machine="shop_sm:Shop")
@@ -22,7 +22,7 @@ def test_no_seed_breaks_an_invariant_of_the_shop(first: int) -> None:
 
 
 def test_a_shop_that_loses_stock_is_caught() -> None:
-    """The simulator does ask for the shop's invariants, and says which one is broken."""
+    """The simulator checks the shop's invariants and names the one that is violated."""
     results = [run_seed(seed, state_machine="tests.unit.shop_sm.leaky_shop:LeakyShop") for seed in range(5)]
     sentences = [result.violation.sentence for result in results if result.violation]
     assert any("product tea" in sentence for sentence in sentences), sentences

@@ -1,4 +1,4 @@
-"""The simulator's shop commands reach every part of the shop."""
+"""The simulator's shop workload exercises every part of the shop."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .shop_under_test import ShopUnderTest
 
 
 def test_the_workload_meets_every_status_and_most_refusals() -> None:
-    """Orders get into each status, and no command is malformed or equal to another."""
+    """The workload produces a wide range of statuses and results, and no malformed or duplicate command."""
     workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=2)
     results: Counter[str] = Counter()
     seen: set[bytes] = set()

@@ -20,7 +20,7 @@ from .visiting import PASSWORD, QUICK, Town, open_town
 
 
 async def test_a_crowd_of_attempts_has_no_more_than_others(town: Town) -> None:
-    """Forty wrong passwords at once are told the same as forty in a row."""
+    """The login rate limit also holds for forty concurrent wrong passwords."""
     await town.customer()
     statuses: Counter[int] = Counter()
 
@@ -31,7 +31,7 @@ async def test_a_crowd_of_attempts_has_no_more_than_others(town: Town) -> None:
     async with trio.open_nursery() as nursery:
         for number in range(40):
             nursery.start_soon(guess, number)
-    assert statuses[401] <= ATTEMPTS_MAX + 1  # two are hashed at once
+    assert statuses[401] <= ATTEMPTS_MAX + 1  # two passwords are hashed concurrently
     assert statuses[429] == 40 - statuses[401]
 
 
@@ -45,7 +45,7 @@ async def test_a_crowd_of_attempts_has_no_more_than_others(town: Town) -> None:
     ],
 )
 async def test_a_stranger_locks_nobody_out(town: Town, stranger: str, owner: str, status: int) -> None:
-    """His wrong passwords are counted by his network, however many addresses that has."""
+    """Failed logins are counted per client network, so they do not lock out the owner on another network."""
     await town.customer()
     guesser, ann = town.visit(), town.visit()
     guesser.address, ann.address = stranger, owner
@@ -56,7 +56,7 @@ async def test_a_stranger_locks_nobody_out(town: Town, stranger: str, owner: str
 
 
 async def test_many_networks_that_guess_together_are_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each has tries of its own, and all together have not many more."""
+    """Besides the limit per network, each account name has a limit on failed logins from all networks together."""
     monkeypatch.setattr("shop_sm.web.services.authentication.ATTEMPTS_FROM_ANYWHERE_MAX", 20)
     town = await open_town(tmp_path)
     statuses = []
@@ -69,7 +69,7 @@ async def test_many_networks_that_guess_together_are_stopped(tmp_path: Path, mon
 
 
 async def test_a_name_is_one_however_a_keyboard_writes_it(town: Town) -> None:
-    """Composed on her telephone, in pieces on her computer; the password too."""
+    """The composed (NFC) and decomposed (NFD) forms of a name and password log in to the same account."""
     pieces = {
         "name": unicodedata.normalize("NFD", "Zo\u00e9"),
         "password": unicodedata.normalize("NFD", "caf\u00e9 noir"),
@@ -87,7 +87,7 @@ async def test_a_name_is_one_however_a_keyboard_writes_it(town: Town) -> None:
     ["Ann\u200b", " Ann\n", "A\0nn", "\uff21nn", "An\u034fn", "\u202eAnn", "Ann\u3164", "A\ufe0fnn", "Ann\u2800"],
 )
 async def test_nobody_has_a_name_that_looks_like_anothers(town: Town, name: str) -> None:
-    """It is taken; and she who types it so herself, from a web page say, is let in."""
+    """A name that normalizes to an existing name is refused at sign-up, and finds the existing account at login."""
     ann = await town.visit().send("POST", "/api/customers", json={"name": "Ann", "password": PASSWORD})
     other = await town.visit().send("POST", "/api/customers", json={"name": name, "password": "another horse"})
     assert (other.status, other.json["code"]) == (409, "NameTaken")
@@ -97,13 +97,13 @@ async def test_nobody_has_a_name_that_looks_like_anothers(town: Town, name: str)
 
 @pytest.mark.parametrize("name", [" ", "\u200b", "\0", "\u3164 \u2800"])
 async def test_a_name_can_be_seen(town: Town, name: str) -> None:
-    """Nobody is called nothing."""
+    """Sign-up refuses a name that has no visible character."""
     answer = await town.visit().send("POST", "/api/customers", json={"name": name, "password": PASSWORD})
     assert (answer.status, answer.json["code"]) == (422, "InvalidField")
 
 
 async def test_an_account_from_before_is_found_under_its_old_name(town: Town) -> None:
-    """It was stored as it was typed."""
+    """An account whose name was stored without normalization can still log in with that name."""
     town.log.shop.do(SignUp("c-1", "Ann  \uff21", QUICK.hash(PASSWORD)))
     found = await town.visit().send("POST", "/api/sessions", json={"name": "Ann  \uff21", "password": PASSWORD})
     assert found.json["customer"] == "c-1"
@@ -111,14 +111,14 @@ async def test_an_account_from_before_is_found_under_its_old_name(town: Town) ->
 
 @given(st.text())
 def test_a_name_has_one_spelling(name: str) -> None:
-    """Spelled again it stays as it is."""
+    """Name normalization is idempotent."""
     assert normalize_name(normalize_name(name)) == normalize_name(name)
 
 
 async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
     town: Town, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The nearest replica is behind and has never heard of her."""
+    """A new customer's session is valid even if stale reads go to a replica that has not applied the sign-up."""
     behind, query = ShopUnderTest(), town.log.query
 
     async def lagging(request: bytes, *, consistency: str, timeout: float) -> bytes:  # noqa: ASYNC109 - as the client's
@@ -133,7 +133,7 @@ async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
 
 
 async def test_a_lost_telephone_is_logged_out_from_another(town: Town) -> None:
-    """The account page has the button."""
+    """The account page's button to log out everywhere ends the sessions on other devices."""
     ann = await town.customer()
     telephone = town.visit()
     telephone.cookies = dict(ann.cookies)
@@ -147,7 +147,10 @@ async def test_a_lost_telephone_is_logged_out_from_another(town: Town) -> None:
 async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
     town: Town, monkeypatch: pytest.MonkeyPatch, field: str, button: dict[str, str]
 ) -> None:
-    """To put some thousands of them in order takes Unicode's rules seconds, in which a process answers nobody else."""
+    """An over-long name or password is rejected before Unicode normalization.
+
+    Sorting thousands of combining marks takes seconds, which would block the process for all other requests.
+    """
     lengths: list[int] = []
 
     def watched(text: str) -> str:
@@ -163,7 +166,7 @@ async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
 
 
 async def test_a_name_that_is_taken_may_be_ones_own(town: Town) -> None:
-    """She forgot that she has an account, or its password: the page says what to do in either case."""
+    """Signing up with a taken name suggests logging in or choosing another name, as the user may own the account."""
     await town.customer()
     page = await town.visit().post("/sign-in", name="Ann", password="something else", new="yes", next="/")
     assert page.status == 409

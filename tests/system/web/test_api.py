@@ -15,7 +15,10 @@ TEA = {"lines": [{"sku": "sencha", "quantity": 2}]}
 
 
 async def test_a_key_makes_one_order(town: Town) -> None:
-    """The same request again answers as before; with another body it is refused; without a key it is another order."""
+    """A retry with the same idempotency key returns the original response.
+
+    The same key with another body is refused, and a request without a key places a new order.
+    """
     ann = await town.customer()
     first = await ann.send("POST", "/api/orders", json=TEA, idempotency_key="k-1")
     assert first.status == 201
@@ -28,7 +31,7 @@ async def test_a_key_makes_one_order(town: Town) -> None:
 
 
 async def test_an_order_from_cart_to_delivery(town: Town) -> None:
-    """What the cart says is what is paid; a merchant sends it."""
+    """The customer pays the cart's total once, and only a merchant can ship the order."""
     ann, merchant = await town.customer(), await town.merchant()
     cart = (await ann.send("PUT", "/api/cart/sencha", json={"quantity": 2})).json
     placed = await ann.send("POST", "/api/orders", json=TEA | {"total_minor": cart["total_minor"]})
@@ -49,7 +52,7 @@ async def test_an_order_from_cart_to_delivery(town: Town) -> None:
 
 
 async def test_a_customer_sees_only_what_is_hers(town: Town) -> None:
-    """Another's order is as unknown as one that is not there, whatever is asked of it."""
+    """Reading, paying or cancelling another customer's order returns 404, as if the order did not exist."""
     ann, eve = await town.customer(), await town.customer("Eve")
     where = (await ann.send("POST", "/api/orders", json=TEA)).location
     for method, url, body in [
@@ -65,19 +68,19 @@ async def test_a_customer_sees_only_what_is_hers(town: Town) -> None:
 
 
 async def test_an_etag_spares_what_is_known(town: Town) -> None:
-    """It changes with the price and with the stock."""
+    """A matching ``If-None-Match`` returns 304, and the product's ETag changes with its stock."""
     ann = await town.customer()
     tag = (await ann.get("/api/products/sencha")).headers["etag"]
     unchanged = await ann.send("GET", "/api/products/sencha", if_none_match=tag)
     assert (unchanged.status, unchanged.body, unchanged.headers) == (304, b"", {"etag": tag})
-    for known in (f'"0.0", W/{tag}', "*"):  # as a proxy that packs its answers has it
+    for known in (f'"0.0", W/{tag}', "*"):  # a proxy that compresses responses makes the ETag weak
         assert (await ann.send("GET", "/api/products/sencha", if_none_match=known)).status == 304
     await ann.send("POST", "/api/orders", json=TEA)
     assert (await ann.send("GET", "/api/products/sencha", if_none_match=tag)).status == 200
 
 
 async def test_pages_go_on_where_the_last_one_ended(town: Town) -> None:
-    """Every product once, whatever the size of a page."""
+    """Paging with ``after`` returns every product once, in order."""
     visit, after, found = town.visit(), "", []
     while True:
         page = (await visit.get(f"/api/products?limit=3&after={after}")).json
@@ -90,7 +93,7 @@ async def test_pages_go_on_where_the_last_one_ended(town: Town) -> None:
 
 
 async def test_a_log_out_everywhere_ends_every_token(town: Town) -> None:
-    """Also that of a second device."""
+    """``DELETE /api/sessions`` also invalidates the token of a second device."""
     ann = await town.customer()
     other = town.visit()
     login = await other.send("POST", "/api/sessions", json={"name": "Ann", "password": "correct horse"})
@@ -101,7 +104,7 @@ async def test_a_log_out_everywhere_ends_every_token(town: Town) -> None:
 
 
 async def test_passwords_can_be_tried_some_times_only(town: Town) -> None:
-    """A wrong name and a wrong password are told alike, and the eleventh attempt has to wait."""
+    """An unknown name and a wrong password get the same response, and the eleventh failed login gets 429."""
     await town.customer()
     visit = town.visit()
     wrong = {"name": "Ann", "password": "wrong horse"}
@@ -113,7 +116,10 @@ async def test_passwords_can_be_tried_some_times_only(town: Town) -> None:
 
 
 async def test_a_shop_without_a_log_says_so(town: Town) -> None:
-    """503 with Retry-After if nothing was done; 504 with the order's own URL if it may have been."""
+    """A failed command returns 503 if it was not applied, and 504 if its outcome is unknown.
+
+    Both responses have ``Retry-After`` and the order's URL.
+    """
     ann = await town.customer()
     town.log.trouble = 1.0
     seen = set()
@@ -127,7 +133,7 @@ async def test_a_shop_without_a_log_says_so(town: Town) -> None:
 
 
 async def test_a_504_says_whether_the_same_again_is_safe(town: Town) -> None:
-    """An order without a key is another one when it is sent again; everything else is done once."""
+    """A 504 warns that retrying an order without a key may duplicate it, and says that the other retries are safe."""
     ann, merchant = await town.customer(), await town.merchant()
     where = (await ann.send("POST", "/api/orders", json=TEA)).location
     town.log.trouble = 1.0
@@ -147,7 +153,7 @@ async def test_a_504_says_whether_the_same_again_is_safe(town: Town) -> None:
 
 
 async def test_what_was_done_is_not_called_undone(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The order was cancelled, and then nobody could be asked where it stands."""
+    """If a cancellation commits but the following read fails, the API returns 504 rather than 503 (not applied)."""
     ann, submit, query = await town.customer(), town.log.submit, town.log.query
     where = (await ann.send("POST", "/api/orders", json=TEA)).location
 
@@ -166,7 +172,7 @@ async def test_what_was_done_is_not_called_undone(town: Town, monkeypatch: pytes
 
 
 async def test_an_empty_key_protects_nobody_and_says_so(town: Town) -> None:
-    """A program whose variable was empty would order twice."""
+    """An empty idempotency key is refused, because a client with an unset variable could otherwise order twice."""
     ann = await town.customer()
     for key in ("", '""', " "):
         answer = await ann.send("POST", "/api/orders", json=TEA, idempotency_key=key)
@@ -175,13 +181,16 @@ async def test_an_empty_key_protects_nobody_and_says_so(town: Town) -> None:
 
 
 async def test_nobody_changes_a_product_that_he_has_not_seen(town: Town) -> None:
-    """Two merchants with one page each, by ``If-Match`` and at the desk; what was sold meanwhile is no matter."""
+    """An edit based on an outdated product revision gets 412, in the API and on the merchant's pages.
+
+    A sale in the meantime is not a conflict, and neither is a retry of the same edit.
+    """
     merchant, where, page = await town.merchant(), "/api/products/sencha", "/desk/products/sencha"
     tag = (await merchant.get(where)).headers["etag"]
     form = (await merchant.get(page)).fields(page)
     await merchant.send("POST", "/api/orders", json=TEA)
     dearer = {"name": "Sencha", "price_minor": 1_380, "currency": "EUR"}
-    for _ in range(2):  # the answer was lost
+    for _ in range(2):  # a retry after a lost response
         assert (await merchant.send("PUT", where, json=dearer, if_match=tag)).status == 200
     assert (await merchant.send("PUT", where, json=dearer | {"price_minor": 1}, if_match=tag)).status == 412
     assert (await merchant.send("DELETE", where, if_match=tag)).status == 412
@@ -196,7 +205,10 @@ async def test_nobody_changes_a_product_that_he_has_not_seen(town: Town) -> None
 
 
 async def test_a_misspelt_field_is_refused_and_not_passed_over(town: Town) -> None:
-    """Without its ``lines`` a cancellation is of the whole order, an order without its ``total_minor`` takes any."""
+    """An unknown field in a request body is refused rather than ignored.
+
+    A misspelt ``lines`` would cancel the whole order, and a misspelt ``total_minor`` would accept any price.
+    """
     ann = await town.customer()
     assert (await ann.send("POST", "/api/orders", json=TEA | {"total": 1})).status == 422
     where = (await ann.send("POST", "/api/orders", json=TEA)).location

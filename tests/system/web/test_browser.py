@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 SHOTS = os.environ.get("SHOP_SCREENSHOTS")
-"""A folder for a picture of each page, to be looked at."""
+"""If set, the directory in which to save a screenshot of each page for manual review."""
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes"), pytest.mark.timeout(900)]
 
@@ -45,7 +45,7 @@ def browser_is_there() -> None:
 
 
 class Street:
-    """A shop with its processes, and a browser in front of it. Everything here runs in one thread."""
+    """A running shop and a browser that visits it. All methods run in one thread."""
 
     def __init__(self, browser: Browser, web: WebProcesses, cluster: LocalCluster, leader: str) -> None:
         self.browser = browser
@@ -56,7 +56,7 @@ class Street:
         self.complaints: list[str] = []
 
     def customer(self, name: str, **context: Any) -> tuple[BrowserContext, Page]:
-        """Somebody who stands before an order that is placed and not paid."""
+        """Sign up a new customer and place an order. Return the browser context and the payment page."""
         visit = self.browser.new_context(**context)
         page = visit.new_page()
         page.set_default_timeout(60_000)
@@ -97,7 +97,7 @@ def double_click(street: Street) -> None:
 
 
 def back_button(street: Street) -> None:
-    """Back to the check-out after it was paid: the cart is empty, and nothing is ordered again."""
+    """Go back to the checkout after paying, and resubmit it if possible. This must not place a second order."""
     _, page = street.customer("back")
     pay(page)
     thanked(page)
@@ -246,7 +246,7 @@ def live_through(street: Callable[[Browser], Street], stories: Sequence[Callable
 
 
 async def test_one_order_and_one_payment_every_time() -> None:
-    """Seven customers, each with a mishap of her own; at the end the books of all replicas agree."""
+    """Each scenario in ``STORIES`` gives exactly one paid order and one capture, and the final audit passes."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
         await load_demo_catalogue(RetryingShop(log))
         leader = await cluster.leader()
@@ -256,7 +256,7 @@ async def test_one_order_and_one_payment_every_time() -> None:
                 live_through, lambda browser: Street(browser, web, cluster, leader), STORIES
             )
             await cluster.start(leader)
-            await trio.sleep(1)  # the last capture
+            await trio.sleep(1)  # wait for the last payment to be captured
         totals = (await ShopClient(log).totals()).currencies[0]
         assert totals.by_status[Status.PAID] == len(STORIES)
         assert totals.orders == len(STORIES)

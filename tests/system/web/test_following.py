@@ -1,4 +1,4 @@
-"""The feed of events: money is settled whoever dies, and a listener misses nothing."""
+"""The change feed follower settles payments despite crashes, and event subscribers miss no event."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from .visiting import Answer, Town, open_town
 
 
 async def test_money_is_settled_after_a_process_has_died(town: Town, autojump_clock: trio.testing.MockClock) -> None:
-    """An order was paid and its process died before the capture: whoever follows the events takes the money, once.
+    """The feed follower captures a payment once if the web process died between the payment and the capture.
 
-    A part that is cancelled later is paid back, and so is the rest.
+    It also refunds a later partial cancellation, and then the remainder.
     """
     town.log.shop.do(OpenFeed())
     visit = town.visit()
@@ -51,7 +51,7 @@ async def test_money_is_settled_after_a_process_has_died(town: Town, autojump_cl
 async def test_a_bank_that_is_silent_for_others_keeps_no_money_waiting(
     town: Town, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """However many orders it does not answer for, before and meanwhile; those are done when it does."""
+    """Captures that keep timing out do not delay other payments, and complete when the provider recovers."""
 
     class Bank(TestProvider):
         is_silent = True
@@ -88,7 +88,7 @@ async def test_a_bank_that_is_silent_for_others_keeps_no_money_waiting(
 async def test_one_call_that_never_returns_stops_no_other_payment(
     town: Town, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """A provider's library may wait on a socket for ever; the others are tried again all the same."""
+    """A provider call that hangs forever, such as on a socket, does not stop the retries of other payments."""
 
     class Bank(TestProvider):
         is_away = True
@@ -118,7 +118,7 @@ async def test_one_call_that_never_returns_stops_no_other_payment(
 async def test_who_starts_goes_on_where_all_is_settled(
     town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """However far behind a process was when it died: the log knows through which event the money is settled."""
+    """A new feed follower resumes from the last settled event, which the log records, however far behind that is."""
     shop = town.log.shop
     shop.do(OpenFeed())
 
@@ -147,9 +147,10 @@ async def test_who_starts_goes_on_where_all_is_settled(
 async def test_money_is_settled_though_its_events_are_forgotten(
     town: Town, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, is_running: bool
 ) -> None:
-    """An import went by while no web process read: one order was paid and not charged, another one cancelled.
+    """Payments are settled even if later commands pushed their events out of the feed before anyone read them.
 
-    A process that starts then finds both, and so does one that was cut off from the log meanwhile.
+    One order needs a capture, and a cancelled one needs a release. A new follower finds both, and so does an existing
+    one that was not reading in the meantime.
     """
     for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
@@ -176,14 +177,14 @@ async def test_money_is_settled_though_its_events_are_forgotten(
 async def test_a_shop_that_counts_again_is_followed_from_its_beginning(
     town: Town, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """It was begun anew under the old name while a web process ran: the money of its first orders is settled, too."""
+    """If the shop is recreated and its event numbers restart, a running follower settles its first orders too."""
     shop = town.log.shop
     shop.do(OpenFeed())
     shop.do(RegisterCustomer("ann", "Ann"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(town.feed.follow)
         await trio.sleep(1)
-        town.feed.last = 1_000  # of the shop before
+        town.feed.last = 1_000  # the position in the previous shop's feed
         shop.do(PlaceOrder("o-1", "ann", [Wanted("sencha", 1)]))
         shop.do(PayOrder("o-1", 1_280, "EUR", "o-1~1"))
         await trio.sleep(1)
@@ -192,7 +193,7 @@ async def test_a_shop_that_counts_again_is_followed_from_its_beginning(
 
 
 async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(tmp_path: Path) -> None:
-    """Nobody sends a command all night; the teapots that were put aside at six are on the shelf again at seven."""
+    """In version 1, ``expire_overdue`` releases the stock of unpaid orders even if no other command arrives."""
     town = await open_town(tmp_path, version=1)
     ann = await town.customer()
     await ann.send("POST", "/api/orders", json={"lines": [{"sku": "kyusu", "quantity": 3}]})
@@ -203,7 +204,7 @@ async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(tmp_path: Path
 
 
 async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(tmp_path: Path) -> None:
-    """More orders than one command closes: nobody waits for the next look."""
+    """One call of ``expire_overdue`` expires all overdue orders, even more than one command can expire."""
     town = await open_town(tmp_path, version=1)
     shop = town.log.shop
     shop.do(RegisterCustomer("ann", "Ann"))
@@ -216,7 +217,7 @@ async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(tmp_path: Path) -
 
 
 async def test_a_listener_goes_on_where_it_was(town: Town, autojump_clock: trio.testing.MockClock) -> None:
-    """Each event once, in order, as server-sent events; a comment now and then keeps the line open."""
+    """The server-sent event stream resumes after a given event, in order, and sends keep-alive comments when idle."""
     town.log.shop.do(OpenFeed())
     ann = await town.customer()
     order = {"lines": [{"sku": "sencha", "quantity": 1}]}
@@ -236,7 +237,7 @@ async def test_a_listener_goes_on_where_it_was(town: Town, autojump_clock: trio.
 async def test_a_log_out_everywhere_ends_an_open_stream(
     town: Town, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """Whoever listens with a stolen token hears of no event after it, and the request ends."""
+    """Logging out everywhere closes an open event stream, so a stolen token receives no later event."""
     monkeypatch.setattr("shop_sm.web.services.authentication.EPOCH_KNOWN_S", 0.0)
     shop = town.log.shop
     shop.do(OpenFeed())
@@ -258,7 +259,7 @@ async def test_a_log_out_everywhere_ends_an_open_stream(
 
 
 async def test_events_are_for_merchants(town: Town) -> None:
-    """They tell of everybody's orders."""
+    """Only merchants can read events, because events reveal every customer's orders."""
     ann = await town.customer()
     assert (await ann.get("/events")).status == 401
     assert (await ann.get("/api/events")).status == 403

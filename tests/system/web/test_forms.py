@@ -24,7 +24,7 @@ ODD_NUMBERS = [
 
 @pytest.mark.parametrize("number", ODD_NUMBERS, ids=lambda number: number[:12] or "nothing")
 async def test_what_is_no_number_is_told_so(town: Town, number: str) -> None:
-    """In a cart, at the desk's stock and at its tax."""
+    """The cart, stock and tax forms reject a malformed number with 422 and show the expected format."""
     merchant, guest = await town.merchant(), town.visit()
     before = dict(town.log.shop.store.scan(b"p", b"w"))
     for visit, url, form in [
@@ -40,7 +40,7 @@ async def test_what_is_no_number_is_told_so(town: Town, number: str) -> None:
 
 
 async def test_a_tax_rate_is_exactly_what_was_typed(town: Town) -> None:
-    """Four decimals of a percentage are parts per million; a fifth is not cut off in silence."""
+    """A tax percentage keeps four decimals (parts per million). A fifth decimal is refused rather than truncated."""
     merchant = await town.merchant()
     form = {"currency": "EUR", "shipping": "0", "free_from": ""}
     assert (await merchant.post("/desk/terms", **form, tax="7.7001")).status == 303

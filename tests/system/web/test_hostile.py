@@ -1,4 +1,4 @@
-"""The API against whoever means it ill, or is only mistaken: always a problem document, never a mistake of ours."""
+"""Malicious or malformed API requests get a problem document and never cause a server error."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ODD_VALUES: list[Any] = [None, True, -1, 0, 2**70, 1.5, "", "x" * 70_000, [], [[
 
 
 def check(answer: Answer) -> None:
-    """What whoever asks can rely on."""
+    """Assert that the response is not a server error, and that a client error is a complete problem document."""
     assert answer.status < 500, answer.text
     if answer.status >= 400:
         assert answer.headers["content-type"] == "application/problem+json"
@@ -30,7 +30,7 @@ def check(answer: Answer) -> None:
 
 
 async def test_a_page_that_is_not_there_is_as_safe_as_others(town: Town) -> None:
-    """It has their headers, and leads nowhere, whatever host the request names."""
+    """A 404 page has the usual security headers and does not redirect, whatever the ``Host`` header says."""
     names = ("content-security-policy", "x-content-type-options", "referrer-policy")
     expected = [(await town.visit().get("/")).headers[name] for name in names]
     for path in ("/nothing", "/cart/", "/products/"):
@@ -58,7 +58,7 @@ async def test_a_page_that_is_not_there_is_as_safe_as_others(town: Town) -> None
     ids=lambda value: repr(value[:24]) if isinstance(value, bytes) else None,
 )
 async def test_bodies_that_are_none(town: Town, raw: bytes, status: int) -> None:
-    """Too large, too deep, of another kind."""
+    """A body that is malformed, too large, too deeply nested or wrongly typed gets the matching 4xx status."""
     ann = await town.customer()
     answer = await ann.send("POST", "/api/orders", raw=raw, content_type="application/json")
     check(answer)
@@ -66,7 +66,7 @@ async def test_bodies_that_are_none(town: Town, raw: bytes, status: int) -> None
 
 
 async def test_heads_that_mean_nothing(town: Town) -> None:
-    """Tokens, keys, types, methods and places that there are not."""
+    """Invalid keys, content types, paths, methods, tokens and query strings cause no server error."""
     ann = await town.customer()
     order = {"lines": [{"sku": "sencha", "quantity": 1}]}
     check(await ann.send("POST", "/api/orders", json=order, idempotency_key="a b" * 99))
@@ -93,13 +93,13 @@ async def test_heads_that_mean_nothing(town: Town) -> None:
 
 
 async def test_anything_at_all_to_any_operation(town: Town) -> None:
-    """Two thousand requests drawn from odd texts and values: each is answered, and the shop stays sound."""
+    """Random requests with unusual values cause no server error and leave the shop's invariants intact."""
     rng = random.Random(5)
     merchant, ann = await town.merchant(), await town.customer()
     for _ in range(2_000):
         operation = rng.choice(OPERATIONS)
         if operation.path in ("/api/customers", "/api/sessions"):
-            continue  # a hash each, and a log-out
+            continue  # these hash a password or end the session
         check(await ask_oddly(rng.choice([ann, merchant]), operation, rng))
     assert town.log.shop.violations() == []
 
@@ -118,7 +118,7 @@ async def ask_oddly(visit: Visit, operation: Operation, rng: random.Random) -> A
 
 
 def test_the_description_holds_together() -> None:
-    """Every operation is in it, with a summary, and every reference leads somewhere."""
+    """The OpenAPI document lists every operation with a summary, and its schema references match its schemas."""
     described = describe(OPERATIONS, "1")
     text = json.dumps(described)
     references = {part.partition('"')[0] for part in text.split('"#/components/schemas/')[1:]}
@@ -130,7 +130,7 @@ def test_the_description_holds_together() -> None:
 
 @pytest.mark.parametrize("url", ["/cart", "/api/orders", "/api/cart/sencha", "/static/shop.css"])
 async def test_a_place_says_what_it_takes(town: Town, url: str) -> None:
-    """Pages too: a method that it does not know is answered with those that it does."""
+    """For pages and the API alike, an unsupported method gets 405 with an ``Allow`` header."""
     answer = await town.visit().send("BREW", url)
     assert answer.status == 405
     assert {"GET", "PUT"} & set(answer.headers["allow"].split(", "))
@@ -138,7 +138,7 @@ async def test_a_place_says_what_it_takes(town: Town, url: str) -> None:
 
 
 async def test_half_a_request_does_nothing(town: Town) -> None:
-    """The telephone lost its line in the middle of it: no order, no mistake of ours."""
+    """If the client disconnects in the middle of the body, the request gets 400 and places no order."""
     ann = await town.customer()
     order = b'{"lines": [{"sku": "sencha", "quantity": 1}]}'
     answer = await ann.send("POST", "/api/orders", raw=order, is_whole=False, content_type="application/json")
@@ -148,7 +148,7 @@ async def test_half_a_request_does_nothing(town: Town) -> None:
 
 
 async def test_a_kind_of_body_is_told_by_its_name(town: Town) -> None:
-    """In any case of letters; what is no form is not taken for an empty one."""
+    """The content type is case-insensitive. A multipart body gets 415 rather than being read as an empty form."""
     ann = await town.customer()
     order = b'{"lines": [{"sku": "sencha", "quantity": 1}]}'
     assert (await ann.send("POST", "/api/orders", raw=order, content_type="Application/JSON")).status == 201
@@ -158,5 +158,5 @@ async def test_a_kind_of_body_is_told_by_its_name(town: Town) -> None:
 
 
 async def test_the_head_of_the_events_ends(town: Town) -> None:
-    """The stream itself does not."""
+    """``HEAD /events`` completes with an empty body, although the ``GET`` stream never ends."""
     assert (await (await town.merchant()).send("HEAD", "/events")).body == b""

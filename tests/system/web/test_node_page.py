@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 SHOTS = os.environ.get("REPLOG_SCREENSHOTS")
-"""A folder for a picture of each state, to be looked at."""
+"""If set, the directory in which to save a screenshot of each state for manual review."""
 PHONE = {"viewport": {"width": 390, "height": 844}, "color_scheme": "dark"}
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
@@ -39,7 +39,7 @@ def shot(page: Page, name: str) -> None:
 
 
 class User:
-    """Somebody with some windows; what the browser complains of is kept."""
+    """A browser user who opens several windows. ``complaints`` collects page errors and console errors."""
 
     def __init__(self, browser: Browser) -> None:
         self.browser = browser
@@ -55,7 +55,10 @@ class User:
 
 
 def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str]:
-    """The page of a follower through the death of the leader; then that of the dead one."""
+    """Kill the leader, and check the status pages of a follower and of the dead node.
+
+    Return the browser errors that occurred before the kill.
+    """
     from playwright.sync_api import sync_playwright
 
     follower = next(name for name in pages if name != leader)
@@ -89,7 +92,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
 
 
 async def test_the_page_says_how_the_cluster_is() -> None:
-    """As it is, in one sentence; and nothing that the page's own rules forbid was tried."""
+    """The page's headline tracks the cluster's health, and the healthy page logs no script or CSP error."""
     settings = {"admin": {"address": "127.0.0.1:0"}}
     async with local_cluster(
         state_machine="tests.system.processes.ledger_machine:Ledger", settings=settings

@@ -1,4 +1,4 @@
-"""When a web process begins to serve."""
+"""Tests of when a starting web process begins to serve requests."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ from .visiting import Visit
 async def test_a_shop_opens_when_all_replicas_know_its_commands(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before that everybody is told to come again, and nothing is sent to the replicas; after it nobody has to do
-    anything."""
+    """While a replica runs an older shop, the web process returns 503 and sends no command.
+
+    It starts serving by itself once the replica is upgraded.
+    """
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     monkeypatch.setattr(app, "OPENS_WITHIN_S", 0.1)
     told, (say, hear) = [], trio.open_memory_channel[dict[str, Any]](2)

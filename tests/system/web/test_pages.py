@@ -1,4 +1,4 @@
-"""The pages without a browser and without script: whatever is sent twice, there is one order and one payment."""
+"""The HTML pages without a browser or JavaScript: repeated submissions give one order and one payment."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ ADDRESS = "Ann, 12 Mill Lane, Totnes"
 
 
 async def to_the_check_out(visit: Visit, name: str = "Ann") -> Answer:
-    """A guest fills the cart, makes an account on the way, and sees the last page before the order."""
+    """Fill a cart as a guest, create an account, and return the checkout page."""
     await visit.post("/cart", **{"quantity:sencha": "2"})
     answer = await visit.post("/cart", **{"quantity:kyusu": "1", "checkout": "yes"})
     assert answer.location == "/checkout"
@@ -47,7 +47,7 @@ async def to_the_check_out(visit: Visit, name: str = "Ann") -> Answer:
 
 
 async def buy(visit: Visit) -> Answer:
-    """As far as the page that asks for a card."""
+    """Place an order as a new customer and return the payment page."""
     page = await to_the_check_out(visit)
     placed = await visit.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
     return await visit.get(placed.location)
@@ -65,7 +65,7 @@ def orders(town: Town) -> int:
 
 
 async def test_a_guest_buys_with_what_she_had_in_her_cart(town: Town) -> None:
-    """The cart of the cookie becomes the customer's, and the order empties it."""
+    """A guest's cookie cart becomes the customer's cart at sign-up, and the order empties it."""
     visit = town.visit()
     page = await buy(visit)
     order = order_of(town, page)
@@ -78,7 +78,7 @@ async def test_a_guest_buys_with_what_she_had_in_her_cart(town: Town) -> None:
 
 
 async def test_a_log_in_makes_no_cart_smaller(town: Town) -> None:
-    """She had three teas in the cart at home, and puts one and a pot into it on the train before she logs in."""
+    """Logging in merges the guest cart into the customer's cart, keeping the larger quantity of each product."""
     home, train = await town.customer(), town.visit()
     await home.post("/cart", **{"quantity:sencha": "3", "quantity:matcha": "1"})
     await train.post("/cart", **{"quantity:sencha": "1", "quantity:matcha": "2", "quantity:kyusu": "1"})
@@ -88,7 +88,7 @@ async def test_a_log_in_makes_no_cart_smaller(town: Town) -> None:
 
 
 async def test_clicks_that_come_twice_count_once(town: Town) -> None:
-    """Order and pay, each sent three times, and the back button after it."""
+    """Submitting the checkout and payment forms repeatedly gives one order and one payment."""
     visit = town.visit()
     page = await to_the_check_out(visit)
     form = page.fields("/checkout") | {"ship_to": ADDRESS}
@@ -104,7 +104,11 @@ async def test_clicks_that_come_twice_count_once(town: Town) -> None:
 
 @pytest.mark.parametrize("is_midnight_between", [False, True])
 async def test_two_tabs_buy_a_cart_once(town: Town, monkeypatch: pytest.MonkeyPatch, is_midnight_between: bool) -> None:
-    """Both had the check-out open. The second one comes to the first one's order, or hears that the cart is gone."""
+    """Two tabs that submit the same checkout place one order.
+
+    The second tab is redirected to that order. If the date changed between the two page loads, it reports the changed
+    cart instead.
+    """
     visit = town.visit()
     first = (await to_the_check_out(visit)).fields("/checkout")
     if is_midnight_between:
@@ -121,11 +125,11 @@ async def test_two_tabs_buy_a_cart_once(town: Town, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("changes", [{}, {"quantity:sencha": "3", "quantity:kyusu": "2"}])
 async def test_two_tabs_with_one_cart_order_it_once(town: Town, changes: dict[str, str]) -> None:
-    """Both had the cart's page open: the second would fill the cart again that the first has emptied."""
+    """An outdated cart page in a second tab cannot refill the cart that the first tab's order emptied."""
     ann = await town.customer()
     await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
     first, second = [(await ann.get("/cart")).fields("/cart") | {"checkout": "yes"} for _ in range(2)]
-    for _ in range(2):  # the answer was lost
+    for _ in range(2):  # a retry after a lost response
         assert (await ann.post("/cart", **first | changes)).status == 303
     await ann.post("/checkout", **(await ann.get("/checkout")).fields("/checkout"), ship_to=ADDRESS)
     answer = await ann.post("/cart", **second)
@@ -137,7 +141,7 @@ async def test_two_tabs_with_one_cart_order_it_once(town: Town, changes: dict[st
 
 
 async def test_an_older_page_pays_for_no_cancelled_order(town: Town) -> None:
-    """The bank is not asked, and the page says what became of the order."""
+    """Paying a cancelled order from an outdated page authorises no payment and shows the order's status."""
     visit = town.visit()
     page = await buy(visit)
     where = f"/orders/{order_of(town, page).order}"
@@ -150,7 +154,10 @@ async def test_an_older_page_pays_for_no_cancelled_order(town: Town) -> None:
 
 
 async def test_a_customers_cart_is_no_guests(town: Town) -> None:
-    """She ordered it and logged out, and its page is open still: it would be her cart again at the next log-in."""
+    """A customer's cart form that is submitted after logout redirects to the login page.
+
+    If it filled a guest cart instead, the next login would restore the items that were already ordered.
+    """
     ann = await town.customer()
     await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
     older = (await ann.get("/cart")).fields("/cart") | {"checkout": "yes"}
@@ -162,7 +169,7 @@ async def test_a_customers_cart_is_no_guests(town: Town) -> None:
 
 
 async def test_nobody_chooses_the_number_of_an_order(town: Town) -> None:
-    """Or it could be that of another customer's next one, who would be sent to an order that is not hers."""
+    """A client cannot choose its order id, because it could take the id of another customer's next order."""
     visit = town.visit()
     form = (await to_the_check_out(visit)).fields("/checkout") | {"order": "251224-ABCDEFGHIJ", "ship_to": ADDRESS}
     assert (await visit.post("/checkout", **form)).status == 422
@@ -170,7 +177,7 @@ async def test_nobody_chooses_the_number_of_an_order(town: Town) -> None:
 
 
 async def test_an_address_that_was_changed_after_the_order_is_not_passed_over(town: Town) -> None:
-    """The back button, another address, the button again: the order stands as it was placed, and its page says so."""
+    """Resubmitting the checkout with another address keeps the original order, and the page says so."""
     visit = town.visit()
     form = (await to_the_check_out(visit)).fields("/checkout")
     first = await visit.post("/checkout", **form, ship_to=ADDRESS)
@@ -183,7 +190,7 @@ async def test_an_address_that_was_changed_after_the_order_is_not_passed_over(to
 
 
 async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None:
-    """Nothing, things of two currencies, what was withdrawn meanwhile: no page asks for 0.00, each says what to do."""
+    """A cart with a withdrawn product or mixed currencies cannot be checked out, and the cart page explains why."""
     shop, visit = town.log.shop, town.visit()
     for command in (PutProduct("import", "Canned tea", 500, "USD"), AdjustStock("import", 5, "x")):
         shop.do(command)
@@ -201,7 +208,7 @@ async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None
 
 
 async def test_enter_in_a_quantity_takes_nothing_out(town: Town) -> None:
-    """A browser presses the form's first button then."""
+    """Enter in a quantity field submits the form's first button, so that button must not remove an item."""
     visit = town.visit()
     await visit.post("/cart", **{"quantity:kyusu": "1", "quantity:sencha": "2"})
     page = await visit.get("/cart")
@@ -215,7 +222,7 @@ async def test_enter_in_a_quantity_takes_nothing_out(town: Town) -> None:
 
 
 async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
-    """In letters of two bytes, too: the page with what was typed comes back."""
+    """An address over the byte limit, here in two-byte letters, is refused, and the page keeps the typed text."""
     visit = town.visit()
     form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": "\u044f" * 251}
     answer = await visit.post("/checkout", **form)
@@ -226,7 +233,7 @@ async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
 
 @pytest.mark.parametrize(("length", "fit"), [(4, 100), (60, 61)])
 async def test_a_guests_cart_that_is_full_says_so(town: Town, length: int, fit: int) -> None:
-    """A browser drops a large cookie without a word, and the thing that was put into the cart with it."""
+    """A full guest cart refuses another item, because a browser would silently drop an oversized cookie."""
     visit = town.visit()
     for number in range(fit + 1):
         town.log.shop.do(PutProduct(f"{number:0{length}}", "P", 100, "EUR"))
@@ -240,7 +247,7 @@ async def test_a_guests_cart_that_is_full_says_so(town: Town, length: int, fit: 
 
 
 async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -> None:
-    """She logs in with a thing more than a cart holds: she is told which, and has it when there is room."""
+    """A guest item that does not fit into the customer's cart at login is listed, and is added once there is room."""
     ann, guest, shop = await town.customer(), town.visit(), town.log.shop
     for number in range(LINES_MAX):
         shop.do(PutProduct(f"p-{number}", "P", 100, "EUR"))
@@ -256,13 +263,13 @@ async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -
 
 
 async def test_a_guest_puts_no_more_into_the_cart_than_products(town: Town) -> None:
-    """What is no sku is as unknown to her as to a customer."""
+    """A guest who adds an invalid SKU to the cart gets 404, as a customer does."""
     for sku in ("\N{TEAPOT}", "a/b=3", "a\r\nset-cookie: x=1"):
         assert (await town.visit().post("/cart", **{f"quantity:{sku}": "1"})).status == 404
 
 
 async def test_two_tabs_pay_once(town: Town) -> None:
-    """They name the same attempt, so it is one payment."""
+    """Two tabs submit the same payment attempt id, so the card is authorised and captured once."""
     visit = town.visit()
     page = await buy(visit)
     order = order_of(town, page)
@@ -275,7 +282,7 @@ async def test_two_tabs_pay_once(town: Town) -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_lost_answers_make_no_second_order(tmp_path: Path, seed: int) -> None:
-    """Every third command fails, half of them after they were done; the customer notices nothing."""
+    """A purchase gives one order and one payment although 30 % of commands fail, half of them after being applied."""
     town = await open_town(tmp_path, trouble=0.3)
     town.log.rng.seed(seed)
     visit = town.visit()
@@ -290,7 +297,7 @@ async def test_lost_answers_make_no_second_order(tmp_path: Path, seed: int) -> N
 
 
 async def test_a_price_that_changed_is_shown_before_it_is_paid(town: Town) -> None:
-    """Nothing is ordered at a price that the customer did not see; what is gone is said by name."""
+    """Checkout is refused if the price changed after the page was shown, and it names a product that sold out."""
     visit, merchant = town.visit(), await town.merchant()
     page = await to_the_check_out(visit)
     new = {"name": "Sencha", "price_minor": 1, "currency": "EUR"}
@@ -306,7 +313,7 @@ async def test_a_price_that_changed_is_shown_before_it_is_paid(town: Town) -> No
 
 
 async def test_a_price_in_another_currency_is_another_price(town: Town) -> None:
-    """The merchant corrects it between the page and the click: the same number of pounds is not what she saw."""
+    """Checkout is refused if the currency changed after the page was shown, even if the amount is the same."""
     visit, shop = town.visit(), town.log.shop
     shop.do(SetTerms("EUR", 0))
     page = await to_the_check_out(visit)
@@ -321,7 +328,7 @@ async def test_a_price_in_another_currency_is_another_price(town: Town) -> None:
 
 
 async def test_a_customer_gets_what_she_saw(town: Town) -> None:
-    """The mug is another one when she orders it: she sees that first, and it is packed under that name."""
+    """Checkout is refused if a product was renamed after the page was shown. An order keeps the confirmed name."""
     ann, merchant, shop = await town.customer(), await town.merchant(), town.log.shop
     blue, pink = (PutProduct("mug~blue", f"Morning mug, {colour}", 1_900, "EUR") for colour in ("blue", "pink"))
     shop.do(blue)
@@ -341,7 +348,7 @@ async def test_a_customer_gets_what_she_saw(town: Town) -> None:
 
 
 async def test_a_declined_card_may_be_followed_by_another(town: Town) -> None:
-    """The page says what happened to the money, and the next attempt is a new one."""
+    """After a declined card, the page says that nothing was charged, and its form starts a new attempt."""
     visit = town.visit()
     page = await buy(visit)
     pay = f"/orders/{order_of(town, page).order}/pay"
@@ -353,7 +360,7 @@ async def test_a_declined_card_may_be_followed_by_another(town: Town) -> None:
 
 
 async def test_however_many_cards_are_declined_the_next_one_is_taken(town: Town) -> None:
-    """An order keeps a bounded number of payments that were tried; then one of those is tried again."""
+    """An order records a limited number of payment attempts. Beyond the limit, the page reuses one of them."""
     visit = town.visit()
     page = await buy(visit)
     pay = f"/orders/{order_of(town, page).order}/pay"
@@ -365,7 +372,7 @@ async def test_however_many_cards_are_declined_the_next_one_is_taken(town: Town)
 
 
 async def test_who_pays_while_the_bank_is_silent_stays_at_her_order(tmp_path: Path) -> None:
-    """The page says what happened, and its form is the same payment again."""
+    """If the payment provider times out, the page says so, and its form retries the same payment attempt."""
 
     class Silent(TestProvider):
         async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
@@ -384,7 +391,10 @@ async def test_who_pays_while_the_bank_is_silent_stays_at_her_order(tmp_path: Pa
 async def test_who_pays_while_no_replica_answers_is_led_to_her_order(
     town: Town, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No page has her card to send it again, and the one before may be of a cart that is empty by now."""
+    """If a payment's command fails, the error page links to the order.
+
+    The error page cannot resend the card number, and the previous page may belong to a cart that is now empty.
+    """
     visit = town.visit()
     page = await buy(visit)
     where = f"/orders/{order_of(town, page).order}"
@@ -402,12 +412,12 @@ async def test_who_pays_while_no_replica_answers_is_led_to_her_order(
 
 @pytest.mark.parametrize("url", ["/desk?to_ship=zz", "/desk?on_the_way=1", "/desk?low=%FF", "/orders?cursor=%C3%A9"])
 async def test_an_address_that_was_cut_off_is_the_beginning_of_its_list(town: Town, url: str) -> None:
-    """And no mistake of ours."""
+    """A malformed paging cursor in a URL shows the list instead of causing a server error."""
     assert (await (await town.merchant()).get(url)).status == 200
 
 
 async def test_forms_of_other_sites_do_nothing(town: Town) -> None:
-    """A page elsewhere can't fill a cart, with any browser that says where a form comes from."""
+    """CSRF protection rejects a cross-site form, detected by either ``Sec-Fetch-Site`` or ``Origin``."""
     visit = town.visit()
     visit.headers["sec-fetch-site"] = "cross-site"
     assert (await visit.post("/cart", **{"quantity:sencha": "2"})).status == 403
@@ -419,13 +429,13 @@ async def test_forms_of_other_sites_do_nothing(town: Town) -> None:
 
 @pytest.mark.parametrize("where", ["//evil.example", "https://evil.example", "/\\evil.example", "javascript:x"])
 async def test_a_log_in_leads_nowhere_else(town: Town, where: str) -> None:
-    """``next`` is a page of the shop."""
+    """The login's ``next`` parameter cannot redirect to another site."""
     answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes", next=where)
     assert answer.location == "/"
 
 
 async def test_pages_are_for_whom_they_are(town: Town) -> None:
-    """A customer sees no desk and no order of another; names are text, whatever they say."""
+    """A customer cannot see the merchant's pages or another customer's order, and names are HTML-escaped."""
     visit = town.visit()
     page = await buy(visit)
     order = order_of(town, page).order
@@ -439,7 +449,7 @@ async def test_pages_are_for_whom_they_are(town: Town) -> None:
 
 
 async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
-    """A new product, its stock once for a double click, an order that leaves, and terms."""
+    """The merchant adds a product, adds stock once despite a double click, ships an order and sets tax and shipping."""
     visit, merchant = town.visit(), await town.merchant()
     new = {"sku": "kettle", "name": "Kettle", "price": "49.50", "currency": "EUR", "picture_url": ""}
     where = (await merchant.post("/desk/products", **new)).location
@@ -467,7 +477,7 @@ async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
 
 
 async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The page that tells of it has the form with its reference, so ten pieces that came are booked once."""
+    """The 504 page repeats the form with its reference, so a retry applies the stock adjustment only once."""
     merchant, where, submit = await town.merchant(), "/desk/products/sencha", town.log.submit
     before = town.log.shop.stock("sencha")[0]
     page = (await merchant.get(where)).fields(f"{where}/stock")
@@ -489,7 +499,7 @@ async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monk
 
 
 async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A password, though the form that it was sent with had no answer."""
+    """The error page for a failed sign-up does not repeat the form, so it does not contain the password."""
 
     async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
         raise Unavailable("no leader")
@@ -504,7 +514,7 @@ async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pyt
 
 @pytest.mark.parametrize("done", [0, 1])
 async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyPatch, done: int) -> None:
-    """The log has no leader after ``done`` commands: what the page says is so, and its form can be sent again."""
+    """A cart form is applied atomically when the leader is lost after ``done`` commands, and can be resubmitted."""
     ann, submit = await town.customer(), town.log.submit
     await ann.post("/cart", **{"quantity:sencha": "1", "quantity:kyusu": "1"})
     before = (await ann.get("/cart")).fields("/cart")
@@ -530,7 +540,7 @@ async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyP
 
 
 async def test_a_page_of_the_release_before_is_taken(town: Town) -> None:
-    """It was loaded before the update, and its forms have no field that came with it."""
+    """Forms loaded before an upgrade are accepted, although they lack the fields that the new release added."""
     ann, merchant = await town.customer(), await town.merchant()
     await ann.post("/cart", **{"quantity:sencha": "2"})
     cart = (await ann.get("/cart")).fields("/cart")
@@ -551,10 +561,10 @@ async def test_a_page_of_the_release_before_is_taken(town: Town) -> None:
 
 
 async def test_nobody_changes_terms_that_he_has_not_seen(town: Town) -> None:
-    """Two merchants with one page each: the second would set the first one's tax back, and hears of it instead."""
+    """A tax and shipping form from an outdated page gets 409, so it cannot undo another merchant's change."""
     merchant = await town.merchant()
     page = (await merchant.get("/desk")).fields("/desk/terms")
-    for _ in range(2):  # the answer was lost
+    for _ in range(2):  # a retry after a lost response
         assert (await merchant.post("/desk/terms", **page | {"tax": "7"})).status == 303
     answer = await merchant.post("/desk/terms", **page | {"shipping": "3"})
     assert answer.status == 409
@@ -563,7 +573,10 @@ async def test_nobody_changes_terms_that_he_has_not_seen(town: Town) -> None:
 
 
 async def test_terms_of_another_currency_are_seen_before_they_are_changed(town: Town) -> None:
-    """The page shows those of one: a new tax in dollars would set their shipping to that in euros."""
+    """A form loaded for one currency cannot overwrite another currency's existing terms; it shows them instead.
+
+    Otherwise a new tax rate for dollars would also replace their shipping charge with the one for euros.
+    """
     merchant = await town.merchant()
     page = (await merchant.get("/desk")).fields("/desk/terms")
     dollars = {"currency": "USD", "tax": "8", "shipping": "25.00", "free_from": ""}
@@ -579,7 +592,7 @@ async def test_terms_of_another_currency_are_seen_before_they_are_changed(town: 
 
 
 async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town: Town) -> None:
-    """In the forms of the desk; and it is a change of what the first page showed, whatever happened since."""
+    """A merchant's form with an unparsable number is shown again with the typed values and the original revision."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
     new = (await merchant.get("/desk/products")).fields("/desk/products") | {"sku": "kettle", "name": "Kettle"}
     old = (await merchant.get(where)).fields(where) | {"name": "Sencha, first flush"}
@@ -600,7 +613,7 @@ async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town
 
 
 async def test_nobody_withdraws_a_product_that_he_has_not_seen(town: Town) -> None:
-    """Another merchant has made something else of it meanwhile."""
+    """Withdrawing a product from an outdated page gets 412 if the product has changed in the meantime."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
     page = (await merchant.get(where)).fields(f"{where}/withdraw")
     town.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
@@ -612,7 +625,7 @@ async def test_nobody_withdraws_a_product_that_he_has_not_seen(town: Town) -> No
 
 
 async def test_a_product_that_is_off_the_shelf_stays_there_under_another_name(town: Town) -> None:
-    """Its page says that it is not sold, and has a button of its own for selling it again."""
+    """Renaming a withdrawn product keeps it withdrawn. Its page has a separate button to put it back on sale."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
     assert "Customers cannot order" not in (await merchant.get(where)).words
     town.log.shop.do(WithdrawProduct("sencha"))
@@ -625,7 +638,10 @@ async def test_a_product_that_is_off_the_shelf_stays_there_under_another_name(to
 
 
 async def test_every_variant_is_found_and_none_is_dearer_than_the_shelf_says(town: Town) -> None:
-    """One that is called as the others begin is a variant like them."""
+    """The catalogue shows the lowest price among a product's variants, and each variant's page links to all of them.
+
+    A product whose SKU is the variants' common prefix counts as a variant too.
+    """
     shop, visit = town.log.shop, town.visit()
     for command in (PutProduct("mug", "Morning mug, plain", 1_000, "EUR"), AdjustStock("mug", 99, "x")):
         shop.do(command)
@@ -639,7 +655,7 @@ async def test_every_variant_is_found_and_none_is_dearer_than_the_shelf_says(tow
 
 @pytest.mark.parametrize("plain", [(), ("mug",)])
 async def test_a_family_is_whole_wherever_a_page_ends(town: Town, plain: tuple[str, ...]) -> None:
-    """What is in stock is not called sold out because its stock is on the next page, and it is shown once."""
+    """A product's variants appear once and with their combined stock, wherever the page boundary falls."""
     shop, visit = town.log.shop, town.visit()
     for sku in (*plain, "mug-large", "mug~red"):
         shop.do(PutProduct(sku, "Morning mug, other", 1_000, "EUR"))
@@ -655,7 +671,7 @@ async def test_a_family_is_whole_wherever_a_page_ends(town: Town, plain: tuple[s
 
 
 async def test_what_was_withdrawn_hides_nothing_that_is_sold(town: Town) -> None:
-    """The first pages of the catalogue hold last year's goods alone: the shelves begin behind them."""
+    """The storefront shows products on sale even if withdrawn products fill the first pages of the catalogue."""
     for number in range(60):
         town.log.shop.do(PutProduct(f"2023-{number}", "Old", 100, "EUR"))
         town.log.shop.do(WithdrawProduct(f"2023-{number}"))
@@ -663,7 +679,7 @@ async def test_what_was_withdrawn_hides_nothing_that_is_sold(town: Town) -> None
 
 
 async def test_a_shop_that_is_started_again_keeps_what_the_merchant_changed(town: Town) -> None:
-    """Prices, terms and what was withdrawn; what is missing is put there."""
+    """Loading the demo catalogue again keeps the merchant's prices, terms and withdrawals."""
     shop = town.log.shop
     changes = (PutProduct("matcha", "Matcha", 1_990, "EUR"), WithdrawProduct("oolong"), SetTerms("EUR", 70_000))
     for command in changes:
@@ -674,7 +690,7 @@ async def test_a_shop_that_is_started_again_keeps_what_the_merchant_changed(town
 
 
 async def test_days_are_those_they_are_called(town: Town) -> None:
-    """An order of last year says so, and one that is booked ahead is not today's revenue."""
+    """An order's date includes the year, and an order booked on a future day does not extend the 30-day chart."""
     shop = town.log.shop
     merchant = await town.merchant()
     for name, day in (("o-1", 0), ("o-2", 60_000)):
@@ -687,7 +703,7 @@ async def test_days_are_those_they_are_called(town: Town) -> None:
 
 
 async def test_a_name_that_is_read_from_the_right_turns_nothing_beside_it(town: Town) -> None:
-    """Two teas and three pots with Hebrew names, in one line: a browser would put the 3 before the tea."""
+    """Product names are wrapped in ``<bdi>``, so that a right-to-left name cannot reorder the quantities beside it."""
     shop, merchant = town.log.shop, await town.merchant()
     names = {"tea": "\u05ea\u05d4", "pot": "\u05e7\u05d5\u05de\u05e7\u05d5\u05dd"}
     for sku, name in names.items():
@@ -702,7 +718,7 @@ async def test_a_name_that_is_read_from_the_right_turns_nothing_beside_it(town: 
 
 
 async def test_every_product_can_be_clicked_on(town: Town) -> None:
-    """None gets a name that shows nothing; an old one is called by its number on the desk, where it gets another."""
+    """An invisible product name is refused. An existing one is listed by its SKU, so the merchant can rename it."""
     merchant = await town.merchant()
     town.log.shop.do(PutProduct("old", " ", 100, "EUR"))
     for url in ("/desk", "/desk/products"):
@@ -719,7 +735,7 @@ async def test_every_product_can_be_clicked_on(town: Town) -> None:
 
 @pytest.mark.parametrize("is_by_card", [False, True])
 async def test_money_goes_back_the_way_it_came(town: Town, is_by_card: bool) -> None:
-    """What came by transfer the merchant sends back: the desk says to whom, and no page that it is on its way."""
+    """The pages promise an automatic refund only for card payments. The merchant refunds bank transfers manually."""
     shop, merchant = town.log.shop, await town.merchant()
     for name in ("o-1", "o-2", "o-3"):
         shop.do(PlaceOrder(name, "m-1", [Wanted("sencha", 2)]))
@@ -738,7 +754,7 @@ async def test_money_goes_back_the_way_it_came(town: Town, is_by_card: bool) -> 
 
 
 async def test_the_ledger_begins_with_the_last_booking(town: Town) -> None:
-    """Whatever its reference is called, and however many there are; what is left out is counted."""
+    """The stock history shows the newest adjustments first, whatever their references, and counts the omitted ones."""
     shop, merchant = town.log.shop, await town.merchant()
     for number in range(101):
         shop.now_ms += 1
@@ -750,7 +766,7 @@ async def test_the_ledger_begins_with_the_last_booking(town: Town) -> None:
 
 
 async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
-    """What a page and those behind its button say."""
+    """Return the text of the page at ``url`` and of each page reached by following the ``button`` link."""
     found = []
     while url:
         page = await visit.get(url)
@@ -761,7 +777,7 @@ async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
 
 
 async def test_the_desk_leads_to_what_it_leaves_out(town: Town) -> None:
-    """Of what is to be packed, what runs low and what is on its way: each is on one page."""
+    """Following the paging links of each order and product list shows every entry exactly once."""
     shop, merchant = town.log.shop, await town.merchant()
     for number in range(102):
         shop.do(PutProduct(f"low-{number:03}", f"Low {number:03}", 1, "EUR"))
@@ -786,7 +802,7 @@ async def test_the_desk_leads_to_what_it_leaves_out(town: Town) -> None:
 async def test_the_desk_finds_what_runs_low_in_a_large_catalogue(
     town: Town, monkeypatch: pytest.MonkeyPatch, searched_s: float
 ) -> None:
-    """An answer that has looked at many products and found none is not the last; a page without time says so."""
+    """The low stock search continues past empty query pages. If it runs out of time, the page says so and links on."""
     monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
     monkeypatch.setattr("shop_sm.web.pages.search.SEARCHED_S", searched_s)
     town.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))

@@ -1,4 +1,4 @@
-"""Orders of which a part was cancelled: what is packed, shown and given back is what is left, to the cent."""
+"""Partial cancellations, returns and payment failures: the pages and the refunds match the order to the cent."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TWO_THINGS = {"lines": [{"sku": "sencha", "quantity": 2}, {"sku": "kyusu", "quan
 
 
 class Bank:
-    """A payment provider that does what it is asked for, once under each name, and knows nobody's references."""
+    """A fake payment provider that performs each operation once per reference, and does not interpret references."""
 
     def __init__(self) -> None:
         self.aside: dict[str, int] = {}
@@ -66,7 +66,7 @@ class Bank:
 
     @property
     def kept(self) -> int:
-        """What the shop has of all that was paid."""
+        """Return the amount that the shop has captured and not refunded."""
         return sum(self.taken.values()) - sum(sum(parts.values()) for parts in self.gone_back.values())
 
 
@@ -74,7 +74,7 @@ BANK_ERRORS = [TimeoutError(), ConnectionResetError("gone"), ValueError("its ans
 
 
 def failing(error: Exception) -> Callable[..., Awaitable[Any]]:
-    """A call to a bank that ends so."""
+    """Return a fake provider method that raises ``error``."""
 
     async def fail(*args: object) -> None:
         raise error
@@ -83,27 +83,27 @@ def failing(error: Exception) -> Callable[..., Awaitable[Any]]:
 
 
 async def settle(town: Town) -> None:
-    """The events are followed until nothing more comes of them."""
+    """Run the feed follower for three seconds, so that it settles all pending payments."""
     with trio.move_on_after(3):
         await town.feed.follow()
 
 
 async def paid_order(visit: Visit) -> str:
-    """Its URL in the API: two teas and a pot."""
+    """Place and pay an order for two teas and a pot, and return its API URL."""
     where = (await visit.send("POST", "/api/orders", json=TWO_THINGS)).location
     assert (await visit.send("POST", f"{where}/payment", json=CARD)).status == 200
     return where
 
 
 async def cancel(visit: Visit, where: str, **lines: int) -> None:
-    """A part of an order, or without lines all of it."""
+    """Cancel the given lines of an order, or the whole order if no lines are given."""
     wanted = [{"sku": sku, "quantity": quantity} for sku, quantity in lines.items()]
     part = {"lines": wanted, "reference": "-".join(lines)} if lines else {}
     assert (await visit.send("POST", f"{where}/cancellation", json=part)).status == 200
 
 
 async def test_what_was_cancelled_is_not_packed(town: Town) -> None:
-    """The merchant's desk, the customer's page and the API all tell what is left of each line."""
+    """The merchant's dashboard, the order page and the API all show the remaining quantity of each line."""
     ann, merchant = await town.customer(), await town.merchant()
     where = await paid_order(ann)
     await cancel(ann, where, sencha=1, kyusu=1)
@@ -118,7 +118,7 @@ async def test_what_was_cancelled_is_not_packed(town: Town) -> None:
 
 
 async def test_a_part_and_then_the_rest_go_back_once(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
-    """Cancelled one right after the other, before the part was paid back: the whole is what was paid, no cent more."""
+    """Cancelling a part and then the rest, before the part is refunded, refunds exactly the amount paid."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     town.log.shop.do(OpenFeed())
@@ -135,7 +135,7 @@ async def test_a_part_and_then_the_rest_go_back_once(tmp_path: Path, autojump_cl
 async def test_what_the_merchant_gave_back_does_not_go_back_again(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """She handed over the money for the pot while the bank was silent: of the rest, no more than that goes back."""
+    """If the merchant refunded a part manually, cancelling the order refunds only the remainder to the card."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     town.log.shop.do(OpenFeed())
@@ -151,7 +151,7 @@ async def test_what_the_merchant_gave_back_does_not_go_back_again(
 
 
 async def test_what_was_let_go_pays_no_order(tmp_path: Path) -> None:
-    """The pot is cancelled while two clicks pay for it: both are refused, and the same attempt pays what is left."""
+    """A partial cancellation during two concurrent payments makes both fail. A retry pays the reduced total."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     ann, authorise = await town.customer(), bank.authorise
@@ -178,7 +178,7 @@ async def test_what_was_let_go_pays_no_order(tmp_path: Path) -> None:
 async def test_money_that_came_another_way_is_not_said_to_be_back(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """The merchant booked a bank transfer: the provider gives nothing back, and it is owed until she gave it back."""
+    """The provider does not refund a cancelled order that was paid by bank transfer, so the refund stays due."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     shop = town.log.shop
@@ -198,7 +198,7 @@ async def test_money_that_came_another_way_is_not_said_to_be_back(
 async def test_a_card_is_let_go_where_a_bank_transfer_has_paid(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, are_events_forgotten: bool
 ) -> None:
-    """She tried her card first, and the shop could not book it."""
+    """An unrecorded card authorisation is released when the order is paid by bank transfer instead."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     shop = town.log.shop
@@ -218,7 +218,7 @@ async def test_a_card_is_let_go_where_a_bank_transfer_has_paid(
 
 
 async def test_an_order_with_any_id_is_paid(town: Town) -> None:
-    """One that was placed elsewhere may have an id of 64 characters, which leaves no room for an attempt."""
+    """An order with a 64-character id can be paid, although the id leaves no room for an attempt in the reference."""
     ann = await town.customer()
     known = town.log.shop.ask(CustomerQuery(name="Ann"))
     assert isinstance(known, CustomerAnswer)
@@ -229,7 +229,7 @@ async def test_an_order_with_any_id_is_paid(town: Town) -> None:
 
 
 async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
-    """No bank sets nothing aside, so none is asked: not for a gift, and not for the part of an order that is one."""
+    """A free order or a free cancelled line needs no provider call, because a provider cannot authorise zero."""
     town = await open_town(tmp_path, provider=Bank())
     shop = town.log.shop
     for command in (
@@ -261,7 +261,7 @@ async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: 
 
 
 async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town) -> None:
-    """Booked by the merchant on the order's page, once, however often the button is pressed."""
+    """The merchant records a return on the order page. Submitting the form twice restocks the item once."""
     ann, merchant = await town.customer(), await town.merchant()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     await ann.send("POST", f"{where}/payment", json=CARD)
@@ -286,7 +286,7 @@ async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town
 
 
 async def test_two_at_the_desk_take_a_parcel_back_once(town: Town) -> None:
-    """Both have the order's page open, each with a reference of its own: the second one sees what was booked."""
+    """If two clerks record the same return under different references, the second gets 409 and the current count."""
     ann, merchant = await town.customer(), await town.merchant()
     where = await paid_order(ann)
     await merchant.send("POST", f"{where}/shipment")
@@ -302,7 +302,11 @@ async def test_two_at_the_desk_take_a_parcel_back_once(town: Town) -> None:
 
 
 async def test_a_part_says_what_it_is_and_which_one(town: Town) -> None:
-    """Without its lines it would be the whole order; without a reference a second one would pass for the first."""
+    """A partial cancellation or return needs both lines and a reference.
+
+    Without lines it would cancel the whole order. Without a reference, a second one would look like a retry of the
+    first.
+    """
     ann, merchant = await town.customer(), await town.merchant()
     where = await paid_order(ann)
     one = {"lines": [{"sku": "sencha", "quantity": 1}]}
@@ -319,7 +323,7 @@ async def test_a_part_says_what_it_is_and_which_one(town: Town) -> None:
 
 
 async def test_a_parcel_whose_order_was_cancelled_stays_here(town: Town) -> None:
-    """She cancelled while it was packed: the merchant hears it when he says that it has left; twice is no trouble."""
+    """Shipping an order that was cancelled during packing gets 409. Shipping a paid order twice is harmless."""
     ann, merchant = await town.customer(), await town.merchant()
     where, other = [f"/desk{(await paid_order(ann)).removeprefix('/api')}" for _ in range(2)]
     desk = await merchant.get("/desk")
@@ -332,7 +336,7 @@ async def test_a_parcel_whose_order_was_cancelled_stays_here(town: Town) -> None
 
 
 async def test_a_parcel_of_which_a_part_was_cancelled_is_packed_anew(town: Town) -> None:
-    """She cancelled the pot while it was packed: nothing is sent off before the merchant has seen what is left."""
+    """After a partial cancellation, shipping is refused until the merchant confirms the new unit count."""
     ann, merchant = await town.customer(), await town.merchant()
     order = await paid_order(ann)
     where = f"/desk{order.removeprefix('/api')}"
@@ -350,7 +354,7 @@ async def test_a_parcel_of_which_a_part_was_cancelled_is_packed_anew(town: Town)
 async def test_a_step_whose_answer_was_lost_is_done_and_not_refused(
     town: Town, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leader dies behind each: it is sent again, and the order stands there already."""
+    """A status change that is resent after a lost reply succeeds, although the order already has the new status."""
     ann, merchant, submit = await town.customer(), await town.merchant(), town.log.submit
     sent, dropped = await paid_order(ann), await paid_order(ann)
 
@@ -372,7 +376,7 @@ async def test_a_step_whose_answer_was_lost_is_done_and_not_refused(
 
 
 async def test_money_that_came_too_late_is_not_called_a_cancellation(town: Town) -> None:
-    """She cancelled nothing."""
+    """The order page distinguishes the refund of a late payment from a cancellation by the customer."""
     ann = await town.customer()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location.removeprefix("/api")
     form = (await ann.get(where)).fields(f"{where}/pay")
@@ -382,7 +386,7 @@ async def test_money_that_came_too_late_is_not_called_a_cancellation(town: Town)
 
 
 async def test_a_large_basket_is_shown_as_fast_as_a_small_one(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A hundred lines are not a hundred questions to the log."""
+    """The pages for an order with a hundred lines need only a few queries, not one per line."""
     shop, merchant, query = town.log.shop, await town.merchant(), town.log.query
     skus = [f"sku-{number}" for number in range(100)]
     for sku in skus:
@@ -408,7 +412,7 @@ async def test_a_large_basket_is_shown_as_fast_as_a_small_one(town: Town, monkey
 async def test_a_bank_that_fails_after_the_payment_fails_no_order(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, error: Exception
 ) -> None:
-    """The order is paid, its page says so, and the money is taken when the bank answers again."""
+    """If the capture fails, the order is still paid. The feed follower captures it once the provider recovers."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     town.log.shop.do(OpenFeed())
@@ -424,7 +428,7 @@ async def test_a_bank_that_fails_after_the_payment_fails_no_order(
 
 @pytest.mark.parametrize("error", BANK_ERRORS, ids=repr)
 async def test_a_bank_that_fails_before_the_payment_is_asked_again(tmp_path: Path, error: Exception) -> None:
-    """Whatever its library raises: the customer hears that it does not answer, and the same attempt pays later."""
+    """Any exception during authorisation gives ``ProviderSilent``, and a retry of the same attempt pays the order."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     ann, authorise = await town.customer(), bank.authorise
@@ -441,7 +445,7 @@ async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The bank let the first one lapse, and says so in words of its own: later ones are taken all the same."""
+    """A capture that the provider rejects is logged and retried, and does not block later captures."""
     monkeypatch.setattr("shop_sm.web.services.change_feed_follower.PAGE", 2)
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
@@ -465,7 +469,10 @@ async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
 async def test_another_card_is_let_go_though_nobody_knows_of_it(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, ending: str
 ) -> None:
-    """The process that asked the bank dies behind its yes, and she pays from the order's page, opened anew."""
+    """An authorisation is released even if the web process died right after the provider granted it.
+
+    The customer then pays with another attempt, or cancels the order.
+    """
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
     town.log.shop.do(OpenFeed())
@@ -496,9 +503,9 @@ async def test_another_card_is_let_go_though_nobody_knows_of_it(
 async def test_what_is_set_aside_for_an_order_is_its_price_once(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
-    """The log has no leader while she pays, and she loads the page again each time: it is the same payment.
+    """Retrying a payment from a reloaded page while there is no leader authorises the card only once.
 
-    Whatever becomes of the order then, no money stays set aside that did not pay it.
+    However the order ends, every authorisation that did not pay it is released.
     """
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)

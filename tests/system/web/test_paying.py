@@ -19,7 +19,7 @@ CARD = "4242 4242 4242 4242"
 
 
 async def test_what_was_let_go_is_over_for_every_process(tmp_path: Path) -> None:
-    """Another web process, which knows by the ledger alone, neither sets it aside again nor takes it."""
+    """Another process that shares the ledger neither authorises nor captures a released payment."""
     one, other = TestProvider(tmp_path / "ledger"), TestProvider(tmp_path / "ledger")
     assert not await one.authorise("o-1~1", 100, "EUR", CARD)
     await one.release("o-1~1")
@@ -32,7 +32,7 @@ async def test_what_was_let_go_is_over_for_every_process(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("step", ["captured", "released"])
 async def test_two_processes_take_no_money_twice(tmp_path: Path, step: str) -> None:
-    """Both hear of an order at the same moment. While one notes its step the other waits, and then finds it."""
+    """When two processes settle one payment at once, the second waits for the ledger lock and then adds nothing."""
     ledger = tmp_path / "ledger"
     other = TestProvider(ledger)
     async with anyio.create_task_group() as tasks, open_lines(ledger) as file:
@@ -45,7 +45,7 @@ async def test_two_processes_take_no_money_twice(tmp_path: Path, step: str) -> N
 async def test_a_ledger_that_somebody_holds_stops_its_payments_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A backup by ``flock``, or a web process that was stopped: to a customer the bank does not answer."""
+    """If a backup or a stopped process holds the ledger's ``flock``, the provider times out instead of hanging."""
     monkeypatch.setattr(payments, "LEDGER_WITHIN_S", 0.1)
     ledger = tmp_path / "ledger"
     provider = TestProvider(ledger)
@@ -58,7 +58,10 @@ async def test_a_ledger_that_somebody_holds_stops_its_payments_alone(
 
 @pytest.mark.parametrize("torn", [b'{"what": "captured", "refer', b'{"what": 1', b"7", b"[]\n", b"\xff\n"])
 async def test_half_a_line_ends_no_payment(tmp_path: Path, torn: bytes, caplog: pytest.LogCaptureFixture) -> None:
-    """As a full disk or a power cut leaves it: the next step has a line of its own, and the torn one is told once."""
+    """After a torn ledger line, as from a full disk or power loss, the next entry starts on a new line.
+
+    Each process logs the torn line once.
+    """
     ledger = tmp_path / "ledger"
     one, other = TestProvider(ledger), TestProvider(ledger)
     assert not await one.authorise("o-1~1", 100, "EUR", CARD)
@@ -71,7 +74,7 @@ async def test_half_a_line_ends_no_payment(tmp_path: Path, torn: bytes, caplog: 
 
 
 async def test_a_step_of_which_half_was_written_is_not_done(tmp_path: Path) -> None:
-    """The disk is full, and then it is not: the step is asked for again, and the ledger has it once."""
+    """A capture whose ledger entry was only partly written fails. After retries, the ledger has one complete entry."""
     ledger = tmp_path / "ledger"
     provider = TestProvider(ledger)
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -88,7 +91,7 @@ async def test_a_step_of_which_half_was_written_is_not_done(tmp_path: Path) -> N
 
 
 async def test_a_card_that_times_out_was_accepted_once() -> None:
-    """Asked again it says so, without a ledger too."""
+    """The test card that times out succeeds on a retry, even if the provider has no ledger file."""
     provider = TestProvider()
     with pytest.raises(TimeoutError):
         await provider.authorise("o-1~1", 100, "EUR", "4000000000000119")
@@ -97,7 +100,7 @@ async def test_a_card_that_times_out_was_accepted_once() -> None:
 
 @pytest.mark.parametrize("length", range(1, IDENTIFIER_CHARS_MAX + 1))
 def test_every_order_has_references_that_the_shop_takes(length: int) -> None:
-    """With the longest attempt and the largest amount, and another one for each of both."""
+    """Payment references are valid and distinct for any order id length, attempt length and amount."""
     order, attempt = "o" * length, "a" * ATTEMPT_CHARS_MAX
     references = {reference_of(order, attempt, DAY_MINOR_MAX), reference_of(order, attempt, 1)}
     references |= {reference_of(order, "b", 1), reference_of(order[1:] + "p", "b", 1)}

@@ -32,7 +32,7 @@ PASSWORD = "correct horse"
 
 
 async def test_who_is_killed_between_click_and_answer_is_not_noticed() -> None:
-    """The leader dies under the order, a web process under the payment; the customer has what she bought, once."""
+    """The leader is killed during checkout and the web processes during payment. One order and one capture result."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
         await load_demo_catalogue(RetryingShop(log))
         with web_processes(cluster) as web:
@@ -46,12 +46,12 @@ async def test_who_is_killed_between_click_and_answer_is_not_noticed() -> None:
                     await trio.sleep(0.1)
             assert len(captured(web.payments)) == 1
             assert order.startswith("/orders/")
-            await trio.to_thread.run_sync(shopper.get, "/")  # until one of them is back
+            await trio.to_thread.run_sync(shopper.get, "/")  # waits until a web process has restarted
             await trio.to_thread.run_sync(strange_requests, web.port)
 
 
 async def buy_among_the_dying(shopper: Shopper, web: WebProcesses, cluster: LocalCluster) -> str:
-    """Answers where the order is."""
+    """Place and pay an order while killing the leader and the web processes. Return the order's URL."""
 
     async def post(url: str, **form: str) -> str:
         answer = await trio.to_thread.run_sync(lambda: shopper.post(url, **form))
@@ -67,14 +67,14 @@ async def buy_among_the_dying(shopper: Shopper, web: WebProcesses, cluster: Loca
         places.append(await post("/checkout", **page.fields("/checkout"), ship_to="Ann, Totnes"))
 
     leader = await cluster.leader()
-    async with trio.open_nursery() as nursery:  # two clicks, and the leader dies under them
+    async with trio.open_nursery() as nursery:  # submit twice while the leader is killed
         nursery.start_soon(place)
         nursery.start_soon(place)
         cluster.kill(leader)
     (where,) = set(places)
     await cluster.start(leader)
     page = await trio.to_thread.run_sync(shopper.get, where)
-    async with trio.open_nursery() as nursery:  # two clicks again, and each web process dies in turn
+    async with trio.open_nursery() as nursery:  # pay twice while each web process is killed in turn
         for _ in range(2):
             nursery.start_soon(lambda: post(f"{where}/pay", **page.fields(f"{where}/pay")))
             await trio.sleep(0.01)
@@ -83,7 +83,7 @@ async def buy_among_the_dying(shopper: Shopper, web: WebProcesses, cluster: Loca
 
 
 def strange_requests(port: int) -> None:
-    """What is no request, or has too many headers, is answered with a problem document as well."""
+    """Check that malformed HTTP and oversized request heads also get a problem document."""
     flood = b"GET / HTTP/1.1\r\n" + b"".join(b"x-%d: %s\r\n" % (number, b"a" * 100) for number in range(2_000))
     for sent, status in [(b"what is this?\r\n\r\n", b"400"), (flood, b"431"), (b"GET /" + b"a" * 99_999, b"431")]:
         with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
@@ -96,7 +96,7 @@ def strange_requests(port: int) -> None:
 async def test_a_replica_that_is_killed_again_while_it_starts_ends_no_shop(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """It is due again two seconds later, as often as it takes."""
+    """``shop dev`` keeps restarting a replica that dies during startup, waiting ``RESTART_AFTER_S`` between tries."""
     started: list[float] = []
 
     class Killed:

@@ -20,14 +20,14 @@ from .processes import Shopper, web_processes
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
 
 LEFT_OUT = ("log_out", "log_in", "sign_up")
-"""One ends the session of the others, and the others are a slow hash each, and limited."""
+"""``log_out`` would end the shared session. The other two compute a slow password hash and are rate-limited."""
 
 CHECKS_LEFT_OUT = "ignored_auth,positive_data_acceptance"
-"""Most operations need no token; and 250.0 is a whole number to a schema, while money here is never written so."""
+"""Most operations need no token. JSON Schema counts 250.0 as an integer, but the API refuses it as an amount."""
 
 
 async def test_every_answer_is_as_described() -> None:
-    """Statuses, types, headers and refusals; no mistake of ours, and the books are right at the end."""
+    """Statuses, content types, headers and refusals match the OpenAPI document, and there is no server error."""
     pytest.importorskip("schemathesis", reason="schemathesis is not installed: `make web` brings it")
     async with local_cluster(replicas=1, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
         await load_demo_catalogue(RetryingShop(log))

@@ -1,4 +1,4 @@
-"""The sockets of a web process."""
+"""Connection handling in a web process: timeouts, connection limits and socket options."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HALVES = [
 
 
 async def slow_app(scope: Scope, receive: Receive, send: Send) -> None:
-    """Reads the whole request, and answers when more time has passed than a request may take to come."""
+    """Read the whole request, then respond after a delay that exceeds the test's timeout for receiving a request."""
     while (message := await receive()).get("more_body"):
         pass
     if message["type"] == "http.request":
@@ -37,7 +37,7 @@ async def slow_app(scope: Scope, receive: Receive, send: Send) -> None:
 def test_who_sends_no_whole_request_keeps_no_connection(
     monkeypatch: pytest.MonkeyPatch, sent: bytes, told: bytes
 ) -> None:
-    """Nothing, half a head, half a body: each ends; one that is whole is answered, however long that takes."""
+    """An idle or incomplete request times out and is disconnected. The timeout does not apply to a slow response."""
     monkeypatch.setattr("shop_sm.web.server.REQUEST_WITHIN_S", 0.05)
     config = uvicorn.Config(slow_app, http=LimitedProtocol, lifespan="off", timeout_keep_alive=0, log_level="critical")
 
@@ -56,7 +56,7 @@ def test_who_sends_no_whole_request_keeps_no_connection(
 
 
 def test_who_only_holds_connections_keeps_nobody_out() -> None:
-    """Opened ahead, left after an answer, or half a request: the oldest of them ends where there are too many."""
+    """At the connection limit, the server closes the oldest idle or incomplete connection to admit a new one."""
     config = uvicorn.Config(slow_app, http=LimitedProtocol, lifespan="off", limit_concurrency=10)
 
     async def visit() -> list[bytes]:
@@ -80,7 +80,7 @@ def test_who_only_holds_connections_keeps_nobody_out() -> None:
 
 
 def test_no_answer_waits_for_its_second_half() -> None:
-    """Nagle's algorithm would hold the body back until the browser has acknowledged the head: 40 ms."""
+    """Accepted sockets have ``TCP_NODELAY``. Nagle's algorithm would delay the body by 40 ms, until the head's ACK."""
     kept: list[int] = []
 
     async def visit() -> None:
@@ -102,7 +102,10 @@ def test_no_answer_waits_for_its_second_half() -> None:
 
 
 def test_who_never_reads_its_answer_keeps_no_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    """More than the kernel holds for it: the rest would wait in this process for ever."""
+    """The server disconnects a client that never reads its response.
+
+    Otherwise the part that exceeds the kernel's buffers would stay in the process's memory forever.
+    """
     monkeypatch.setattr("shop_sm.web.server.KEEP_ALIVE_S", 0.05)
 
     async def large_app(scope: Scope, receive: Receive, send: Send) -> None:

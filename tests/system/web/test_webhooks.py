@@ -104,7 +104,7 @@ def test_an_invalid_range_is_refused(text: str) -> None:
 async def test_retry_after_delays_the_next_request(
     town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """It also applies after an event's last attempt."""
+    """``Retry-After`` also delays the next event, after the failing event's last attempt."""
     endpoint = Endpoint(lambda number: Failure("429", 429, 120.0) if number == 1 else None)
     await attrs.evolve(sender_with_events(town, tmp_path, endpoint, 2), tries=2).deliver_some()
     assert endpoint.numbers == [1, 1, 2]
@@ -146,8 +146,11 @@ def test_the_fingerprint_in_an_existing_state_file_stays_valid() -> None:
 async def test_another_shops_events_do_not_follow(
     town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """A shop that was begun anew or restored counts again: fewer events than were delivered, or others, are told before
-    one is sent or left out. A person says where to go on."""
+    """The sender stops with ``ConfigError`` if its saved position does not match the shop's events.
+
+    A recreated or restored shop reuses event numbers, so continuing could skip events or send the wrong ones. The
+    operator must choose where to resume.
+    """
     got: list[str] = []
 
     def receive(url: str, body: bytes, headers: dict[str, str]) -> None:
@@ -171,7 +174,7 @@ async def test_another_shops_events_do_not_follow(
 
 @contextmanager
 def receiver(answer: bytes) -> Iterator[tuple[str, list[str]]]:
-    """A program that answers every request so; its URL, and the methods that came."""
+    """Run a server that answers every request with ``answer``. Yield its URL and the list of methods received."""
     methods: list[str] = []
 
     class Receiver(BaseHTTPRequestHandler):
@@ -199,14 +202,17 @@ def receiver(answer: bytes) -> Iterator[tuple[str, list[str]]]:
     ],
 )
 def test_only_who_takes_an_event_has_got_it(answer: bytes, failure: Failure | None) -> None:
-    """Not who leads on elsewhere, where a GET without the event would arrive, nor who speaks no HTTP."""
+    """A redirect, an error status or a non-HTTP reply is a failed delivery.
+
+    Following the redirect would send a GET without the event.
+    """
     with receiver(answer) as (url, methods):
         assert post(url, b"{}", {}) == failure
         assert methods == ["POST"]
 
 
 def test_a_url_that_is_none_is_a_problem_like_others() -> None:
-    """The events wait in the dead letters, and the command goes on."""
+    """A malformed URL gives a delivery failure rather than an exception, so the sender keeps running."""
     assert post("http://127.0.0.1:port/", b"{}", {})
     assert post("http://[::1/", b"{}", {})
 
@@ -236,7 +242,7 @@ def test_a_secret_file_may_come_from_any_editor(tmp_path: Path, encoding: str) -
 
 
 async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Path) -> None:
-    """Before anything is sent."""
+    """``begin`` rejects an invalid or unusable state file before any event is sent."""
     state = tmp_path / "state"
     state.write_text("yesterday")
     with pytest.raises(ConfigError, match="must hold an event number, not 'yesterday'"):
@@ -250,7 +256,7 @@ async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Pat
 async def test_events_that_were_forgotten_meanwhile_are_told(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The courier was away for longer than the shop remembers."""
+    """If the shop no longer retains some undelivered events, the sender records the gap as a dead letter."""
     for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
     town.log.shop.do(OpenFeed())
@@ -269,7 +275,7 @@ async def test_events_that_were_forgotten_meanwhile_are_told(
 async def test_what_a_courier_missed_before_its_first_delivery_is_told(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new_to_the_shop: bool
 ) -> None:
-    """It had begun with a new shop and was stopped; one that meets the shop only now has missed nothing."""
+    """A sender that already followed the shop reports events lost before its first delivery. A new sender does not."""
     for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
     town.log.shop.do(OpenFeed())
@@ -292,7 +298,7 @@ async def test_what_a_courier_missed_before_its_first_delivery_is_told(
 
 
 def test_a_web_process_says_at_its_start_what_it_lacks(tmp_path: Path) -> None:
-    """A ledger that is a folder, and a host that is empty, as a variable that nobody has set."""
+    """A ledger path that is a directory fails at startup, and so does an empty host, as from an unset variable."""
     with pytest.raises(IsADirectoryError):
         TestProvider(tmp_path)
     with pytest.raises(ConfigError, match="--host is empty"):

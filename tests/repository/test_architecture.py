@@ -130,6 +130,9 @@ def test_commands_load_state_machines_in_one_place() -> None:
 
 
 def test_commands_receive_signals_in_one_place() -> None:
-    """A signal often arrives twice, as from ``timeout``. A receiver of its own lets the second one kill a command."""
+    """A signal often arrives twice, as from ``timeout``.
+
+    With a separate receiver, the second could kill the command.
+    """
     for path in files("replog", "shop_sm"):
         assert "open_signal_receiver" not in path.read_text(), path

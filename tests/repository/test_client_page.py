@@ -27,7 +27,7 @@ from replog.errors import (
 
 
 def test_every_ending_is_on_the_page() -> None:
-    """Each error that a client raises on purpose is in its table, and no other is named."""
+    """The page names exactly the errors that a client raises on purpose, and the client's docstrings name them too."""
     page = (Path(__file__).parents[2] / "docs" / "guide" / "client.md").read_text()
     raised = {
         Unavailable,

@@ -12,7 +12,7 @@ from .imports import ROOT, files
 
 
 def _constants(path: Path) -> dict[str, str]:
-    """The public constants of a module, each with the expression of its value."""
+    """Return the public constants of a module, each with the source text of its value."""
     found: dict[str, str] = {}
     for statement in ast.parse(path.read_text()).body:
         match statement:
@@ -25,7 +25,7 @@ def _constants(path: Path) -> dict[str, str]:
 
 @pytest.mark.parametrize("program", ["replog", "shop_sm", "bench"])
 def test_a_name_has_one_value(program: str) -> None:
-    """Whoever greps for a limit finds the limit, and two ends that speak of one bound can't differ."""
+    """Equally named constants are equal, so grep finds the real limit and two sides of a protocol cannot disagree."""
     values: defaultdict[str, dict[str, str]] = defaultdict(dict)
     for path in files(program):
         for name, value in _constants(path).items():

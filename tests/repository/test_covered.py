@@ -11,7 +11,7 @@ from .imports import ROOT, files
 
 
 def counted(covered: int = 100, branches: int = 100) -> dict[str, int]:
-    """A file of 100 statements and as many branches."""
+    """Return the coverage counts of a file with 100 statements and 100 branches."""
     return {"covered_lines": covered, "num_statements": 100, "covered_branches": branches, "num_branches": 100}
 
 
@@ -24,14 +24,14 @@ def failed(measured: Mapping[str, Mapping[str, int]]) -> list[str]:
 
 
 def test_every_part_is_there() -> None:
-    """A file that was moved or renamed is not measured any more, and would not be missed."""
+    """Every path in ``PARTS`` exists. Otherwise a moved or renamed file would silently drop out of the check."""
     assert all((ROOT / path).exists() for paths in PARTS.values() for path in paths)
     assert failed(good()) == []
 
 
 @pytest.mark.parametrize("low", [counted(covered=PERCENT_MIN - 1), counted(branches=PERCENT_MIN - 1)])
 def test_no_part_hides_behind_another(low: dict[str, int]) -> None:
-    """Neither do branches behind statements: whichever is too low is named, and nothing else."""
+    """A part fails if either its statement or its branch coverage is too low, regardless of the other parts."""
     assert failed({**good(), "replog/node/driver/driver.py": low}) == ["the driver"]
     session = dict.fromkeys(PARTS["the client's session"], low)
     assert failed({**good(), **session}) == ["the client's session"]
@@ -43,6 +43,6 @@ def test_no_part_hides_behind_another(low: dict[str, int]) -> None:
 
 
 def test_what_was_not_measured_is_not_covered() -> None:
-    """An empty report is no success."""
+    """An empty coverage report fails every part."""
     assert failed({}) == list(PARTS)
     assert str(rows({})[0].branches) == "nothing was measured"

@@ -42,7 +42,7 @@ CLIENT = replog.ClientOptions()
 
 
 def limit_of(what: str) -> str:
-    """The second cell of a row."""
+    """Return the second cell of the table row whose first cell is ``what``."""
     (cell,) = re.findall(rf"^\| {re.escape(what)} \| ([^|]*) \|", PAGE, re.MULTILINE)
     return str(cell)
 
@@ -92,12 +92,15 @@ def limit_of(what: str) -> str:
     ],
 )
 def test_the_page_has_the_numbers_of_the_code(what: str, limit: str) -> None:
-    """Whoever changes one changes the other."""
+    """Each limit on the page equals the constant or default in the code."""
     assert limit_of(what) == limit
 
 
 def test_the_times_of_the_page_follow_from_the_defaults() -> None:
-    """All rounds of an election but one for an ``apply``; for a ``query`` what a client waits for."""
+    """The page's time limits follow from the defaults.
+
+    The limit for ``apply`` is the election rounds minus one. The limit for ``query`` is how long a client waits.
+    """
     paxos = PaxosOptions()
     assert paxos.heartbeat_interval_s * (paxos.election_rounds - 1) == pytest.approx(0.2)
     assert f"`election_rounds` = {paxos.election_rounds} heartbeats of {paxos.heartbeat_interval_s} s" in PAGE
@@ -109,7 +112,7 @@ def test_the_times_of_the_page_follow_from_the_defaults() -> None:
 
 
 class Writer(replog.StateMachine):
-    """Does as much as it is told to."""
+    """A state machine that produces a key, value, reply or error of the requested size, to test the limits."""
 
     def apply(self, state: replog.State, command: replog.Command) -> bytes:
         what, _, count = command.payload.decode().partition(" ")
@@ -136,7 +139,7 @@ class Writer(replog.StateMachine):
 
 
 async def test_what_a_command_may_do_ends_where_the_page_says(tmp_path: Path) -> None:
-    """The largest is taken; one more fails the command and nothing else."""
+    """A command at each limit succeeds. A command beyond it fails, and the replica keeps running."""
     (port,) = free_ports(1)
     members = {"n1": f"127.0.0.1:{port}"}
     replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="limits")

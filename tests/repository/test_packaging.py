@@ -16,7 +16,7 @@ from .imports import ROOT
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
-    """Built as for a release."""
+    """Build the wheel in the same way as for a release."""
     folder = tmp_path_factory.mktemp("dist")
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(folder)]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True)
@@ -25,7 +25,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
 
 
 def about(wheel: zipfile.ZipFile, file: str) -> str:
-    """A file of the wheel's own description."""
+    """Return the text of a file in the wheel's ``.dist-info`` directory."""
     (name,) = (name for name in wheel.namelist() if re.fullmatch(rf"replog-[^/]+\.dist-info/{file}", name))
     return wheel.read(name).decode()
 
@@ -36,7 +36,7 @@ def metadata(wheel: zipfile.ZipFile) -> email.message.Message:
 
 
 def test_the_wheel_has_all_of_the_library_and_nothing_of_its_workshop(wheel: zipfile.ZipFile) -> None:
-    """Every module, the marker of types, the data of the demo; no tests, no benchmarks."""
+    """The wheel has every module, ``py.typed`` and the demo data, and no tests or benchmarks."""
     names = set(wheel.namelist())
     modules = {str(path.relative_to(ROOT)) for room in ("replog", "shop_sm") for path in (ROOT / room).rglob("*.py")}
     assert modules | {"replog/py.typed", "shop_sm/data/cdnow_sample.txt"} <= names
@@ -44,20 +44,20 @@ def test_the_wheel_has_all_of_the_library_and_nothing_of_its_workshop(wheel: zip
 
 
 def test_the_wheel_has_its_licence(wheel: zipfile.ZipFile, metadata: email.message.Message) -> None:
-    """As a file, and by its name."""
+    """The wheel includes the licence file, and its metadata names the licence."""
     assert about(wheel, "licenses/LICENSE") == (ROOT / "LICENSE").read_text()
     assert metadata["License-Expression"] == "MIT"
 
 
 def test_an_index_can_sort_it(metadata: email.message.Message) -> None:
-    """What it is for, on what it runs, and that its types can be relied on."""
+    """The metadata has keywords, and classifiers for the operating system, the framework and type annotations."""
     classifiers = set(metadata.get_all("Classifier", []))
     assert {"Operating System :: POSIX :: Linux", "Framework :: Trio", "Typing :: Typed"} <= classifiers
     assert metadata["Keywords"]
 
 
 def test_an_extra_that_is_offered_installs_something_that_runs(metadata: email.message.Message) -> None:
-    """Tracing, fixtures, certificates and the shop's web part. The benchmarks are not in the wheel."""
+    """The extras are tracing, pytest fixtures, TLS and the web shop. The benchmarks are not in the wheel."""
     assert metadata.get_all("Provides-Extra", []) == ["otel", "pytest", "tls", "web"]
 
 
@@ -69,7 +69,7 @@ def test_both_commands_and_the_pytest_plugin_are_installed(wheel: zipfile.ZipFil
 
 
 def test_the_front_page_needs_no_file_beside_it(metadata: email.message.Message) -> None:
-    """No dead picture, no dead link; the words are there."""
+    """The package description keeps the README's text, without pictures or relative links that break on an index."""
     page = str(metadata.get_payload())
     assert "<picture>" not in page
     assert not [target for target in re.findall(r"\]\(([^)]+)\)", page) if "://" not in target]

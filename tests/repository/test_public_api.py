@@ -21,7 +21,7 @@ from .imports import ROOT
 FRONT_PAGE = ROOT / "replog/__init__.py"
 PROGRAM = ROOT / "tests/repository/typing/api.py"
 UNTOLD = {"self", "cls", "task_status"}
-"""Parameters that nobody passes by hand."""
+"""Parameters that callers never pass explicitly, and that need no documentation."""
 
 
 def _public() -> dict[str, Any]:
@@ -30,7 +30,7 @@ def _public() -> dict[str, Any]:
 
 
 def _callables() -> Iterator[tuple[str, Any, str]]:
-    """Every public function and method with its name, and the docstrings that tell its parameters."""
+    """Yield (name, function, docstring of its class) for every public function and method."""
     for name, thing in _public().items():
         if inspect.isclass(thing):
             told = thing.__doc__ or ""
@@ -42,7 +42,7 @@ def _callables() -> Iterator[tuple[str, Any, str]]:
 
 
 def _methods(thing: type) -> Iterator[tuple[str, Any]]:
-    """Its own, and those of what it is built on in this library."""
+    """Yield the attributes that a class defines itself or inherits from other replog classes."""
     for base in thing.__mro__:
         if base.__module__.startswith("replog"):
             yield from vars(base).items()
@@ -53,7 +53,7 @@ CLASSES = {name: thing for name, thing in _public().items() if inspect.isclass(t
 
 
 def _told(name: str) -> str:
-    """The docstring of a callable and its class; ``See X`` stands for the text of X."""
+    """Return the docstrings of a callable and its class, plus that of any callable cited as ``See X``."""
     function, told = CALLABLES[name]
     text = f"{function.__doc__ or ''}\n{told}"
     for other in CALLABLES:
@@ -63,7 +63,7 @@ def _told(name: str) -> str:
 
 
 def test_everything_listed_is_there() -> None:
-    """Each name is imported from where the table says, and ``dir`` shows it before anything is imported."""
+    """Every name in ``__all__`` resolves, and ``dir`` lists it before its module is lazily imported."""
     program = "import replog; print(*dir(replog))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert set(replog.__all__) <= set(done.stdout.split())
@@ -106,7 +106,7 @@ def test_is_transient_reads_and_writes_may_pass() -> None:
 
 
 def test_a_function_is_there_though_its_module_has_the_same_name() -> None:
-    """Importing the module puts it where the function was."""
+    """``replog.local_cluster`` stays callable, although importing the submodule of that name replaces the attribute."""
     names = {
         name for name in replog.__all__ if (ROOT / f"replog/{name}").exists() or (ROOT / f"replog/{name}.py").exists()
     }
@@ -119,7 +119,7 @@ def test_a_function_is_there_though_its_module_has_the_same_name() -> None:
 
 
 def test_type_checkers_are_told_the_same() -> None:
-    """The table that runs and the imports that type checkers read have the same names."""
+    """The ``TYPE_CHECKING`` imports match ``_HOMES``, the table used for lazy imports at run time."""
     (told,) = [
         statement
         for statement in ast.parse(FRONT_PAGE.read_text()).body
@@ -135,7 +135,7 @@ def test_type_checkers_are_told_the_same() -> None:
 
 
 def test_the_typed_program_uses_every_name() -> None:
-    """What mypy checks is the whole front page."""
+    """The program that mypy checks uses every name in ``replog.__all__``."""
     used = {
         node.attr
         for node in ast.walk(ast.parse(PROGRAM.read_text()))
@@ -145,7 +145,7 @@ def test_the_typed_program_uses_every_name() -> None:
 
 
 def test_the_version_is_that_of_what_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A tree that was never installed says so; asking ends nothing."""
+    """``__version__`` is the installed version, or "unknown" if the package is not installed."""
     assert replog.__version__ == importlib.metadata.version("replog")
     monkeypatch.setattr(sys, "path", [])
     assert replog.__version__ == "unknown"
@@ -153,7 +153,7 @@ def test_the_version_is_that_of_what_is_installed(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("name", CALLABLES)
 def test_every_parameter_is_told(name: str) -> None:
-    """Help is complete: each parameter has its sentence, in the callable's docstring or its class's."""
+    """Each parameter is documented in the docstring of the callable or of its class."""
     function, _ = CALLABLES[name]
     untold = [
         parameter
@@ -164,14 +164,14 @@ def test_every_parameter_is_told(name: str) -> None:
 
 
 def _names(text: str, parameter: str) -> bool:
-    """Whether a line tells the parameter, alone or with others: ``payload: ...``, ``log, node: ...``."""
+    """Return whether a line documents the parameter, alone (``payload: ...``) or with others (``log, node: ...``)."""
     heads = [line.partition(":")[0] for line in text.splitlines() if ":" in line]
     return any(parameter in head.replace(",", " ").split() for head in heads)
 
 
 @pytest.mark.parametrize("name", CALLABLES)
 def test_what_is_raised_is_told(name: str) -> None:
-    """A callable that raises says what, and when."""
+    """A callable's documentation has a ``Raises`` section that names each exception it raises directly."""
     function, _ = CALLABLES[name]
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
     raised = {
@@ -189,14 +189,14 @@ def test_what_is_raised_is_told(name: str) -> None:
 
 @pytest.mark.parametrize("name", CLASSES)
 def test_every_field_is_told(name: str) -> None:
-    """A value's fields are told in its docstring, or each in one of its own."""
+    """Each public field is documented in the class docstring or in a docstring of its own."""
     told, own = CLASSES[name].__doc__ or "", _fields_told(CLASSES[name])
     assert told
     assert not [field for field in own if not own[field] and not _names(told, field)]
 
 
 def _fields_told(thing: type) -> dict[str, bool]:
-    """Public fields of a class that is a value, each with whether a docstring stands behind it."""
+    """Map each annotated field of a class to whether a docstring follows it."""
     (definition,) = ast.parse(textwrap.dedent(inspect.getsource(thing))).body
     assert isinstance(definition, ast.ClassDef)
     return {

@@ -1,10 +1,10 @@
 """Load-test the web shop while killing its processes, and check throughput, latency and correctness.
 
-    python -m tests.system.web.shoppers                           200 shoppers for two minutes, a kill each five seconds
-    python -m tests.system.web.shoppers --orders                  POST /orders alone: 64 under way, nobody is killed
-    python -m tests.system.web.shoppers --pages                   the catalogue and a product, 16 under way
+    python -m tests.system.web.shoppers                           200 shoppers for two minutes, one kill every 5 seconds
+    python -m tests.system.web.shoppers --orders                  only POST /orders, 64 concurrent, no kills
+    python -m tests.system.web.shoppers --pages                   catalogue and product pages, 16 concurrent
 
-It ends with 1 if an order is lost, doubled or oversold, or if the replicas disagree.
+It exits with 1 if an order is lost, duplicated or oversold, or if the replicas disagree.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Generate ``old_shop.xz``: a command history and the records that the first storage format produced from it.
 
-It runs with the code that wrote those, commit 189bf62, and not with this one:
+Run it against commit 189bf62, which writes that format, and not against the current code:
 
     PYTHONPATH=<a checkout of it> python tests/unit/shop_sm/old_shop.py tests/unit/shop_sm/old_shop.xz
 """

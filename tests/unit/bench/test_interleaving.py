@@ -36,7 +36,7 @@ for count, line in enumerate(sys.stdin, 1):
          longest_gap_ms=0, longest_gap_from_s=0)
     emit(event="ready", operations=2 * count)
 """
-"""Reports the number of each request as its operations, and fails at the request that its argument names."""
+"""A fake load generator. It reports request N as N operations, and exits at the request given by its argument."""
 
 
 class Fake(System, Cluster):

@@ -65,7 +65,7 @@ MANY = [
     for clients in MANY_CLIENTS
     for connections in ([1, min(16, clients)] if system == "replog" else [0])
 ]
-"""Every system there is, all about equally fast."""
+"""Rows for all known systems, with nearly equal throughput."""
 
 
 def test_no_label_stands_on_another() -> None:
@@ -106,7 +106,7 @@ def labels_apart(rows: list[dict[str, Any]]) -> int:
 
 @pytest.mark.parametrize("rows", [pytest.param(ROWS, marks=pytest.mark.long), MANY], ids=["some", "many"])
 def test_nothing_runs_off_the_page(rows: list[dict[str, Any]]) -> None:
-    """Title, legend and caption end before the page does, and neither reaches into the axes."""
+    """The title, legend and caption stay inside the figure and do not overlap the axes."""
     figure = chart(comparison.charts(result(summaries=rows)), "compare-throughput-latency").draw(LIGHT)
     figure.draw_without_rendering()
     page = figure.bbox
@@ -187,7 +187,7 @@ def test_the_long_run_shows_every_replica_and_its_absence() -> None:
     figure = chart(soak.charts(result(facts=[steady_facts()], settings=settings)), "steady").draw(LIGHT)
     figure.draw_without_rendering()
     memory = figure.axes[2]
-    for axes in figure.axes[2:5]:  # its own memory, resident memory, files
+    for axes in figure.axes[2:5]:  # memory without file-backed pages, resident memory, file sizes
         boxes = [text.get_window_extent() for text in axes.texts]
         assert [text.get_text().split()[0] for text in axes.texts] == ["n1", "n2", "n3"]
         assert not [pair for pair in itertools.combinations(boxes, 2) if pair[0].overlaps(pair[1])]

@@ -20,7 +20,7 @@ TIMEOUT_S = 240
 SHORT = ["--rounds", "1", "--seconds", "0.4", "--warmup", "0.2"]
 
 IS_WHOLE = bool(os.environ.get("BENCH_SMOKE"))
-"""``make bench-smoke``: also what takes most of a minute."""
+"""Whether to include the tests that take most of a minute, as ``make bench-smoke`` does."""
 whole_only = pytest.mark.skipif(not IS_WHOLE, reason="takes most of a minute: make bench-smoke")
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("bench")]
@@ -87,7 +87,7 @@ def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp
     assert lines
     for line in lines:
         assert line["ops_per_s"] > 0
-        # In an open loop a busy machine leaves operations that were due and could not begin.
+        # The latency benchmark is open-loop, so on a busy machine some scheduled operations cannot start.
         assert command == "latency" or line["errors"] == 0
         assert line["p50_ms"] <= line["p99_ms"] <= line["p999_ms"] <= line["max_ms"] * 1.002
         assert line["client_cpu_us_per_op"] >= 0
@@ -184,7 +184,7 @@ def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
 
 @whole_only
 def test_the_cost_of_a_command_is_taken_apart(tmp_path: Path) -> None:
-    """Each load says how many commands shared a slot and a frame, and the last line has the three prices."""
+    """Each workload reports its commands per slot and per frame, and the last line has the three fitted costs."""
     lines, result = measured(tmp_path, "cost", "--rounds", "1", "--seconds", "2", "--warmup", "0.2")
     assert_reproducible(result, "cost")
     *loads, prices = lines
@@ -244,7 +244,7 @@ def test_a_steady_load_is_checked_while_servers_are_killed(tmp_path: Path) -> No
 
 @whole_only
 def test_recovery_times_every_kind_of_return(tmp_path: Path) -> None:
-    """Restart, crash, catching up and state transfer all end, and the transfer did fetch a state."""
+    """Restart, crash recovery, catch-up and state transfer all finish, and the transfer fetches snapshot chunks."""
     lines, result = measured(tmp_path, "recovery", "--sizes", "500", *SHORT)
     assert_reproducible(result, "recovery")
     assert len(lines) == 4
@@ -281,9 +281,9 @@ def test_failover_measures_a_gap_that_ends(fault: Any, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("peer", PEERS if IS_WHOLE else ["etcd"])
 def test_a_peer_is_measured_beside_us(peer: str, tmp_path: Path) -> None:
-    """One line a system with the figures that are promised; for one peer also the gap after its leader was killed.
+    """Each system gets one line with the documented fields. The etcd case also measures the failover gap.
 
-    Each takes up to half a minute, so all of them are asked with ``make bench-smoke`` only.
+    Each peer takes up to half a minute, so only ``make bench-smoke`` runs all of them.
     """
     kills = 1 if peer == "etcd" else 0
     if reason := PEERS[peer]().missing():

@@ -1,4 +1,4 @@
-"""Completion works as the hint installs it, for both commands."""
+"""Shell completion for ``replog`` and ``shop`` works when it is installed as the printed hint says."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ WORDS = {"replog": {"submit", "status", "completion"}, "shop": {"order", "demo",
 
 
 def script(program: str, shell: str) -> tuple[str, str]:
-    """The script, and what is said beside it."""
+    """Return the completion script (stdout) and the installation hint (stderr)."""
     done = subprocess.run(
         [sys.executable, "-m", PROGRAMS[program], "completion", shell], capture_output=True, text=True, check=False
     )
@@ -26,7 +26,7 @@ def script(program: str, shell: str) -> tuple[str, str]:
 
 
 def installed(program: str, shell: str, home: Path) -> Path:
-    """Do what the hint says, in another home; returns the file that came of it."""
+    """Install the script under ``home`` as the hint says, and return its path."""
     text, said = script(program, shell)
     hint = re.search(r"next:  mkdir -p (\S+); (.*) > (\S+)", said)
     assert hint is not None
@@ -39,7 +39,7 @@ def installed(program: str, shell: str, home: Path) -> Path:
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_bash_completes_the_first_word(program: str, tmp_path: Path) -> None:
-    """As bash itself asks: it loads the file by the program's name, and calls what that registers."""
+    """The test does what bash does: it loads the file named after the program and calls the registered function."""
     path = installed(program, "bash", tmp_path)
     assert path.name == program
     function = re.search(rf"^complete .*-F (\w+) .*{program}$", path.read_text(), re.MULTILINE)
@@ -69,5 +69,5 @@ def test_zsh_completes_from_a_folder_of_its_path(program: str, tmp_path: Path) -
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_fish_finds_a_file_of_the_programs_name(program: str, tmp_path: Path) -> None:
-    """Only the place can be checked here."""
+    """The hint installs the script as ``PROGRAM.fish``. The test does not run fish."""
     assert installed(program, "fish", tmp_path).name == f"{program}.fish"

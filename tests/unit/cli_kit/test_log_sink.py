@@ -30,7 +30,7 @@ LINE = "x" * 99 + "\n"
 
 @pytest.fixture
 def pipe() -> Iterator[tuple[int, int]]:
-    """Nobody reads it unless the test does."""
+    """Provide the read and write descriptors of a pipe that has no background reader."""
     reader, writer = os.pipe()
     yield reader, writer
     for descriptor in (reader, writer):
@@ -52,7 +52,7 @@ def read_all(reader: int) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "utf-16"])
 def test_lines_come_in_order_and_whole(pipe: tuple[int, int], encoding: str) -> None:
-    """Also those that were said right before the process ends, and in whatever encoding the stream had."""
+    """Lines written just before exit are flushed, and all lines use the stream's encoding."""
     reader, writer = pipe
     sink = LogSink(writer, encoding=encoding)
     for number in range(200):
@@ -64,7 +64,7 @@ def test_lines_come_in_order_and_whole(pipe: tuple[int, int], encoding: str) -> 
 
 
 def test_who_does_not_read_costs_lines_and_no_time(pipe: tuple[int, int]) -> None:
-    """What is kept is bounded, what is lost is counted, and the end of the process waits for a moment only."""
+    """With a blocked reader, the buffer stays bounded, dropped lines are counted, and the final flush returns."""
     _, writer = pipe
     sink = LogSink(writer, bytes_max=50_000)
     before = losses["log_lines_lost"]
@@ -77,7 +77,7 @@ def test_who_does_not_read_costs_lines_and_no_time(pipe: tuple[int, int]) -> Non
 
 
 def test_what_was_lost_is_told_when_somebody_reads_again(pipe: tuple[int, int]) -> None:
-    """Behind the first line that is written again; in portions, where the pipe took some of it in between."""
+    """Dropped lines are reported once writes succeed again, possibly in several reports that add up to the total."""
     reader, writer = pipe
     sink = LogSink(writer, bytes_max=50_000)
     told: list[int] = []
@@ -100,7 +100,7 @@ def test_what_was_lost_is_told_when_somebody_reads_again(pipe: tuple[int, int]) 
 
 
 def test_a_reader_that_has_gone_is_no_error(pipe: tuple[int, int]) -> None:
-    """The first line finds it out; from then on lines are only counted."""
+    """The first write detects the closed pipe. Later lines are only counted as lost."""
     reader, writer = pipe
     os.close(reader)
     sink = LogSink(writer)
@@ -114,7 +114,7 @@ def test_a_reader_that_has_gone_is_no_error(pipe: tuple[int, int]) -> None:
 
 
 def test_a_full_disk_loses_lines_and_is_tried_again() -> None:
-    """As soon as a line is written the losses are told."""
+    """On a full disk the line is counted as lost, but the sink does not give up on the descriptor."""
     with open("/dev/full", "wb") as full:
         sink = LogSink(full.fileno())
         before = losses["log_lines_lost"]
@@ -125,7 +125,7 @@ def test_a_full_disk_loses_lines_and_is_tried_again() -> None:
 
 
 def test_after_an_error_there_is_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that logs much would spend a processor on a full disk; what comes meanwhile waits."""
+    """After a write error the sink pauses and buffers new lines, so that retries on a full disk do not waste CPU."""
     monkeypatch.setattr(log_sink, "_PAUSE_S", 3600.0)
     with open("/dev/full", "wb") as full:
         sink = LogSink(full.fileno())
@@ -139,7 +139,7 @@ def test_after_an_error_there_is_a_pause(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 class _NoThread:
-    """What a process gets that may have no more of them."""
+    """A replacement for ``threading.Thread`` that fails to start, as in a process at its thread limit."""
 
     def __init__(self, **_named: object) -> None: ...
 
@@ -148,7 +148,7 @@ class _NoThread:
 
 
 def test_without_a_thread_who_speaks_writes(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    """As much as nobody has to wait for; the rest comes, in order, as soon as there is a thread."""
+    """Without a writer thread, the caller writes what fits without blocking. The rest follows later, in order."""
     reader, writer = pipe
     os.set_blocking(reader, False)
     lines = [f"{number} {'x' * 3 * select.PIPE_BUF}\n" for number in range(8)]  # more than a pipe holds
@@ -169,7 +169,7 @@ def test_without_a_thread_who_speaks_writes(pipe: tuple[int, int], monkeypatch: 
 def test_without_a_thread_a_log_that_is_gone_is_no_error(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch, error: str
 ) -> None:
-    """Neither at a line nor at the end."""
+    """Without a writer thread, neither ``write`` nor ``leave`` raises on a closed descriptor or a broken pipe."""
     monkeypatch.setattr(threading, "Thread", _NoThread)
     os.close(pipe[error == "closed"])
     sink = LogSink(pipe[1])
@@ -177,11 +177,11 @@ def test_without_a_thread_a_log_that_is_gone_is_no_error(
     sink.leave()
 
 
-# --- a node ---
+# --- with a real node ---
 
 
 def started(file: Path, stderr: int | None) -> subprocess.Popen[bytes]:
-    """A node whose stderr is this descriptor, or closed."""
+    """Start a node with this descriptor as its stderr. If it is None, close all three standard streams."""
     words = [sys.executable, "-m", "replog", "serve", "--config", str(file), "--log-level", "debug"]
     if stderr is None:
         return subprocess.Popen(["sh", "-c", 'exec "$@" 0<&- 1>&- 2>&-', "sh", *words], env=environment())
@@ -221,7 +221,7 @@ def probe(file: Path, count: int) -> None:
     ],
 )
 def test_a_node_serves_and_stops_whatever_becomes_of_its_log(tmp_path: Path, where: str) -> None:
-    """It starts, answers, stops at a signal with 0, and its data is sound: nothing was printed into a file of its."""
+    """The node starts, responds and exits with 0 on SIGTERM. No log output ends up in its data files."""
     file = tmp_path / "replica.toml"
     (port,) = free_ports(1)
     file.write_text(f'data_dir = "data"\nstate_machine = "shop_sm:Shop"\nmembers = {{n1 = "127.0.0.1:{port}"}}\n')
@@ -231,7 +231,7 @@ def test_a_node_serves_and_stops_whatever_becomes_of_its_log(tmp_path: Path, whe
     if where == "not read":
         os.set_blocking(writer, False)
         try:
-            while os.write(writer, b"." * 4096):  # nobody has read for long when the node starts
+            while os.write(writer, b"." * 4096):  # fill the pipe before the node starts
                 pass
         except BlockingIOError:
             os.set_blocking(writer, True)

@@ -12,7 +12,7 @@ from replog.cli_kit import LogFormat, configure_logging
 
 @pytest.fixture(autouse=True)
 def _configured_again() -> Iterator[None]:
-    """Other tests find logging as they left it."""
+    """Restore the structlog configuration after each test."""
     before = structlog.get_config()
     yield
     structlog.configure(**before)
@@ -20,7 +20,7 @@ def _configured_again() -> Iterator[None]:
 
 @pytest.mark.parametrize("log_format", ["json", "pretty"])
 def test_a_traceback_shows_no_values(capsys: pytest.CaptureFixture[str], log_format: LogFormat) -> None:
-    """Local variables of a replica are commands, and whoever reads a log need not know them."""
+    """Tracebacks omit local variables, which can hold command payloads that readers of the log must not see."""
     configure_logging("info", log_format)
     try:
         command = bytes.fromhex("61206E616D65")

@@ -23,38 +23,38 @@ from tests.repository.imports import files
 
 
 def test_endpoints_are_split_stripped_and_not_repeated() -> None:
-    """A list written by hand, with blanks and a repetition, is read as meant."""
+    """Spaces, duplicates and a trailing comma in an endpoint list are ignored."""
     assert parse_endpoints("a:1, b:2 ,a:1,") == ("a:1", "b:2")
 
 
 def test_a_range_excludes_its_end() -> None:
-    """A:B reads as Python's range does, a single number as itself."""
+    """``A:B`` is half-open like Python's ``range``, and a single number is a range of one."""
     assert parse_range("0:2000") == range(2000)
     assert parse_range("7") == range(7, 8)
 
 
 @pytest.mark.parametrize("text", ["", "a:b", "5:5", "9:3", "-2:4", "1:2:3"])
 def test_what_is_no_range_is_refused(text: str) -> None:
-    """An empty, negative or unreadable range is named, not run as nothing."""
+    """An empty, negative or malformed range raises an error instead of selecting nothing."""
     with pytest.raises(ValueError, match="A:B"):
         parse_range(text)
 
 
 def test_a_cluster_has_the_same_id_by_name_on_every_machine() -> None:
-    """The name's hash, or the id's own digits."""
+    """A cluster id is the hash of the name, unless the name is itself 32 hexadecimal digits."""
     assert cluster_bytes("shop-prod") == cluster_bytes("shop-prod") != cluster_bytes("shop-test")
     assert cluster_bytes("e4" * 16) == bytes.fromhex("e4" * 16)
 
 
 def test_members_come_ascending_however_they_were_written() -> None:
-    """The order on the command line doesn't decide anything."""
+    """Members are sorted by node id, whatever their order on the command line."""
     assert list(parse_members(["n3=c:3", "1=a:1", "n2=b:2"]).items()) == [(1, "a:1"), (2, "b:2"), (3, "c:3")]
     with pytest.raises(ConfigError, match="'n1' is not node=host:port"):
         parse_members(["n1"])
 
 
 def _commands() -> list[Callable[..., object]]:
-    """Every function behind a word of ``replog``, ``shop`` or ``bench``."""
+    """Return the functions that implement the subcommands of ``replog``, ``shop`` and ``bench``."""
     targets = [target for _, _, target, _ in _COMMANDS] + [target for *_, inner in _GROUPS for _, target, _ in inner]
     places = [f"replog.cli.{target}" for target in targets]
     places += [f"shop_sm.cli.{group}:{word}_{group}" for group, (_, words) in SHOP_GROUPS.items() for word in words]
@@ -66,7 +66,7 @@ def _commands() -> list[Callable[..., object]]:
 
 
 def _flat(hint: Any) -> list[Any]:
-    """A hint's types, and what is said of them, however deep."""
+    """Flatten nested ``Annotated`` and union hints into a list of their types and metadata."""
     if get_origin(hint) is Annotated or isinstance(hint, UnionType) or get_origin(hint) is Union:
         return [part for inner in get_args(hint) for part in _flat(inner)]
     return [hint]
@@ -74,7 +74,7 @@ def _flat(hint: Any) -> list[Any]:
 
 @pytest.mark.parametrize("command", _commands(), ids=lambda command: f"{command.__module__}.{command.__name__}")
 def test_every_number_of_a_command_line_is_read_by_a_reader_of_ours(command: Callable[..., object]) -> None:
-    """Left to itself the command line's parser takes nan for a pause, and rounds what is counted."""
+    """Each numeric option needs a converter or validator, because cyclopts accepts nan and rounds fractional counts."""
     hints = get_type_hints(command, include_extras=True, localns={"Path": Path})
     for name, hint in hints.items():
         said = _flat(hint)
@@ -83,6 +83,6 @@ def test_every_number_of_a_command_line_is_read_by_a_reader_of_ours(command: Cal
 
 
 def test_a_name_of_a_cluster_that_is_no_text_is_refused() -> None:
-    """It would have another id wherever it is typed in another encoding."""
+    """A name that is not valid Unicode is refused, because its cluster id would depend on the terminal's encoding."""
     with pytest.raises(ConfigError, match="not valid Unicode"):
         cluster_bytes("a\udcff")

@@ -45,7 +45,7 @@ def as_shown(text: str) -> str:
 
 @pytest.mark.parametrize("text", HOSTILE, ids=ascii)
 def test_whatever_is_printed_is_shown_as_it_is(text: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """In a sentence, a cell, a heading, a title, a remark and an error: each character, none that moves a cursor."""
+    """Text, cells, headings, titles and notes show markup literally and escape control characters."""
     table = new_table("NAME", text, title=text)
     table.add_row(text, "after")
     print_table(table)
@@ -62,7 +62,7 @@ def test_whatever_is_printed_is_shown_as_it_is(text: str, capsys: pytest.Capture
 
 @pytest.mark.parametrize("text", HOSTILE, ids=ascii)
 def test_a_terminal_is_not_controlled_by_a_name(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where rich writes colours of its own, too."""
+    """Control characters in data are escaped on a terminal too, where rich emits its own colour codes."""
     from rich.text import Text
 
     raw = io.BytesIO()
@@ -79,7 +79,7 @@ def test_a_terminal_is_not_controlled_by_a_name(text: str, monkeypatch: pytest.M
 
 
 def test_a_command_to_copy_is_one_line_on_every_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In a sentence, with a style, and among the lines of a picture: a shell takes half a command for a whole one."""
+    """A printed command is never wrapped, because a shell would run the first line of a pasted command by itself."""
     from rich.console import Group
     from rich.text import Text
 
@@ -101,7 +101,7 @@ def test_a_command_to_copy_is_one_line_on_every_terminal(monkeypatch: pytest.Mon
 def test_a_name_to_copy_is_never_folded(
     columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The other columns give way, and nothing of them is lost either."""
+    """Columns marked ``whole`` never wrap. The other columns wrap instead, without losing any text."""
     monkeypatch.setenv("COLUMNS", str(columns))
     table = new_table("SETTING", "VALUE", "FROM", whole=("SETTING", "FROM"))
     value = "0123456789" * 7
@@ -114,7 +114,7 @@ def test_a_name_to_copy_is_never_folded(
 
 
 def test_a_terminal_gets_no_blank_lines_for_the_blanks_that_pad_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where a table runs over the edge a short row does not; its styles stay."""
+    """Trailing padding is removed, so that short rows of an overly wide table do not wrap. Styles are kept."""
     raw = io.BytesIO()
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "80")
@@ -131,7 +131,7 @@ def test_a_terminal_gets_no_blank_lines_for_the_blanks_that_pad_a_table(monkeypa
 
 
 def test_a_cell_is_as_wide_as_what_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    """Columns stay columns beside a name full of control characters."""
+    """Columns stay aligned, because a cell's width is measured after its control characters are escaped."""
     table = new_table("NAME", "PRICE")
     table.add_row("\x1b" * 5, "1")
     table.add_row("tea", "2")
@@ -142,7 +142,7 @@ def test_a_cell_is_as_wide_as_what_is_shown(capsys: pytest.CaptureFixture[str]) 
 
 @pytest.mark.parametrize("columns", ["0", "1", "-5", "9" * 30, "\u00b2", "wide", ""])
 def test_a_width_that_can_not_be_meant_is_not_believed(columns: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """COLUMNS and LINES come from anywhere."""
+    """Invalid or implausible ``COLUMNS`` and ``LINES`` values are ignored."""
     with monkeypatch.context() as patch:  # pytest reads COLUMNS for its report before it tears fixtures down
         patch.setenv("COLUMNS", columns)
         patch.setenv("LINES", columns)
@@ -151,7 +151,7 @@ def test_a_width_that_can_not_be_meant_is_not_believed(columns: str, monkeypatch
 
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252", "utf-8", "utf-16"])
 def test_every_encoding_takes_every_name(encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What an output has no character for is written as its number, in JSON too."""
+    """Characters that the output encoding lacks are escaped, in text and in JSON."""
     raw = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(raw, encoding=encoding, write_through=True))
     name = "Grüner Tee \u8336 \U0001f375 \udcff"
@@ -168,7 +168,10 @@ def test_every_encoding_takes_every_name(encoding: str, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("full", ["/dev/full", "closed"])
 def test_what_was_done_stays_done_where_nothing_can_be_printed(full: str, tmp_path: Path) -> None:
-    """Only what is there to be printed has failed then; the code says so, and there is no traceback."""
+    """An unwritable stdout does not fail a command whose work is done, and never causes a traceback.
+
+    A command whose only job is to print exits with 2 on a full disk.
+    """
     prints = "from replog.cli_kit import *; import sys; sys.exit(run(lambda _: {}, []))"
     told = "exec('with done(): print_text(\"told\")')"
     for program, code in ((prints.format(told), 0), (prints.format("print_text('asked')"), 2)):
@@ -180,7 +183,7 @@ def test_what_was_done_stays_done_where_nothing_can_be_printed(full: str, tmp_pa
 
 
 def test_a_refusal_that_cannot_be_told_was_not_done(tmp_path: Path) -> None:
-    """Whoever reads stderr alone must not take it for a success."""
+    """If a refusal cannot be written to stdout, stderr and the exit code still say that the command was refused."""
     program = (
         "import sys; from shop_sm.cli.output import present; from shop_sm.results import Malformed\n"
         "sys.exit(present(Malformed(), '', is_refused=True, as_json=True))"
@@ -195,7 +198,7 @@ def test_a_refusal_that_cannot_be_told_was_not_done(tmp_path: Path) -> None:
 
 
 def test_a_closed_stream_is_not_the_next_file(tmp_path: Path) -> None:
-    """What is opened first must not become "stdout", or a sentence would be written into it."""
+    """Closed standard descriptors are reserved. Otherwise a data file could become stdout and receive messages."""
     program = (
         "import os, sys; from replog.cli_kit import run\n"
         "run(lambda _: os.write(1, b'spoiled') and os.write(2, b'spoiled') and open('data', 'w').write('good'), [])"
@@ -206,13 +209,13 @@ def test_a_closed_stream_is_not_the_next_file(tmp_path: Path) -> None:
 
 
 def test_only_stdout_is_forgiven() -> None:
-    """A file that can't be written is what the command was about."""
+    """``done()`` suppresses only errors on stdout. An error on another file propagates."""
     with pytest.raises(OSError, match="data"), done():
         raise OSError(28, "No space left on device", "data")
 
 
 def test_no_command_has_markup_or_prints_by_itself() -> None:
-    """Style is said apart from the text, and every line goes through ``cli_kit``, where strings are data."""
+    """Commands print only through ``cli_kit``, which takes styles separately and never parses text as markup."""
     root = Path(__file__).parents[3]
     sources = [
         path
@@ -228,7 +231,7 @@ def test_no_command_has_markup_or_prints_by_itself() -> None:
 
 
 def test_what_turns_a_terminal_around_is_a_number_in_json_too(capsys: pytest.CaptureFixture[str]) -> None:
-    """A reader gets the same text; whoever looks at it is not fooled."""
+    """JSON output escapes bidirectional and control characters. It parses to the same text and is safe to display."""
     name = "\u202egpj.exe \x9b31m \u2066 \ufeff \x7f tea \U0001f375 \u00e9"
     print_json({"name": name})
     told = capsys.readouterr().out
@@ -241,7 +244,7 @@ def test_what_turns_a_terminal_around_is_a_number_in_json_too(capsys: pytest.Cap
 def test_a_note_is_told_plainly_where_rich_can_not_be_loaded(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], lack: Exception
 ) -> None:
-    """A lack of descriptors or memory costs the colours, and never the command."""
+    """If rich cannot be loaded for lack of descriptors or memory, the note is printed without colours."""
 
     def refuse() -> None:
         raise lack
@@ -252,7 +255,10 @@ def test_a_note_is_told_plainly_where_rich_can_not_be_loaded(
 
 
 def test_a_stdout_that_does_not_block_gets_all_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As node.js leaves one to its children: what finds no room waits, where Python would lose it and say nothing."""
+    """Writes to a non-blocking stdout wait for space, where Python would silently drop output.
+
+    Node.js gives its child processes such a stdout.
+    """
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     text = "x" * 500_000

@@ -33,12 +33,12 @@ def error_classes() -> list[type[ReplogError]]:
 
 @pytest.mark.parametrize("kind", error_classes(), ids=lambda kind: kind.__name__)
 def test_every_error_of_the_library_has_a_row_in_the_table(kind: type[ReplogError]) -> None:
-    """No error ends a command with a number that the table of exit codes doesn't know."""
+    """Every error class has an exit code that is a member of ``ExitCode``."""
     assert kind.exit_code in set(ExitCode)
 
 
 def test_an_error_is_a_sentence_and_a_next_step_without_traceback(capsys: pytest.CaptureFixture[str]) -> None:
-    """A person reads what happened and what to do, and a script reads the code."""
+    """An expected error prints a message and a next step on stderr, and sets the exit code."""
     code = run(raising(Unavailable("1 of 3 replicas reachable, 2 needed.")), [])
     output = capsys.readouterr()
     assert code == 3
@@ -50,7 +50,7 @@ def test_an_error_is_a_sentence_and_a_next_step_without_traceback(capsys: pytest
 
 
 def test_a_note_on_an_error_replaces_the_general_next_step(capsys: pytest.CaptureFixture[str]) -> None:
-    """Who raises an error may know better than the table what to do next."""
+    """A note on the exception replaces the default next step for its error class."""
     error = OutcomeUnknown("no reply within 2 s.")
     error.add_note("shop order show o-7 tells whether it was placed.")
     assert run(raising(error), []) == 6
@@ -75,7 +75,7 @@ def test_a_nursery_does_not_hide_what_happened_in_it(capsys: pytest.CaptureFixtu
 
 
 def test_a_defect_beside_an_expected_error_is_not_hidden(capsys: pytest.CaptureFixture[str]) -> None:
-    """A group that holds a defect is a defect, with its traceback."""
+    """An exception group that contains an unexpected error is reported as a bug, with a traceback."""
     group = ExceptionGroup("both", [Unavailable("nobody answered."), KeyError("slot")])
     assert run(raising(group), []) == 1
     assert "Traceback" in capsys.readouterr().err
@@ -89,13 +89,13 @@ def test_interrupting_is_no_defect(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_bug_shows_its_traceback(capsys: pytest.CaptureFixture[str]) -> None:
-    """What nobody foresaw ends with 1 and everything needed to find it."""
+    """An unexpected exception exits with 1 and prints its traceback."""
     assert run(raising(ZeroDivisionError("division")), []) == 1
     assert "ZeroDivisionError" in capsys.readouterr().err
 
 
 def test_a_file_that_is_not_there_needs_no_traceback(capsys: pytest.CaptureFixture[str]) -> None:
-    """A wrong path is the person's to mend: code 2 and the path."""
+    """A missing file is a usage error: the command prints the path and exits with 2."""
     assert run(raising(FileNotFoundError(2, "No such file or directory", "replica.toml")), []) == 2
     assert "error: replica.toml: No such file or directory" in capsys.readouterr().err
 
@@ -111,7 +111,7 @@ def test_a_file_that_is_not_there_needs_no_traceback(capsys: pytest.CaptureFixtu
     ],
 )
 def test_what_the_system_refuses_has_a_next_step(capsys: pytest.CaptureFixture[str], number: int, step: str) -> None:
-    """It says no in three words, at night."""
+    """The operating system's error messages are terse, so the command adds advice for each errno."""
     assert run(raising(OSError(number, os.strerror(number), "place")), []) == 2
     assert f"error: place: {os.strerror(number)}\nnext:  {step}" in capsys.readouterr().err
 
@@ -126,7 +126,10 @@ def test_what_the_system_refuses_has_a_next_step(capsys: pytest.CaptureFixture[s
     ids=repr,
 )
 def test_what_is_used_up_for_now_is_worth_another_try(capsys: pytest.CaptureFixture[str], lack: Exception) -> None:
-    """A supervisor starts a node again that ran out of memory, and never one whose settings are wrong."""
+    """Resource exhaustion exits with the retryable code, so that a supervisor restarts the node.
+
+    A supervisor does not restart a node that exits with a usage error.
+    """
     assert run(raising(ExceptionGroup("tasks", [lack])), []) == ExitCode.UNREACHABLE
     error, step = capsys.readouterr().err.splitlines()
     assert (error.startswith("error: "), step.startswith("next:  ")) == (True, True)
@@ -136,27 +139,27 @@ def test_what_is_used_up_for_now_is_worth_another_try(capsys: pytest.CaptureFixt
     ("lack", "is_of_threads"),
     [
         (RuntimeError("can't start new thread"), True),
-        (OSError(errno.EAGAIN, "Resource temporarily unavailable"), True),  # so a fork says it
+        (OSError(errno.EAGAIN, "Resource temporarily unavailable"), True),  # fork() fails this way
         (OSError(errno.EAGAIN, "Resource temporarily unavailable", "file"), False),
     ],
 )
 def test_no_room_for_a_thread_is_told_from_other_lacks(
     capsys: pytest.CaptureFixture[str], lack: Exception, is_of_threads: bool
 ) -> None:
-    """More memory would not help, and more threads no file that is busy."""
+    """Only a failure to start a thread or process advises raising the task limit. No case advises more memory."""
     run(raising(lack), [])
     _, step = capsys.readouterr().err.splitlines()
     assert ("TasksMax, pids.max, ulimit -u" in step, "memory" in step) == (is_of_threads, False)
 
 
 def test_markup_in_an_error_is_printed_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
-    """A key in brackets is not taken for a colour."""
+    """A word in square brackets is not parsed as rich markup."""
     run(raising(Unavailable("unknown key [options]")), [])
     assert "unknown key [options]" in capsys.readouterr().err
 
 
 def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
-    """What a command returns is what the process ends with; nothing means success."""
+    """A command's return value is the exit code, and None means 0."""
     app = new_app("words", "For this test.")
     app.command(lambda: 3, name="three")
     app.command(lambda: None, name="nothing")
@@ -184,7 +187,7 @@ def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
     ],
 )
 def test_a_wrong_command_line_names_the_word_and_ends_with_two(replog: Replog, words: list[str], mentions: str) -> None:
-    """Usage errors name what is wrong in the person's own words."""
+    """A usage error quotes the offending argument and prints no traceback."""
     done = replog(*words)
     assert done.code == 2, done
     assert mentions in done.err
@@ -192,19 +195,19 @@ def test_a_wrong_command_line_names_the_word_and_ends_with_two(replog: Replog, w
 
 
 def test_a_usage_error_points_to_the_help_of_its_command(replog: Replog) -> None:
-    """The next step is the page that explains this command, not the first page."""
+    """The next step is the ``--help`` of the subcommand, not of the whole program."""
     assert "next:  replog leader --help" in replog("leader", "tranfer").err
     assert "next:  replog init --help" in replog("init", "somewhere", "--node", "n1").err
 
 
 def test_the_help_is_that_of_the_program_that_was_started(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`python -m shop_sm` is not `replog`."""
+    """The help hint names the program as it was started, such as ``python -m shop_sm``."""
     monkeypatch.setattr("sys.argv", ["/lib/shop_sm/__main__.py"])
     assert "next:  python -m shop_sm leader --help" in replog("leader", "tranfer").err
 
 
 def test_help_lists_every_command_without_importing_it() -> None:
-    """``replog --help`` loads neither the event loop nor the store: it answers at once."""
+    """``replog --help`` stays fast, because it imports neither the event loop nor the storage libraries."""
     heavy = "{'trio', 'lmdb', 'msgspec', 'cattrs', 'structlog'}"
     script = (
         "import sys; from replog.cli.app import build_app; from replog.cli_kit import run;"
@@ -227,13 +230,13 @@ def test_help_lists_every_command_without_importing_it() -> None:
     ],
 )
 def test_a_command_explains_itself_in_full(replog: Replog, words: list[str], sentence: str) -> None:
-    """The summary of the first page does not replace the page of the command."""
+    """A subcommand's ``--help`` shows its full description, not just the summary from the command list."""
     done = replog(*words)
     assert (done.code, sentence in " ".join(done.out.split())) == (0, True), done.out
 
 
 def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:
-    """``replog log tail | head`` leaves no complaint behind."""
+    """A closed pipe, as in ``replog log tail | head``, exits with 141 and prints nothing on stderr."""
     script = (
         "import sys; from replog.cli_kit import new_app, run\n"
         "app = new_app('flood', 'Prints a lot.')\n"
@@ -257,7 +260,7 @@ def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:
 def test_bytes_that_are_no_text_are_a_mistake_of_the_caller(
     capsys: pytest.CaptureFixture[str], is_grouped: bool
 ) -> None:
-    """Wherever they are found out: the command says which, and is no defect."""
+    """An argument that is not valid UTF-8 is a usage error that quotes it, even from inside an exception group."""
     with pytest.raises(UnicodeEncodeError) as caught:
         "a\udcff".encode()
     raised = ExceptionGroup("tasks", [caught.value]) if is_grouped else caught.value
@@ -266,7 +269,7 @@ def test_bytes_that_are_no_text_are_a_mistake_of_the_caller(
 
 
 def test_text_that_an_encoding_lacks_is_a_defect(capsys: pytest.CaptureFixture[str]) -> None:
-    """That is not what was typed."""
+    """Failing to encode valid Unicode text is a bug in the program, not a mistake in the arguments."""
     with pytest.raises(UnicodeEncodeError) as caught:
         "\u20ac".encode("ascii")
     assert run(raising(caught.value), []) == ExitCode.BUG
@@ -282,7 +285,7 @@ def test_text_that_an_encoding_lacks_is_a_defect(capsys: pytest.CaptureFixture[s
     ],
 )
 def test_a_file_in_the_working_directory_takes_no_modules_place(program: str, module: str, tmp_path: Path) -> None:
-    """``python -m`` looks there first; the command looks there last, as the installed one does."""
+    """``python -m`` puts the working directory first on ``sys.path``. The command moves it to the end."""
     (tmp_path / f"{module}.py").write_text("raise SystemExit(99)")
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     done = subprocess.run(
@@ -292,7 +295,7 @@ def test_a_file_in_the_working_directory_takes_no_modules_place(program: str, mo
 
 
 def test_what_is_only_in_the_working_directory_is_found(tmp_path: Path) -> None:
-    """Last of all."""
+    """The working directory is still searched for a module that exists nowhere else."""
     (tmp_path / "counter.py").write_text("raise SystemExit(99)")
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     words = ("sim", "--seeds", "0:1", "--state-machine", "counter:Counter")
@@ -309,7 +312,7 @@ INTERRUPTED = {
 
 @pytest.mark.parametrize("when", INTERRUPTED)
 def test_ctrl_c_before_and_after_a_command_ends_it_without_a_word(tmp_path: Path, when: str) -> None:
-    """Nothing was begun, or all is done: a traceback would only frighten."""
+    """Ctrl-C during import or at exit prints no traceback, because no work is in progress."""
     text = INTERRUPTED[when].format(ctrl_c="__import__('os').kill(__import__('os').getpid(), 2)")
     ended = _run_probe(tmp_path, text)
     assert (ended.returncode, ended.stderr) == (-signal.SIGINT, "")
@@ -320,20 +323,20 @@ APART = ["unshare", "--user", "--map-root-user", "--pid", "--fork"]
 
 @pytest.mark.skipif(subprocess.run([*APART, "true"], capture_output=True).returncode != 0, reason="needs unshare")
 def test_the_first_process_of_a_container_ends_by_a_signal_while_it_is_loaded(tmp_path: Path) -> None:
-    """Whoever stops a container says so once, and kills it ten seconds later."""
+    """PID 1 exits on SIGTERM during import. A container runtime sends it once, then SIGKILL after ten seconds."""
     text = "import os\nassert os.getpid() == 1\nos.kill(1, 15)\ndef command(tokens): return 0"
     ended = _run_probe(tmp_path, text, before=APART)
     assert (ended.returncode, ended.stderr) == (128 + signal.SIGTERM, "")
 
 
 def test_a_hangup_without_a_terminal_ends_no_command_that_is_loaded(tmp_path: Path) -> None:
-    """There it means "read your files again", and a node that begins reads them anyway."""
+    """Without a terminal, SIGHUP means "reload". A starting command ignores it, since it reads its files anyway."""
     text = "import os\nos.kill(os.getpid(), 1)\ndef command(tokens): return 7"
     assert _run_probe(tmp_path, text, before=["setsid"]).returncode == 7
 
 
 def test_ctrl_c_within_a_command_is_an_exception(tmp_path: Path) -> None:
-    """The command decides what it means."""
+    """While a command runs, Ctrl-C raises ``KeyboardInterrupt``, which the command may handle."""
     text = """
 import os
 from replog.cli_kit.runner import run
@@ -346,7 +349,7 @@ def command(tokens): return run(app, tokens)
 
 
 def test_ctrl_c_struck_twice_is_told_once(tmp_path: Path) -> None:
-    """The second one comes while the first is told."""
+    """A second Ctrl-C while the first is being reported does not change the message or the exit code."""
     text = """
 import os
 from replog.cli_kit import runner

@@ -18,14 +18,14 @@ from replog.command_start import pass_over
 
 @pytest.fixture(autouse=True)
 def hangups() -> Iterator[None]:
-    """They stay ignored once a command is ending, and whatever is started later would ignore them, too."""
+    """Restore the SIGHUP handler. A stopping command leaves it ignored, which later subprocesses would inherit."""
     before = signal.getsignal(signal.SIGHUP)
     yield
     signal.signal(signal.SIGHUP, before)
 
 
 async def test_a_child_that_is_forked_off_ends_by_a_signal() -> None:
-    """As soon as it is there: a state machine may start a process and terminate it, and waits until it has ended."""
+    """SIGTERM kills a child immediately after the fork. A state machine may terminate a child and wait for it."""
     with stopped_by_signals():
         for _ in range(20):
             child = os.fork()
@@ -37,7 +37,7 @@ async def test_a_child_that_is_forked_off_ends_by_a_signal() -> None:
 
 
 async def test_the_first_signal_cancels_and_all_is_as_it_was() -> None:
-    """But for hangups, of which a closed terminal sends more than one."""
+    """The SIGINT and SIGTERM handlers are restored. SIGHUP stays ignored, as a closing terminal may send several."""
     before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
     with trio.fail_after(20.0), stopped_by_signals():
         signal.raise_signal(signal.SIGTERM)
@@ -48,7 +48,7 @@ async def test_the_first_signal_cancels_and_all_is_as_it_was() -> None:
 
 @pytest.mark.parametrize(("is_there", "first"), [(True, "SIGHUP"), (False, "SIGTERM")])
 async def test_a_hangup_ends_only_what_has_a_terminal(is_there: bool, first: str) -> None:
-    """Elsewhere it is no wish to stop: an archive that ends with 0 would not be started again."""
+    """Without a terminal, SIGHUP is not a stop request. An archiver that exited with 0 would not be restarted."""
     signal.signal(signal.SIGHUP, signal.SIG_DFL if is_there else pass_over)
     told: list[str] = []
     with trio.fail_after(20.0), stopped_by_signals(on_stop=told.append):
@@ -60,7 +60,7 @@ async def test_a_hangup_ends_only_what_has_a_terminal(is_there: bool, first: str
 
 @pytest.mark.parametrize("hang", ["while True: pass", "time.sleep(60.0)"])
 def test_the_second_signal_ends_what_hangs(hang: str) -> None:
-    """A command that never ends keeps the event loop from hearing the first."""
+    """A blocked event loop cannot act on the first signal, so the second signal ends the process."""
     program = f"""
 import time, trio
 from replog.cli_kit import signals
@@ -85,7 +85,7 @@ trio.run(main)
 
 
 async def test_a_signal_that_comes_twice_at_once_hurries_nobody() -> None:
-    """`timeout` tells the process, and then its group: what has to be closed is closed all the same."""
+    """Signals right after the first do not interrupt cleanup. ``timeout`` signals the process, then its group."""
     is_closed = False
     with trio.fail_after(20.0), stopped_by_signals():
         try:

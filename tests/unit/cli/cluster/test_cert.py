@@ -16,7 +16,7 @@ from tests.unit.cli.conftest import Replog
 
 @pytest.fixture
 def certs(tmp_path: Path, replog: Replog) -> Path:
-    """An authority with two nodes and a client."""
+    """Create a CA with certificates for two nodes and a client."""
     folder = tmp_path / "certs"
     assert replog("cert", "ca", folder, "--cluster", "shop prod").code == 0
     assert replog("cert", "node", folder, "n1", "n2").code == 0
@@ -25,7 +25,7 @@ def certs(tmp_path: Path, replog: Replog) -> Path:
 
 
 def test_three_commands_are_enough(certs: Path, replog: Replog) -> None:
-    """What they make is sound, named, and readable by its owner alone."""
+    """``cert ca``, ``node`` and ``client`` create valid, correctly named certificates that only the owner can read."""
     done = replog("cert", "check", certs, "--json")
     assert done.code == 0
     rows = done.fields["certificates"]
@@ -37,7 +37,7 @@ def test_three_commands_are_enough(certs: Path, replog: Replog) -> None:
 
 
 def test_a_new_authority_takes_the_place_of_an_old_one(certs: Path, replog: Replog) -> None:
-    """In steps none of which locks anybody out, whatever is forgotten."""
+    """CA rotation refuses any step that would lock out a certificate holder, such as retiring the old CA too early."""
     before = (certs / "n1/ca.crt").read_bytes()
     assert replog("cert", "ca", certs, "--replace").code == 0
     assert (certs / "n1/ca.crt").read_bytes().endswith(before)
@@ -54,7 +54,7 @@ def test_a_new_authority_takes_the_place_of_an_old_one(certs: Path, replog: Repl
 
 
 def test_an_authority_that_ends_is_told(tmp_path: Path, replog: Replog) -> None:
-    """By whoever signs with it, and by whoever shows what it has signed: the earlier end counts."""
+    """Signing warns when the CA expires soon. A certificate's effective expiry is no later than its CA's."""
     certs = tmp_path / "certs"
     assert replog("cert", "ca", certs, "--cluster", "shop", "--days", "5").code == 0
     done = replog("cert", "node", certs, "n1")
@@ -68,7 +68,7 @@ def test_an_authority_that_ends_is_told(tmp_path: Path, replog: Replog) -> None:
 
 
 def test_what_is_wrong_is_found(certs: Path, replog: Replog) -> None:
-    """A key for everybody, an authority that is not believed, an end that is near."""
+    """``cert check`` reports a world-readable key, an untrusted CA and a certificate that expires soon."""
     (certs / "n1/tls.key").chmod(0o644)
     other = certs.parent / "other"
     replog("cert", "ca", other, "--cluster", "shop prod")
@@ -83,7 +83,7 @@ def test_what_is_wrong_is_found(certs: Path, replog: Replog) -> None:
 
 
 def test_an_authority_whose_key_others_may_read_signs_nothing(certs: Path, replog: Replog) -> None:
-    """Whoever has it is everybody: it is told like any other key."""
+    """Anyone with the CA key can impersonate any node, so a key that others can read is refused and reported."""
     (certs / "ca.key").chmod(0o640)
     for words in (("node", certs, "n3"), ("renew", certs), ("ca", certs, "--replace")):
         done = replog("cert", *words)
@@ -94,7 +94,7 @@ def test_an_authority_whose_key_others_may_read_signs_nothing(certs: Path, replo
 
 
 def test_a_lost_key_is_no_reason_to_begin_anew(certs: Path, replog: Replog) -> None:
-    """The certificates that there are would be worth nothing: it has to come back from a copy."""
+    """A missing CA key must be restored from a backup, because a new CA would invalidate all certificates."""
     kept = (certs / "ca.crt").read_bytes()
     (certs / "ca.key").unlink()
     done = replog("cert", "node", certs, "n3")
@@ -104,7 +104,10 @@ def test_a_lost_key_is_no_reason_to_begin_anew(certs: Path, replog: Replog) -> N
 
 
 def test_an_authority_takes_no_folder_of_others(replog: Replog, tmp_path: Path) -> None:
-    """It is closed to everybody but its owner: `/` or `/tmp` would be, too. One that was interrupted goes on."""
+    """``cert ca`` refuses a directory with unrelated files, but accepts one left by an interrupted run.
+
+    The command restricts the directory to its owner, which would be harmful for ``/`` or ``/tmp``.
+    """
     tmp_path.chmod(0o755)
     (tmp_path / "photos").mkdir()
     done = replog("cert", "ca", tmp_path, "--cluster", "shop")
@@ -115,7 +118,7 @@ def test_an_authority_takes_no_folder_of_others(replog: Replog, tmp_path: Path) 
 
 
 def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> None:
-    """Whoever looks at all of them is told so."""
+    """``cert check`` names the corrupt certificate and advises reissuing it, which fixes the problem."""
     (certs / "ops/tls.crt").write_text("junk")
     done = replog("cert", "check", certs)
     assert (done.code, "ops/tls.crt" in done.err, "next:  reissue the certificate" in done.err) == (2, True, True)
@@ -143,7 +146,7 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
     ],
 )
 def test_what_cannot_be_meant_is_said(certs: Path, replog: Replog, words: tuple[str, ...], sentence: str) -> None:
-    """Before anything is written."""
+    """Invalid arguments exit with 2 and a message that names the problem."""
     command, folder, *names = words
     done = replog("cert", command, certs.parent / folder, *names)
     assert done.code == 2
@@ -153,7 +156,7 @@ def test_what_cannot_be_meant_is_said(certs: Path, replog: Replog, words: tuple[
 def test_without_the_library_it_says_how_to_install_it(
     certs: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nodes run without it, and what there is can be checked."""
+    """Issuing certificates needs the ``cryptography`` package, but checking them does not."""
     monkeypatch.delitem(sys.modules, "replog.pki.ca")
     monkeypatch.setitem(sys.modules, "cryptography", None)
     done = replog("cert", "node", certs, "n3")
@@ -162,7 +165,7 @@ def test_without_the_library_it_says_how_to_install_it(
 
 
 def test_what_is_to_be_copied_works_where_a_folder_has_a_space(replog: Replog, tmp_path: Path) -> None:
-    """Each command names the next, and the last one what to export."""
+    """The suggested next command and the ``export`` line quote a path that contains a space."""
     done = replog("cert", "ca", tmp_path / "my certs", "--cluster", "shop")
     words = shlex.split(done.err.partition("next:")[2])
     assert (words[:3], words[4:]) == (["replog", "cert", "node"], ["n1", "n2", "n3"])
@@ -174,7 +177,7 @@ def test_what_is_to_be_copied_works_where_a_folder_has_a_space(replog: Replog, t
 def test_a_check_of_certificates_asks_no_cluster_by_itself(
     replog: Replog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who has a cluster in his environment, which may be down, checks his files all the same."""
+    """``cert check`` ignores ``REPLOG_ENDPOINTS``, so it can check local files while the cluster is down."""
     assert replog("cert", "ca", tmp_path, "--cluster", "shop").code == replog("cert", "node", tmp_path, "n1").code == 0
     monkeypatch.setenv("REPLOG_ENDPOINTS", "127.0.0.1:9")
     assert replog("cert", "check", tmp_path).code == 0

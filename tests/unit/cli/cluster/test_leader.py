@@ -11,7 +11,7 @@ from tests.unit.cli.fake_nodes import FakeNode, fake_cluster
 
 
 def hand_over_to(nodes: Sequence[FakeNode], new: int) -> None:
-    """Node 1 obeys."""
+    """Make node 1 accept a transfer request and hand leadership to node ``new``."""
 
     def on_transfer(request: TransferRequest) -> TransferAnswer:
         nodes[0].status = {"role": "follower", "ballot": f"18.n{new}"}
@@ -22,7 +22,7 @@ def hand_over_to(nodes: Sequence[FakeNode], new: int) -> None:
 
 
 def refuse(nodes: Sequence[FakeNode], reason: str, *, may_pass: bool = False) -> None:
-    """Node 1 says no."""
+    """Make node 1 refuse transfer requests. ``may_pass`` marks the refusal as temporary."""
     nodes[0].on_transfer = lambda request: TransferAnswer(request.request, False, reason, may_pass)
 
 
@@ -31,7 +31,7 @@ def asked(node: FakeNode) -> list[TransferRequest]:
 
 
 def test_leadership_arrives_at_the_node_meant(replog: Replog) -> None:
-    """Any endpoint will do; the leader is asked, and the new one's ballot is shown."""
+    """Given a follower's endpoint, the command sends the request to the leader and prints the new leader's ballot."""
     with fake_cluster(3) as nodes:
         hand_over_to(nodes, 3)
         done = replog("leader", "transfer", "n3", "--endpoints", nodes[1].address)
@@ -40,7 +40,7 @@ def test_leadership_arrives_at_the_node_meant(replog: Replog) -> None:
 
 
 def test_without_a_name_anybody_else_will_do(replog: Replog) -> None:
-    """The leader chooses; a script is told who it is."""
+    """Without a target, the leader picks its successor, and the JSON output names it."""
     with fake_cluster(3) as nodes:
         hand_over_to(nodes, 2)
         done = replog("leader", "transfer", "--endpoints", nodes[0].address, "--json")
@@ -49,7 +49,7 @@ def test_without_a_name_anybody_else_will_do(replog: Replog) -> None:
 
 
 def test_who_leads_already_is_not_asked(replog: Replog) -> None:
-    """What was wanted holds: nothing is done, and it is a success."""
+    """A transfer to the current leader succeeds without sending a request."""
     with fake_cluster(3) as nodes:
         done = replog("leader", "transfer", "n1", "--endpoints", nodes[0].address)
         assert asked(nodes[0]) == []
@@ -58,7 +58,7 @@ def test_who_leads_already_is_not_asked(replog: Replog) -> None:
 
 
 def test_a_refusal_comes_with_its_reason(replog: Replog) -> None:
-    """Definitely not done: code 4."""
+    """A permanent refusal is not retried. The command prints the reason and exits with 4."""
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 is not a voter of this cluster")
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address)
@@ -68,7 +68,7 @@ def test_a_refusal_comes_with_its_reason(replog: Replog) -> None:
 
 
 def test_what_may_pass_is_waited_for(replog: Replog) -> None:
-    """A target that answered no heartbeat lately may do so in a moment."""
+    """The command retries a temporary refusal, such as for a target that has missed recent heartbeats."""
     with fake_cluster(3) as nodes:
 
         def on_transfer(request: TransferRequest) -> TransferAnswer:
@@ -82,7 +82,7 @@ def test_what_may_pass_is_waited_for(replog: Replog) -> None:
 
 
 def test_what_does_not_pass_in_time_is_a_refusal(replog: Replog) -> None:
-    """With the last reason there was."""
+    """A temporary refusal that lasts until the timeout exits with 4 and prints the last reason."""
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 has not answered lately", may_pass=True)
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")
@@ -92,7 +92,7 @@ def test_what_does_not_pass_in_time_is_a_refusal(replog: Replog) -> None:
 
 
 def test_who_leads_no_more_names_the_one_to_ask(replog: Replog) -> None:
-    """Leadership may move between looking and asking; the one asked may not know at once who leads."""
+    """The command follows a redirect, and retries while the former leader does not know the new one."""
     with fake_cluster(3) as nodes:
 
         def send_away(_request: TransferRequest) -> NotLeader:
@@ -111,7 +111,10 @@ def test_who_leads_no_more_names_the_one_to_ask(replog: Replog) -> None:
 
 
 def test_leadership_that_has_moved_by_itself_is_left_there(replog: Replog) -> None:
-    """Between looking and asking: whoever leads by then is who was wanted, and would only hand it back."""
+    """If leadership moves before the request arrives, the command succeeds without asking the new leader.
+
+    No target was given, so a second transfer could return leadership to the original node.
+    """
     with fake_cluster(3) as nodes:
 
         def has_moved(_request: TransferRequest) -> NotLeader:
@@ -126,7 +129,7 @@ def test_leadership_that_has_moved_by_itself_is_left_there(replog: Replog) -> No
 
 
 def test_when_nobody_comes_to_lead_nothing_was_done(replog: Replog) -> None:
-    """The time is over before anybody took the request: code 3, try again."""
+    """If no leader accepts the request before the timeout, the command exits with 3 and advises a retry."""
     with fake_cluster(3) as nodes:
         nodes[0].on_transfer = lambda _request: NotLeader(NodeId(0), "")
         done = replog("leader", "transfer", "n3", "--endpoints", nodes[0].address, "--timeout", "0.3")
@@ -135,7 +138,7 @@ def test_when_nobody_comes_to_lead_nothing_was_done(replog: Replog) -> None:
 
 
 def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:
-    """Nothing is asked of anybody; the voters are named."""
+    """A target that is not a voter is a usage error, and the message lists the voters."""
     with fake_cluster(3) as nodes:
         done = replog("leader", "transfer", "n7", "--endpoints", nodes[0].address)
     assert done.code == 2
@@ -143,7 +146,7 @@ def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:
 
 
 def test_without_a_leader_nobody_can_hand_over(replog: Replog) -> None:
-    """The message says what the cluster lacks."""
+    """Without a leader, the command exits with 3 and says how many voters are up and how many are needed."""
     with fake_cluster(3) as nodes:
         nodes[1].mood = nodes[2].mood = "hangs_up"
         done = replog("leader", "transfer", "--endpoints", nodes[0].address)
@@ -152,7 +155,7 @@ def test_without_a_leader_nobody_can_hand_over(replog: Replog) -> None:
 
 
 def test_a_hand_over_that_is_not_seen_to_end_is_no_success(replog: Replog) -> None:
-    """The leader agreed and still leads when the time is over: nobody knows yet."""
+    """If the leader agrees but still leads at the timeout, the outcome is unknown and the exit code is 6."""
     with fake_cluster(3) as nodes:
         nodes[0].on_transfer = lambda request: TransferAnswer(request.request, True, "")
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")

@@ -22,7 +22,7 @@ MEMBERS = Members(version=3, voters=("n1",), learners=("n2",), addresses={"n1": 
 
 
 class Leaderless:
-    """A cluster without a quorum, until it has one."""
+    """A fake client whose cluster has no leader until the time ``until_s``."""
 
     def __init__(self, until_s: float) -> None:
         self.until_s = until_s
@@ -37,7 +37,7 @@ class Leaderless:
 async def test_a_command_waits_for_a_leader_until_its_deadline(
     autojump_clock: trio.abc.Clock, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As long as its --timeout says, however long one question may take; it says what it waits for."""
+    """The command waits for a leader until its overall deadline, and says on stderr what it is waiting for."""
     began_s = trio.current_time()
     client = cast(Client, Leaderless(until_s=began_s + 40.0))
     with pytest.raises(Unavailable):
@@ -48,7 +48,10 @@ async def test_a_command_waits_for_a_leader_until_its_deadline(
 
 
 def test_a_member_is_not_moved_by_adding_it() -> None:
-    """Who mistypes a name would take the way to a voter from all others; given again as it was, it is done already."""
+    """Adding an existing member at another address is refused, while repeating the same addition is a no-op.
+
+    Otherwise a mistyped node id would change a voter's address and make it unreachable.
+    """
     for node in ("n1", "n2"):
         with pytest.raises(ConfigError, match=f"set-address {node}=c:1"):
             adding(node, "c:1")(MEMBERS)
@@ -61,7 +64,10 @@ def test_a_member_is_not_moved_by_adding_it() -> None:
 def test_nobody_wipes_what_another_member_has(
     address: str, is_wipeable: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """By `replog rejoin` n3 has the directory of n2, which leaves when n3 votes."""
+    """A replaced node is not reported as safe to wipe if its successor has the same address.
+
+    After ``replog rejoin``, n3 uses the data directory of n2.
+    """
     before = attrs.evolve(
         MEMBERS, voters=("n1", "n2"), learners=("n3",), addresses={**MEMBERS.addresses, "n3": address}
     )
@@ -71,7 +77,10 @@ def test_nobody_wipes_what_another_member_has(
 
 
 def test_nobody_takes_the_place_of_one_that_is_gone() -> None:
-    """It would be one voter more, and a larger quorum; who has taken it already is given the same answer again."""
+    """Replacing a removed node is refused, because it would add a voter and enlarge the quorum.
+
+    Repeating a replacement that has already completed succeeds.
+    """
     members = attrs.evolve(MEMBERS, next_node="n4")
     with pytest.raises(ConfigError, match="n2 cannot replace n3, which was already removed"):
         replacing("n3", "n2")(members)
@@ -80,18 +89,21 @@ def test_nobody_takes_the_place_of_one_that_is_gone() -> None:
 
 
 async def test_nobody_is_put_where_another_member_answers() -> None:
-    """By whatever name of its host: those who dial the newcomer would find the other one."""
+    """An address at which another member responds is refused, even under a different host name."""
     with fake_cluster(3) as nodes:
         n2, n3 = (node.address.replace("127.0.0.1", "localhost") for node in nodes[1:])
         with pytest.raises(Refused, match=f"n2 already answers at {n2}; give n4 an address"):
             await check_vacant("n4", n2, MEMBERS)
         await check_vacant("n2", n2, MEMBERS)
-        await check_vacant("n4", n3, MEMBERS)  # it was removed, and is about to end
+        await check_vacant("n4", n3, MEMBERS)  # n3 is no longer a member, so its address may be reused
     await check_vacant("n4", n2, MEMBERS)
 
 
 def test_an_address_that_only_one_node_knows_is_told_to_all() -> None:
-    """The moved node's own configuration says it already, and it may be the one that is asked."""
+    """``set-address`` counts as done only once the log has the address.
+
+    The node that responds may be the moved one, which already knows the new address from its own configuration.
+    """
     assert not moving({"n1": "a:1"})(MEMBERS).is_so(MEMBERS)
     told = attrs.evolve(MEMBERS, addressed=("n1",))
     assert moving({"n1": "a:1"})(told).is_so(told)
@@ -100,13 +112,13 @@ def test_an_address_that_only_one_node_knows_is_told_to_all() -> None:
 
 @pytest.mark.parametrize("version", [0, -1])
 def test_a_version_that_never_was_is_refused(replog: Replog, version: int) -> None:
-    """0 is what a script has that could not read the version: it must not mean any."""
+    """``--if-version 0`` must not match any version, because a script that failed to read the version may pass 0."""
     done = replog("member", "remove", "n1", f"--if-version={version}", "--endpoints", "127.0.0.1:9")
     assert (done.code, "--if-version must be at least 1" in done.err) == (2, True)
 
 
 def test_a_dry_run_says_the_same_to_programs(capsys: pytest.CaptureFixture[str]) -> None:
-    """The version that would be, and the one that there is."""
+    """A dry run's JSON output has both the resulting membership version and the current one."""
     change = Change(before=MEMBERS, after=MEMBERS, planned=adding("", "c:1")(MEMBERS))
     print_change(change, is_dry_run=True)
     assert "would be version 4" in capsys.readouterr().out
@@ -116,7 +128,7 @@ def test_a_dry_run_says_the_same_to_programs(capsys: pytest.CaptureFixture[str])
 
 
 def test_the_list_says_the_same_to_programs(replog: Replog) -> None:
-    """Who is how far, and who is gone."""
+    """The JSON output has each node's role and lag, and the removed nodes."""
     with fake_cluster(3) as nodes:
         fields = replog("member", "list", "--json", "--endpoints", nodes[0].address).fields
     assert fields["nodes"]["n2"] == {"role": "follower", "state": "ok", "lag_slots": 0}
@@ -124,7 +136,7 @@ def test_the_list_says_the_same_to_programs(replog: Replog) -> None:
 
 
 def test_nobody_waits_for_a_name_that_nobody_has(replog: Replog) -> None:
-    """A mistyped one would take the whole time."""
+    """``member wait`` refuses an unknown node id, instead of waiting for it until the timeout."""
     with fake_cluster(3) as nodes:
         done = replog("member", "wait", "n33", "--endpoints", nodes[0].address)
     assert (done.code, "n33 is not a member" in done.err) == (4, True)
@@ -132,7 +144,7 @@ def test_nobody_waits_for_a_name_that_nobody_has(replog: Replog) -> None:
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), BaseExceptionGroup("nursery", [KeyboardInterrupt()])])
 def test_whoever_interrupts_a_join_hears_how_to_go_on(error: BaseException, capsys: pytest.CaptureFixture[str]) -> None:
-    """Inside a nursery it is wrapped."""
+    """An interrupted join prints how to resume, even if a nursery wraps the interrupt in an exception group."""
     with pytest.raises(type(error)), _resumable():
         raise error
     assert "run the same command again" in capsys.readouterr().err
@@ -141,7 +153,7 @@ def test_whoever_interrupts_a_join_hears_how_to_go_on(error: BaseException, caps
 def test_rejoin_mentions_disaster_recovery_only_for_a_lost_quorum(
     replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The endpoints may just be wrong, or the leader slow."""
+    """Wrong endpoints or a slow leader must not prompt disaster recovery, which can lose acknowledged commands."""
     done = replog("rejoin", "n1", "--endpoints", "127.0.0.1:1", "--timeout", "0.2")
     assert (done.code, "REPLOG_ENDPOINTS" in done.err, "recover" in done.err) == (3, True, False)
 

@@ -14,7 +14,7 @@ from tests.unit.cli.fake_nodes import fake_cluster
 
 
 def test_the_json_of_a_cluster(replog: Replog) -> None:
-    """A script finds the verdict, the leader and each node's position under the promised names."""
+    """The JSON output has the verdict, the leader and each node's position under the documented keys."""
     with fake_cluster(3) as nodes:
         done = replog("status", "--endpoints", nodes[2].address, "--json")
     fields = done.fields
@@ -28,7 +28,7 @@ def test_the_json_of_a_cluster(replog: Replog) -> None:
 
 
 def test_the_text_of_a_degraded_cluster(replog: Replog) -> None:
-    """Verdict first, a row a node, the next step last; writes work, so the code is 0."""
+    """The output has the verdict, one row per node, then the next step. Writes work, so the exit code is 0."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs_up"
         done = replog("status", "--endpoints", nodes[0].address)
@@ -40,7 +40,7 @@ def test_the_text_of_a_degraded_cluster(replog: Replog) -> None:
 
 
 def test_a_cluster_that_takes_no_writes_ends_with_three(replog: Replog) -> None:
-    """A script decides by the code: no quorum, and nobody at all."""
+    """The exit code is 3 both when there is no quorum and when no node is reachable."""
     with fake_cluster(3) as nodes:
         addresses = ",".join(node.address for node in nodes)
         nodes[1].mood = nodes[2].mood = "hangs_up"
@@ -51,14 +51,14 @@ def test_a_cluster_that_takes_no_writes_ends_with_three(replog: Replog) -> None:
 
 
 def test_the_endpoints_come_from_the_environment_too(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variable set once serves all commands."""
+    """``REPLOG_ENDPOINTS`` supplies the endpoints when ``--endpoints`` is not given."""
     with fake_cluster(1) as (node,):
         monkeypatch.setenv("REPLOG_ENDPOINTS", node.address)
         assert replog("status", "--json").fields["members"][0]["address"] == node.address
 
 
 def test_watching_goes_on_until_it_is_interrupted() -> None:
-    """One object a line, each a new look; Ctrl-C is how it is meant to end, so the code is the last verdict's."""
+    """``--watch`` prints one JSON object per poll. On Ctrl-C it exits quietly with the code of the last verdict."""
     with fake_cluster(3) as nodes:
         words = ["status", "--watch", "--interval", "0.01", "--json", "--endpoints", nodes[0].address]
         with subprocess.Popen(

@@ -38,7 +38,7 @@ def text_of(sight: ClusterObservation, width: int) -> list[str]:
 
 
 def test_top_shows_rates_and_times() -> None:
-    """Of two seconds half is a second's; a follower has no times of commands."""
+    """Counts over a two-second window are shown as rates per second. A follower shows no command latencies."""
     with fake_cluster(3) as nodes:
         nodes[0].status = {"activity": BUSY, "answers_ms": {"n2": 1.5}}
         nodes[1].status = {"activity": Activity(at_ms=1, seconds=2.0, commands=3_000)}
@@ -54,7 +54,7 @@ def test_top_shows_rates_and_times() -> None:
 
 
 def test_top_fits_a_narrow_terminal() -> None:
-    """The columns that a person needs least go first."""
+    """On a narrow terminal, the least important columns are dropped first."""
     with fake_cluster(3) as nodes:
         nodes[0].status = {"activity": BUSY}
         lines = text_of(seen(nodes[0]), 70)
@@ -65,7 +65,7 @@ def test_top_fits_a_narrow_terminal() -> None:
 
 
 def test_the_slowest_commands_come_first(replog: Replog) -> None:
-    """Whoever led when; each with the parts of its time."""
+    """``status --slow`` merges the slow slots of all nodes and sorts them by total time."""
     with fake_cluster(2) as nodes:
         nodes[0].status = {
             "slow": [SlowSlot(at_ms=1, slot=7, commands=3, total_ms=20.0, quorum_ms=18.0, decisive="n2", trace="ab")]
@@ -80,7 +80,7 @@ def test_the_slowest_commands_come_first(replog: Replog) -> None:
 
 
 def test_the_slowest_commands_fit_a_terminal(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The columns that say least go first, and a row is a line; the time is that of the log of a node."""
+    """At 80 columns, minor columns are dropped so that each row fits on one line. Times are in UTC, as in logs."""
     slow = SlowSlot(at_ms=1, slot=12_345, commands=3_000, bytes=1_000_000, total_ms=20.0, quorum_ms=18.0, decisive="n2")
     monkeypatch.setenv("TZ", "Asia/Tokyo")
     time.tzset()
@@ -97,7 +97,7 @@ def test_the_slowest_commands_fit_a_terminal(replog: Replog, monkeypatch: pytest
 
 
 def test_nobody_who_answers_is_an_error(replog: Replog) -> None:
-    """With what the verdict says."""
+    """``status --slow`` exits with 3 and prints the reason if no node is reachable."""
     with fake_cluster(1) as (node,):
         address = node.address
     done = replog("status", "--slow", "--endpoints", address)
@@ -106,7 +106,7 @@ def test_nobody_who_answers_is_an_error(replog: Replog) -> None:
 
 
 def test_a_bundle_is_one_file_of_all_nodes(replog: Replog, tmp_path: Path) -> None:
-    """Who does not answer is named; a file that is there stays as it is."""
+    """The command names the nodes that did not respond, and refuses to overwrite an existing file."""
     path = tmp_path / "bundle.json.gz"
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs_up"
@@ -122,7 +122,7 @@ def test_a_bundle_is_one_file_of_all_nodes(replog: Replog, tmp_path: Path) -> No
 
 
 def test_half_a_bundle_is_not_left(replog: Replog, tmp_path: Path) -> None:
-    """A full disk: here a limit of the process, which says the same; the next try is in nobody's way."""
+    """A failed write leaves no partial file that would block a retry. A file size limit simulates a full disk."""
     path = tmp_path / "bundle.json.gz"
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     with fake_cluster(1) as (node,):

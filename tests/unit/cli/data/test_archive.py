@@ -17,13 +17,13 @@ NOBODY = ("--endpoints", "127.0.0.1:9")
 
 @pytest.mark.parametrize("command", ["'", " ", "/nowhere/carry {}", "no-such-program"])
 def test_a_command_that_is_none_is_refused(replog: Replog, tmp_path: Path, command: str) -> None:
-    """Before anybody relies on it."""
+    """A ``--command`` that is malformed or names no program is rejected at startup."""
     done = replog("archive", tmp_path, "--command", command, *NOBODY)
     assert (done.code, "error: the command" in done.err) == (2, True)
 
 
 def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
-    """Two would write into one segment."""
+    """A second archiver on one directory is refused, because both would write to the same segment."""
     lock = DirectoryLock(tmp_path)
     done = replog("archive", tmp_path, *NOBODY)
     lock.release()
@@ -32,7 +32,7 @@ def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
 
 
 def test_a_folder_without_an_archive_is_not_intact(replog: Replog, tmp_path: Path) -> None:
-    """Whoever checks the wrong folder each night must hear of it."""
+    """``--check`` fails on a directory without segments, so that a nightly check of the wrong path is noticed."""
     done = replog("archive", tmp_path, "--check")
     assert (done.code, "has no segments; give a directory" in done.err) == (4, True)
 
@@ -40,7 +40,7 @@ def test_a_folder_without_an_archive_is_not_intact(replog: Replog, tmp_path: Pat
 def test_it_goes_on_where_nobody_hears_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A full disk under its output, or a reader that went away, is a remark, and one is enough."""
+    """A failed write to stdout does not stop the archiver, and is reported on stderr only once."""
     writer = SegmentWriter(tmp_path, "", None)
     writer.add(Slot(1), b"")
     segment = writer.finish()

@@ -27,7 +27,7 @@ def backup(quick_path: Path) -> Path:
 
 
 def test_inspect_says_what_it_is(replog: Replog, backup: Path) -> None:
-    """For people and for programs; what is no backup is refused."""
+    """``backup inspect`` describes a backup as text or JSON. A path that is not a backup is refused."""
     done = replog("backup", "inspect", backup)
     assert done.code == 0
     assert "slot 4, log time 2023-11-14 22:13:23 UTC" in done.out
@@ -40,7 +40,7 @@ def test_inspect_says_what_it_is(replog: Replog, backup: Path) -> None:
 
 
 def test_verify_restores_and_names_damage(replog: Replog, backup: Path) -> None:
-    """Into a folder that is gone afterwards; the state machine has its say."""
+    """``backup verify`` accepts an intact backup, and reports the byte offset of corruption with exit code 5."""
     done = replog("backup", "verify", backup, "--state-machine", "tests.unit.node.machines:Ledger")
     assert (done.code, done.out.splitlines()[-1]) == (0, "intact")
     data = bytearray(backup.read_bytes())
@@ -54,7 +54,7 @@ def test_verify_restores_and_names_damage(replog: Replog, backup: Path) -> None:
 
 
 def test_prune_keeps_what_is_asked(replog: Replog, backup: Path, quick_path: Path) -> None:
-    """A dry run deletes nothing; the newest is what `verify` takes of a folder."""
+    """``backup prune`` keeps the requested backups, and a dry run deletes none. ``verify`` accepts the directory."""
     shelf = quick_path / "shelf"
     shelf.mkdir()
     for days in range(10):
@@ -66,12 +66,12 @@ def test_prune_keeps_what_is_asked(replog: Replog, backup: Path, quick_path: Pat
     assert len(replog("backup", "inspect", shelf, "--json").fields["backups"]) == 3
     assert replog("backup", "verify", shelf).code == 0
     assert replog("backup", "prune", shelf, "--keep", "all").code == 2
-    done = replog("backup", "prune", quick_path / "state", "--keep", "3d")  # or the right one fills its disk
+    done = replog("backup", "prune", quick_path / "state", "--keep", "3d")  # a wrong path must not pass silently
     assert (done.code, "has no backups" in done.err) == (4, True)
 
 
 def test_restore_says_what_to_run_elsewhere(replog: Replog, backup: Path, quick_path: Path) -> None:
-    """The line that it prints for the second machine works as it stands; the same directory is not taken twice."""
+    """The printed command for the second node restores the same cluster. A formatted directory is refused."""
     done = replog("restore", backup, quick_path / "n1")
     assert done.code == 0
     line = next(line for line in done.err.splitlines() if "machine of n2" in line)
@@ -89,7 +89,7 @@ def test_restore_says_what_to_run_elsewhere(replog: Replog, backup: Path, quick_
 
 
 def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, quick_path: Path) -> None:
-    """No node starts from half of one, and the same command begins anew over it."""
+    """A partially restored directory is refused, and repeating the restore command starts over in it."""
     directory = quick_path / "n1"
     (directory / "state").mkdir(parents=True)
     (directory / "founding").touch()
@@ -117,7 +117,7 @@ def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, qui
 def test_what_does_not_fit_together_is_refused(
     replog: Replog, backup: Path, quick_path: Path, words: list[str], says: str
 ) -> None:
-    """Before anything is written."""
+    """Invalid or inconsistent options are rejected before the data directory is created."""
     done = replog("restore", backup, quick_path / "n1", *words)
     assert (done.code, says in done.err) == (2, True), done.err
     assert not (quick_path / "n1").exists()

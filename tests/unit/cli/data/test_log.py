@@ -9,7 +9,7 @@ from tests.unit.cli.fake_nodes import fake_cluster
 
 
 def test_the_last_slots_come_first_to_last(replog: Replog) -> None:
-    """Without --from it is the end of the log, as many lines as asked for."""
+    """Without ``--from``, the command prints the last ``-n`` slots in ascending order."""
     with fake_cluster(1) as (node,):
         done = replog("log", "tail", "--endpoints", node.address, "-n", "3")
     assert done.code == 0
@@ -17,7 +17,7 @@ def test_the_last_slots_come_first_to_last(replog: Replog) -> None:
 
 
 def test_the_end_of_the_log_is_where_the_leader_confirms_it(replog: Replog) -> None:
-    """Who has just come to lead may not know yet that the last slots are chosen, and their commands were answered."""
+    """A new leader may not yet know that the last acknowledged slots are chosen, so its first status is too old."""
     with fake_cluster(1) as (node,):
         node.status = {"chosen_through": 118, "applied_through": 118}
         node.on_asked = lambda: node.status.clear() if len(node.questions) > 1 else None
@@ -26,7 +26,7 @@ def test_the_end_of_the_log_is_where_the_leader_confirms_it(replog: Replog) -> N
 
 
 def test_without_a_leader_the_end_of_the_log_is_not_known(replog: Replog) -> None:
-    """What is there is printed, with a remark."""
+    """Without a leader, the command succeeds but warns that the newest slots may be missing."""
     with fake_cluster(1) as (node,):
         node.status = {"role": "follower", "leader": None}
         done = replog("log", "tail", "--endpoints", node.address, "-n", "1")
@@ -46,7 +46,7 @@ def test_from_a_slot_to_the_end(replog: Replog) -> None:
 
 
 def test_an_empty_log_has_no_lines(replog: Replog) -> None:
-    """Nothing chosen yet is no error."""
+    """A log with no chosen slot prints nothing and exits with 0."""
     with fake_cluster(1) as (node,):
         node.status = {"chosen_through": 0, "applied_through": 0}
         done = replog("log", "tail", "--endpoints", node.address)
@@ -54,7 +54,7 @@ def test_an_empty_log_has_no_lines(replog: Replog) -> None:
 
 
 def test_slots_that_are_gone_are_refused_with_where_the_log_begins(replog: Replog) -> None:
-    """Whoever asks for a compacted slot learns the first one there is."""
+    """Asking for a compacted slot exits with 4, and the error names the first available slot."""
     with fake_cluster(1) as (node,):
         node.status = {"compacted_through": 100}
         done = replog("log", "tail", "--endpoints", node.address, "--from", "7")
@@ -64,7 +64,7 @@ def test_slots_that_are_gone_are_refused_with_where_the_log_begins(replog: Replo
 
 
 def test_nobody_to_ask_is_said_with_the_next_step(replog: Replog) -> None:
-    """No node, no log: code 3."""
+    """If no node is reachable, the command exits with 3 and advises checking the endpoints."""
     with fake_cluster(1) as (node,):
         address = node.address
     done = replog("log", "tail", "--endpoints", address)

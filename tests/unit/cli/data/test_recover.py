@@ -19,7 +19,11 @@ __all__ = ["left", "quick_path"]
 def test_commands_that_fail_are_told(
     replog: Replog, quick_path: Path, left: Path, machine: str, failed: int, verdict: str
 ) -> None:
-    """A configuration may name an older state machine: without what that refuses the state was called right."""
+    """Recovery reports commands that fail on replay, and qualifies its verdict.
+
+    The configuration may name an older state machine that rejects them, so the recovered state would lack their
+    effects.
+    """
     plan, new, config = quick_path / "plan.json", quick_path / "new", quick_path / "replica.toml"
     config.write_text(
         f'data_dir = "{left}"\nstate_machine = "tests.unit.node.machines:{machine}"\n[members]\nn3 = "[::1]:7101"\n'

@@ -21,7 +21,7 @@ Say = Callable[[bytes], None]
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    """Where a cluster of one answers, which runs the machine below."""
+    """Start a single-node cluster that runs ``Lists``, and provide its endpoint."""
     with (
         start_blocking_portal("trio") as portal,
         portal.wrap_async_context_manager(
@@ -38,7 +38,7 @@ def of_this_cluster(endpoint: str, replog: Replog, monkeypatch: pytest.MonkeyPat
 
 @pytest.fixture
 def stdin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Say]:
-    """Lets the next command read these bytes."""
+    """Provide a function that sets the bytes on the next command's standard input."""
     with ExitStack() as opened:
 
         def say(data: bytes) -> None:
@@ -49,8 +49,10 @@ def stdin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Say]:
 
 
 class Lists(library.StateMachine):
-    """Answers with the command, behind a colon; ``raise`` fails. Asked for a command it says how often that ran, and
-    fails at ``raise``, too."""
+    """A state machine that echoes each command after a colon. A query returns how often that command was applied.
+
+    A command or query that starts with ``raise`` fails.
+    """
 
     def apply(self, state: library.State, command: library.Command) -> bytes:
         if command.payload.startswith(b"raise"):
@@ -66,33 +68,33 @@ class Lists(library.StateMachine):
 
 
 def test_a_command_runs_once_and_its_reply_is_printed(replog: Replog) -> None:
-    """Text in, text out."""
+    """A non-ASCII text command is applied once, and its reply is printed as text."""
     done = replog("submit", "grüße")
     assert (done.code, done.out, done.err) == (0, ":grüße\n", "")
     assert replog("query", "grüße").out == "1\n"
 
 
 def test_a_stale_question_is_answered_by_any_node(replog: Replog) -> None:
-    """It may be behind, but says how far it is."""
+    """A stale query succeeds, and its JSON output reports the slot that the node has applied."""
     slot = replog("submit", "x", "--json").fields["slot"]
     assert replog("query", "x", "--stale", "--json").fields["applied_through"] >= slot
     assert replog("query", "never", "--stale").out == "0\n"
 
 
 def test_a_command_may_begin_with_a_dash(replog: Replog) -> None:
-    """Behind two dashes nothing is an option."""
+    """An argument after ``--`` is not parsed as an option."""
     assert replog("submit", "--", "-5").out == ":-5\n"
 
 
 def test_any_bytes_travel_as_hexadecimal(replog: Replog) -> None:
-    """Both ways."""
+    """With ``--hex``, both the payload and the reply are hexadecimal."""
     assert replog("submit", "--hex", "00ff").out == "3a00ff\n"
     assert replog("query", "--hex", "00FF").out == "31\n"
 
 
 @pytest.mark.parametrize("word", ["0", "0x00", "zz", "ä"])
 def test_what_is_no_hexadecimal_is_refused(replog: Replog, word: str) -> None:
-    """Nothing is sent."""
+    """Invalid hexadecimal exits with 2 and prints no reply."""
     done = replog("submit", "--hex", word)
     assert (done.code, done.out) == (2, "")
     assert "is not hexadecimal; write two digits per byte" in done.err
@@ -100,13 +102,13 @@ def test_what_is_no_hexadecimal_is_refused(replog: Replog, word: str) -> None:
 
 @pytest.mark.parametrize("reply", [b"\x1b[2J", b"\xff", b"a\nb"])
 def test_a_reply_never_steers_the_terminal(replog: Replog, stdin: Say, reply: bytes) -> None:
-    """What is not printable is shown as digits, on one line."""
+    """A reply that is not printable text is shown in hexadecimal, on one line."""
     stdin(reply)
     assert replog("submit").out == f"0x{(b':' + reply).hex()}\n"
 
 
 def test_standard_input_is_the_command_where_no_word_is_given(replog: Replog, stdin: Say) -> None:
-    """As a whole, with every byte."""
+    """Without an argument, all of standard input is one payload, including its newlines."""
     stdin(b"two\nlines\n")
     assert replog("submit", "--json").fields["text"] == ":two\nlines\n"
     stdin(b"two\nlines\n")
@@ -114,7 +116,7 @@ def test_standard_input_is_the_command_where_no_word_is_given(replog: Replog, st
 
 
 def test_each_line_is_a_command(replog: Replog, stdin: Say) -> None:
-    """In order, an empty one and the last one without its end included."""
+    """``--lines`` submits the lines in order, including an empty line and a last line without a newline."""
     stdin(b"a\r\n\nb")
     assert replog("submit", "--lines").out == ":a\n:\n:b\n"
     stdin(b"a\nnever\n")
@@ -149,7 +151,7 @@ def test_a_whole_input_is_converted_only_if_it_is_marked_text(
 
 
 def test_many_lines_are_as_good_as_few(replog: Replog, stdin: Say) -> None:
-    """More than one reading and more than one frame, each line once."""
+    """Input that spans several reads and frames gets exactly one reply per line, in order."""
     count = 20_000
     stdin(b"".join(b"many %d\n" % number for number in range(count)))
     done = replog("submit", "--lines")
@@ -158,7 +160,7 @@ def test_many_lines_are_as_good_as_few(replog: Replog, stdin: Say) -> None:
 
 
 def test_lines_that_fail_are_named_and_the_others_run(replog: Replog, stdin: Say) -> None:
-    """Exit code 4 tells that some failed."""
+    """A failing line is reported by number, the other lines are applied, and the exit code is 4."""
     stdin(b"p\nraise[red]no\nq\n")
     done = replog("submit", "--lines")
     assert (done.code, done.out) == (4, ":p\n:q\n")
@@ -167,7 +169,7 @@ def test_lines_that_fail_are_named_and_the_others_run(replog: Replog, stdin: Say
 
 
 def test_lines_as_json_are_one_object_a_line(replog: Replog, stdin: Say) -> None:
-    """Failed ones too, in their places."""
+    """``--lines --json`` prints one object per input line in order, including the lines that fail."""
     stdin(b"p\nraise no\n\xff\n")
     done = replog("submit", "--lines", "--json")
     first, second, third = map(json.loads, done.out.splitlines())
@@ -178,13 +180,13 @@ def test_lines_as_json_are_one_object_a_line(replog: Replog, stdin: Say) -> None
 
 
 def test_lines_and_a_word_contradict_each_other(replog: Replog) -> None:
-    """Nothing is sent."""
+    """Giving both ``--lines`` and a payload argument is a usage error."""
     for command in ("submit", "query"):
         assert replog(command, "word", "--lines").code == 2
 
 
 def test_a_wrong_line_is_named(replog: Replog, stdin: Say) -> None:
-    """By its number; what stands before it is done, and that is said."""
+    """The error gives the number of the invalid line, and says which earlier lines were sent."""
     stdin(b"00\nfoo\n01\n")
     done = replog("submit", "--lines", "--hex")
     assert (done.code, done.out) == (2, "3a00\n")
@@ -197,7 +199,7 @@ def test_a_wrong_line_is_named(replog: Replog, stdin: Say) -> None:
 
 
 def test_requests_that_fail_are_named_and_the_others_asked(replog: Replog, stdin: Say) -> None:
-    """As commands are."""
+    """``query --lines`` reports a failing line by number and still sends the others, as ``submit`` does."""
     for words in ((), ("--json",)):
         stdin(b"nobody\nraise no\nnobody\n")
         done = replog("query", "--lines", *words)
@@ -209,13 +211,13 @@ def test_requests_that_fail_are_named_and_the_others_asked(replog: Replog, stdin
 
 
 def test_a_command_that_fails_is_an_error_with_what_was_raised(replog: Replog) -> None:
-    """One object with --json."""
+    """With ``--json``, a command that raises produces one ``CommandFailed`` error object and exit code 4."""
     done = replog("submit", "raise no", "--json")
     assert (done.code, done.fields["error"]["kind"]) == (4, "CommandFailed")
 
 
 def test_nobody_there_is_unreachable(replog: Replog, stdin: Say) -> None:
-    """Definitely not done, and the lines that are meant are named."""
+    """An unreachable cluster gives exit code 3 (definitely not applied), and the error names the affected lines."""
     stdin(b"a\nb\n")
     done = replog("submit", "--lines", "--endpoints", "127.0.0.1:1", "--timeout", "0.2")
     assert (done.code, done.out) == (3, "")
@@ -223,13 +225,13 @@ def test_nobody_there_is_unreachable(replog: Replog, stdin: Say) -> None:
 
 
 def test_a_closed_standard_input_is_said(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As under some supervisors."""
+    """A closed standard input, as under some supervisors, produces a clear error."""
     monkeypatch.setattr("sys.stdin", None)
     assert "standard input is empty, or closed" in replog("submit").err
 
 
 def test_lines_are_sent_as_they_come(endpoint: str) -> None:
-    """Whoever writes one line and waits for its reply gets it."""
+    """``--lines`` prints each reply without waiting for more input, so a program can use it interactively."""
     import subprocess
     import sys
 

@@ -47,7 +47,7 @@ def warnings(replog: Replog, file: Path) -> list[str]:
 
 
 def problems(replog: Replog, file: Path) -> list[str]:
-    """What would keep a node from starting; the exit code says that there is something."""
+    """Return the problems that would stop the node from starting, and check that the exit code matches."""
     done = replog("config", "check", file, "--json")
     found: list[str] = done.fields["problems"]
     assert done.code == replog("config", "check", file).code == (2 if found else 0)
@@ -55,7 +55,7 @@ def problems(replog: Replog, file: Path) -> list[str]:
 
 
 def test_a_good_file_has_no_warnings(replog: Replog, file: Path) -> None:
-    """Formatted, all members named, a state machine that loads: nothing to say beside the settings."""
+    """A formatted directory, a complete member list and a loadable state machine produce no warning."""
     write(file)
     format_for(replog, file, "n1", "n2", "n3")
     done = replog("config", "check", file)
@@ -64,7 +64,7 @@ def test_a_good_file_has_no_warnings(replog: Replog, file: Path) -> None:
 
 
 def test_every_setting_is_shown_with_its_origin(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """File, variable or default: a person sees why a value is what it is."""
+    """Each setting shows whether its value comes from the file, an environment variable or the default."""
     write(file, "[paxos]", "window_slots = 32")
     monkeypatch.setenv("REPLOG_NODE_APPLY_SLOTS_MAX", "9")
     settings = replog("config", "check", file, "--json").fields["settings"]
@@ -77,7 +77,7 @@ def test_every_setting_is_shown_with_its_origin(replog: Replog, file: Path, monk
 
 
 def test_a_file_that_can_be_read_once_is_enough(replog: Replog, file: Path) -> None:
-    """As `config check <(sops -d replica.toml)` has it: values and origins are of one reading."""
+    """The file is read only once, so a pipe works, as in ``config check <(sops -d replica.toml)``."""
     write(file)
     pipe = file.with_name("pipe")
     os.mkfifo(pipe)
@@ -89,7 +89,7 @@ def test_a_file_that_can_be_read_once_is_enough(replog: Replog, file: Path) -> N
 
 
 def test_a_wrong_setting_ends_with_two(replog: Replog, file: Path) -> None:
-    """The same sentence as ``serve`` would end with, and one object for who reads JSON."""
+    """An unknown setting gives the same error as in ``serve``, and ``--json`` also prints it as an object."""
     write(file, "[paxos]", "hartbeat_interval_s = 1")
     done = replog("config", "check", file, "--json")
     assert (done.code, done.fields["error"]["kind"]) == (2, "ConfigError")
@@ -97,7 +97,7 @@ def test_a_wrong_setting_ends_with_two(replog: Replog, file: Path) -> None:
 
 
 def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> None:
-    """A script that starts the node after this check is told not to, in the words of `serve`."""
+    """The check fails with the same message as ``serve``, so a startup script does not start the node."""
     write(file)
     assert problems(replog, file) == [
         f"{file.parent / 'data'} is not formatted. If this node has run before, check that its disk is mounted and "
@@ -109,7 +109,10 @@ def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> No
 
 
 def test_other_sessions_than_those_in_force_are_suspicious(replog: Replog, file: Path) -> None:
-    """A node that is started with them is refused by the others, and with the second one there is no quorum."""
+    """Session settings that differ from the cluster's produce a warning.
+
+    The peers would reject a node started with them. Restarting a second node that way would lose the quorum.
+    """
     format_for(replog, file, "n1", "n2", "n3")
     life = lived(file.parent / "data" / "state")
     life.flush()
@@ -122,7 +125,7 @@ def test_other_sessions_than_those_in_force_are_suspicious(replog: Replog, file:
 
 
 def test_a_copied_directory_is_a_problem(replog: Replog, file: Path) -> None:
-    """`serve` refuses it, and so does whoever asks before; the check writes nothing."""
+    """The check rejects a copied data directory as ``serve`` does, and does not recreate the origin file."""
     write(file)
     format_for(replog, file, "n1", "n2", "n3")
     data = file.parent / "data"
@@ -130,13 +133,13 @@ def test_a_copied_directory_is_a_problem(replog: Replog, file: Path) -> None:
     shutil.copytree(file.parent / "original", data)
     (problem,) = problems(replog, file)
     assert "is a copy, or was restored from a backup" in problem
-    (data / "origin").unlink()  # a person's word that it is the only one
+    (data / "origin").unlink()  # the operator confirms that this is the only copy
     assert problems(replog, file) == []
     assert not (data / "origin").exists()
 
 
 def test_certificates_that_the_node_would_not_start_with_are_a_problem(replog: Replog, file: Path) -> None:
-    """None there, another node's, another cluster's; with its own there is nothing to say."""
+    """A missing certificate, or one for another node or cluster, is a problem. The node's own certificate passes."""
     certs = file.parent / "certs"
     format_for(replog, file, "n1", "n2", "n3")
     for cluster in ("other", CLUSTER):
@@ -155,7 +158,7 @@ def test_certificates_that_the_node_would_not_start_with_are_a_problem(replog: R
 
 
 def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) -> None:
-    """Who belongs must have one; who is not known may have joined while this node was down."""
+    """A member without an address is a problem. An unknown node is only a warning, as it may have joined recently."""
     write(file, members={"n1": "10.0.0.1:1", "n4": "10.0.0.4:1", "n5": "10.0.0.5:1"})
     format_for(replog, file, "n1", "n2", "n3")
     (problem,) = problems(replog, file)
@@ -164,7 +167,7 @@ def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) ->
 
 
 def test_a_founder_may_name_who_joined_and_forget_who_went(replog: Replog, file: Path) -> None:
-    """The log says who belongs; a check before each start that went by the founders would keep one from starting."""
+    """The check uses the membership in the log. Using the founders would block startup after a membership change."""
     write(file, members={"n1": MEMBERS["n1"], "n2": MEMBERS["n2"], "n4": "10.0.0.4:7101"})
     format_for(replog, file, "n1", "n2", "n3")
     assert len(problems(replog, file)) == 1
@@ -176,7 +179,7 @@ def test_a_founder_may_name_who_joined_and_forget_who_went(replog: Replog, file:
 
 
 def test_a_node_that_rejoined_keeps_its_file(replog: Replog, file: Path) -> None:
-    """Its new name is in the log alone, with its address; the old one, which was removed, may stay in the file."""
+    """After a rejoin, the old configuration file stays valid, because the log has the new id and its address."""
     write(file)
     one, two, four = map(NodeId, (1, 2, 4))
     told = (Member(four, MEMBERS["n3"]),)
@@ -186,7 +189,7 @@ def test_a_node_that_rejoined_keeps_its_file(replog: Replog, file: Path) -> None
 
 
 def test_a_damaged_identity_is_a_problem(replog: Replog, file: Path) -> None:
-    """The check reads what ``serve`` would."""
+    """A corrupt identity file is a problem, because ``serve`` reads it at startup."""
     write(file)
     format_for(replog, file, "n1", "n2", "n3")
     (file.parent / "data" / "identity").write_bytes(b"garbage")
@@ -194,7 +197,7 @@ def test_a_damaged_identity_is_a_problem(replog: Replog, file: Path) -> None:
 
 
 def test_likely_mistakes_are_warned_of(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An even number of members, a loopback address among others, a misspelt variable."""
+    """The check warns of an even member count, a loopback address among remote ones, and a misspelt variable."""
     write(file, members={"n1": "127.0.0.1:7101", "n2": "10.0.0.2:7101"})
     monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOT", "3")
     even, local, variable = warnings(replog, file)
@@ -204,7 +207,10 @@ def test_likely_mistakes_are_warned_of(replog: Replog, file: Path, monkeypatch: 
 
 
 def test_the_roles_that_it_advises_are_those_of_a_cluster_without_rules(replog: Replog, file: Path) -> None:
-    """Where one is missing, backups are refused from then on, and nothing else looks wrong."""
+    """The warning suggests exactly the roles that anonymous clients have in a cluster without access rules.
+
+    If the suggestion omitted a role, backups could be refused with no other symptom.
+    """
     write(file, "[access]", '"client/shop-*" = ["read"]')
     format_for(replog, file, "n1", "n2", "n3")
     advised = warnings(replog, file)[0].partition("set anonymous = ")[2].partition(", or fewer roles")[0]
@@ -212,7 +218,7 @@ def test_the_roles_that_it_advises_are_those_of_a_cluster_without_rules(replog: 
 
 
 def test_a_disk_without_room_is_told(replog: Replog, file: Path) -> None:
-    """A node would start on it, and refuse every command."""
+    """Free space below the reserve produces a warning, because the node would start but reject every command."""
     write(file, "[log]", f"reserve_bytes = {2**53}")
     format_for(replog, file, "n1", "n2", "n3")
     (said,) = warnings(replog, file)
@@ -220,7 +226,7 @@ def test_a_disk_without_room_is_told(replog: Replog, file: Path) -> None:
 
 
 def test_the_room_is_that_of_the_log(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may have a disk of its own."""
+    """Free space is measured in the log's directory, which may be on a separate disk."""
     write(file)
     format_for(replog, file, "n1", "n2", "n3")
     room = os.statvfs(file.parent)
@@ -231,7 +237,7 @@ def test_the_room_is_that_of_the_log(replog: Replog, file: Path, monkeypatch: py
 
 
 def test_a_state_machine_that_cant_be_loaded_is_a_problem(replog: Replog, file: Path) -> None:
-    """It is loaded as `serve` would load it."""
+    """The check imports the state machine as ``serve`` does, and reports the import error."""
     write(file, machine="no_such_module:Shop")
     format_for(replog, file, "n1", "n2", "n3")
     (problem,) = problems(replog, file)
@@ -239,21 +245,21 @@ def test_a_state_machine_that_cant_be_loaded_is_a_problem(replog: Replog, file: 
 
 
 def test_no_state_machine_is_a_problem(replog: Replog, file: Path) -> None:
-    """`serve` would end at once, in the same words."""
+    """A missing ``state_machine`` setting is reported with the message that ``serve`` would exit with."""
     write(file, machine="")
     format_for(replog, file, "n1", "n2", "n3")
     (problem,) = problems(replog, file)
     assert problem.startswith(f"{file}: state_machine is missing; add")
 
 
-# --- names of hosts ---
+# --- host names ---
 
 HOSTS = {"here.test": "10.0.0.1", "there.test": "10.0.0.2", "debian.test": "127.0.1.1"}
 
 
 @pytest.fixture
 def resolver(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
-    """Knows some names, and waits for the event where it is asked for a slow one."""
+    """Install a fake resolver for ``HOSTS``. A lookup of ``slow.test`` blocks until the returned event is set."""
     told = threading.Event()
 
     def ask(host: str, port: object, **_options: object) -> list[object]:
@@ -275,7 +281,7 @@ def named(replog: Replog, file: Path, second: str, *lines: str, own: str = "here
 
 
 def test_a_name_that_nobody_knows_is_told(replog: Replog, file: Path, resolver: threading.Event) -> None:
-    """Another node's may be known tomorrow; where its own stands for nothing, the node would not start."""
+    """An unresolvable peer name is a warning. The node's own name must resolve unless ``bind`` is set."""
     named(replog, file, "there.test:7101")
     assert problems(replog, file) == warnings(replog, file) == []
     named_so = "n2 can't be reached at nowhere.test:7101 from here: unknown host."
@@ -291,7 +297,10 @@ def test_a_name_that_nobody_knows_is_told(replog: Replog, file: Path, resolver: 
 def test_an_own_name_that_means_this_machine_alone_is_told(
     replog: Replog, file: Path, resolver: threading.Event
 ) -> None:
-    """As Debian has it in /etc/hosts: the node would listen, and nobody reach it."""
+    """The check warns if the node's own name resolves to loopback, as in Debian's /etc/hosts.
+
+    The node would listen on an address that its peers cannot reach.
+    """
     named(replog, file, "there.test:7101", own="debian.test")
     (warning,) = warnings(replog, file)
     assert warning.startswith("debian.test resolves to 127.0.1.1 on this machine")
@@ -302,7 +311,7 @@ def test_an_own_name_that_means_this_machine_alone_is_told(
 def test_a_resolver_that_hangs_holds_nobody_up(
     replog: Replog, file: Path, resolver: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is not known in time is said to be so; the other names are judged all the same."""
+    """A DNS lookup that times out produces a warning for that name only, and the check finishes."""
     monkeypatch.setattr("replog.cli.node.config_check.LOOK_UP_S", 0.2)
     try:
         named(replog, file, "slow.test:7101")
@@ -315,7 +324,7 @@ def test_a_resolver_that_hangs_holds_nobody_up(
 def test_a_directory_that_may_not_be_read_is_a_problem(
     replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It says whose permission is missing, and is no error of the command."""
+    """A permission error is reported as a problem that names the directory, and does not abort the check."""
 
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied", str(file.parent / "data/identity"))

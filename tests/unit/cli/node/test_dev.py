@@ -30,8 +30,11 @@ DEADLINE_S = 60
 
 
 def free_ports(count: int) -> int:
-    """The first of some neighbouring ports that nobody uses: below those that ``replog.ports`` gives to the tests that
-    run beside this one, another place for each process."""
+    """Return the first of ``count`` consecutive free ports.
+
+    The search starts at an offset that depends on the process id. It stays below the range that ``replog.ports``
+    assigns to concurrent tests.
+    """
     for base in range(3_000 + 3 * (os.getpid() % 1_000), 7_000, count):
         sockets = [socket.socket() for _ in range(count)]
         try:
@@ -54,7 +57,7 @@ class Dev:
         self.seen: list[dict[str, Any]] = []
 
     def wait_until(self, holds: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
-        """The next line of which ``holds`` is true; the end of the process is a failure."""
+        """Return the next JSON line that satisfies ``holds``. Fail if the process exits first."""
         assert self.process.stdout is not None
         for line in self.process.stdout:
             self.seen.append(json.loads(line))
@@ -68,7 +71,7 @@ class Dev:
         self.process.stdin.flush()
 
     def stop(self, number: signal.Signals = signal.SIGINT) -> int:
-        """All that is left to read are objects, too."""
+        """Send the signal, parse the remaining output as JSON lines, and return the exit code."""
         assert self.process.stdout is not None
         self.process.send_signal(number)
         self.seen += map(json.loads, self.process.stdout)
@@ -97,7 +100,7 @@ def healthy(fields: dict[str, Any]) -> bool:
 
 
 def wait_gone(pids: list[int]) -> None:
-    """Until none of the processes is there any more."""
+    """Wait until all of these processes have exited."""
     deadline_s = time.monotonic() + DEADLINE_S
     while any(Path(f"/proc/{pid}").exists() for pid in pids):
         assert time.monotonic() < deadline_s, f"still running: {pids}"
@@ -105,8 +108,10 @@ def wait_gone(pids: list[int]) -> None:
 
 
 def test_a_cluster_starts_loses_a_replica_gets_it_back_and_ends(replog: Replog, tmp_path: Path) -> None:
-    """Three processes that ``status`` finds, each with settings of its own whatever the variables say; one that is
-    killed is started again; Ctrl-C ends all, with 0."""
+    """``replog dev`` starts three replicas, restarts a killed one, and cleans up and exits with 0 on Ctrl-C.
+
+    The replicas ignore ``REPLOG_DATA_DIR`` and ``REPLOG_BIND`` in the environment.
+    """
     base = free_ports(3)
     with dev("--base-port", base, TMPDIR=str(tmp_path), REPLOG_DATA_DIR="elsewhere", REPLOG_BIND="h:1") as cluster:
         first = cluster.wait_until(healthy)
@@ -130,7 +135,7 @@ def test_a_cluster_starts_loses_a_replica_gets_it_back_and_ends(replog: Replog, 
 
 
 def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Path) -> None:
-    """The log goes on where it was, under the same cluster id, also by a relative name; by its own state machine."""
+    """A second run on the same relative ``--data-dir`` keeps the log, the cluster id and the state machine."""
     base = free_ports(1)
     words = ("--replicas", 1, "--base-port", base, "--data-dir", os.path.relpath(tmp_path / "data"))
     with dev(*words, "--state-machine", "tests.unit.node.machines:Ledger") as cluster:
@@ -138,7 +143,7 @@ def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Pat
         assert cluster.stop(signal.SIGTERM) == 0
     with dev(*words) as cluster:
         there = ("--endpoints", cluster.wait_until(healthy)["endpoints"][0])
-        assert replog("query", "total", *there).code == 0  # it leads before its ballot's first slot is chosen
+        assert replog("query", "total", *there).code == 0  # wait until the new leader's barrier is chosen
         second = replog("status", "--json", *there).fields
         assert cluster.stop() == 0
     assert second["cluster_id"] == first["cluster_id"]
@@ -150,7 +155,7 @@ def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Pat
 
 
 def test_replicas_join_and_leave_while_it_runs(replog: Replog, tmp_path: Path) -> None:
-    """By keys here, and by ``replog member`` elsewhere: then the process and its directory go, too."""
+    """The ``+`` and ``-`` keys and ``replog member`` change the cluster. A removed node's process and data go away."""
     base = free_ports(3)
     with dev("--replicas", 1, "--base-port", base, "--data-dir", tmp_path) as cluster:
         cluster.wait_until(healthy)
@@ -171,7 +176,7 @@ def test_replicas_join_and_leave_while_it_runs(replog: Replog, tmp_path: Path) -
 
 
 async def test_a_key_that_is_held_down_adds_no_more_than_nine() -> None:
-    """Each replica is a process, and a terminal repeats a key thirty times a second."""
+    """The replica count is capped, because a held key repeats 30 times a second and each replica is a process."""
 
     class Full:
         nodes = tuple(f"n{number}" for number in range(1, REPLICAS_MAX + 1))
@@ -182,7 +187,7 @@ async def test_a_key_that_is_held_down_adds_no_more_than_nine() -> None:
 
 @pytest.mark.parametrize(("code", "remark"), [(-signal.SIGKILL, ""), (0, ""), (5, "n1 exits on startup")])
 async def test_who_is_killed_while_it_starts_is_started_again(tmp_path: Path, code: int, remark: str) -> None:
-    """One that fails of its own is left alone, and named."""
+    """A replica that exits with an error during startup is reported as failed. A killed or stopped one is not."""
 
     class Ending:
         pids: ClassVar[dict[str, int]] = {}
@@ -203,7 +208,7 @@ async def test_who_is_killed_while_it_starts_is_started_again(tmp_path: Path, co
 
 
 async def test_who_is_starting_again_has_not_ended_well(tmp_path: Path) -> None:
-    """How the process before ended is not known any more, and is not made up."""
+    """A replica that is starting again is shown as restarting, without an exit status, which is no longer known."""
     told = []
 
     class Starting:
@@ -230,7 +235,7 @@ async def test_who_is_starting_again_has_not_ended_well(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("becoming", ["nobody", "another node", "on its way"])
 async def test_only_its_own_directory_goes_with_a_removed_node(tmp_path: Path, becoming: str) -> None:
-    """By `replog rejoin` its state is another node's, which the cluster may need."""
+    """A removed node's directory is kept if ``replog rejoin`` has given it, or is giving it, to another node."""
     cluster = LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1", NodeId(2): "127.0.0.1:2"}, "shop_sm:Shop", {})
     cluster._format()
     if becoming == "another node":
@@ -243,7 +248,7 @@ async def test_only_its_own_directory_goes_with_a_removed_node(tmp_path: Path, b
 
 
 def test_half_a_cluster_id_keeps_no_cluster_from_starting(tmp_path: Path) -> None:
-    """A first start on a full disk leaves an empty file; the nodes know better than the file what they belong to."""
+    """An empty or corrupt cluster-id file, as a full disk can leave, is rewritten to match the nodes' identity."""
     cluster = LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1"}, "shop_sm:Shop", {})
     for torn in ("", "zz"):
         (tmp_path / "cluster-id").write_text(torn)
@@ -254,7 +259,7 @@ def test_half_a_cluster_id_keeps_no_cluster_from_starting(tmp_path: Path) -> Non
 
 
 def test_a_second_cluster_in_one_directory_changes_nothing(replog: Replog, tmp_path: Path) -> None:
-    """It is refused before it writes, so that the first one's nodes come back on their own files."""
+    """A second ``replog dev`` on the same directory is refused before it overwrites the first one's configuration."""
     with dev("--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path) as cluster:
         cluster.wait_until(healthy)
         before = (tmp_path / "n1.toml").read_text()
@@ -265,7 +270,7 @@ def test_a_second_cluster_in_one_directory_changes_nothing(replog: Replog, tmp_p
 
 
 def test_a_person_at_a_pipe_reads_lines(tmp_path: Path) -> None:
-    """Endpoints, where the data is, what to try, and the verdict; no escape codes."""
+    """On a pipe, the output has the endpoints, data directory, usage hints and verdict, without escape codes."""
     base = free_ports(1)
     words = [sys.executable, "-m", "replog", "dev", "--replicas", "1", "--base-port", str(base)]
     with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
@@ -288,7 +293,7 @@ def test_a_person_at_a_pipe_reads_lines(tmp_path: Path) -> None:
 
 
 def test_a_port_in_use_is_named_before_anything_starts(replog: Replog) -> None:
-    """The likeliest reason is a cluster that runs already."""
+    """A port that is in use, most likely by a running cluster, is named in a usage error."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         done = replog("dev", "--base-port", port)
@@ -305,14 +310,14 @@ def test_a_port_in_use_is_named_before_anything_starts(replog: Replog) -> None:
     ],
 )
 def test_what_can_not_be_started_is_refused_at_once(replog: Replog, words: tuple[str, ...], mentions: str) -> None:
-    """Better now than in the logs of three processes."""
+    """Invalid options are reported directly, instead of in the log files of the replicas."""
     done = replog("dev", *words)
     assert done.code == 2
     assert mentions in done.err
 
 
 def test_how_a_replica_ended_is_said_in_words() -> None:
-    """A signal by its name, an exit code with its meaning, another program's code as it is."""
+    """A signal is shown by name and an exit code with its meaning. A code that replog does not define is "unknown"."""
     assert [how_it_ended(code) for code in (-9, 5, 77)] == [
         "SIGKILL",
         "exit code 5: damaged",
@@ -321,7 +326,7 @@ def test_how_a_replica_ended_is_said_in_words() -> None:
 
 
 def test_why_a_replica_failed_is_taken_from_its_log(tmp_path: Path) -> None:
-    """If that is the last thing it says; a log that is none, or absent, gives no reason."""
+    """The reason comes from a ``failed`` event on the log's last line. Any other or missing log gives no reason."""
     path = tmp_path / "n1.log"
     assert last_failure(path) == ""
     for last, reason in (
@@ -337,7 +342,7 @@ def test_why_a_replica_failed_is_taken_from_its_log(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["n1", "n1.toml", "n1.log", "cluster-id", "lock"])
 def test_links_in_a_folder_are_not_followed(replog: Replog, tmp_path: Path, name: str) -> None:
-    """Whoever may write there could have anything else overwritten; nothing is."""
+    """Symbolic links in the directory are refused, because they could redirect a write to any other file."""
     elsewhere = tmp_path / "elsewhere"
     folder = tmp_path / "data"
     folder.mkdir()
@@ -349,7 +354,7 @@ def test_links_in_a_folder_are_not_followed(replog: Replog, tmp_path: Path, name
 
 
 def test_a_folder_that_others_may_write_to_is_refused(replog: Replog, tmp_path: Path) -> None:
-    """They could put a link there a moment later."""
+    """A world-writable directory is refused, because another user could add a symbolic link after the check."""
     tmp_path.chmod(0o777)
     refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path)
     assert (refused.code, "is world-writable" in refused.err) == (2, True), refused.err
@@ -357,13 +362,13 @@ def test_a_folder_that_others_may_write_to_is_refused(replog: Replog, tmp_path: 
 
 
 def test_a_folder_that_no_file_can_name_is_refused(replog: Replog, tmp_path: Path) -> None:
-    """A configuration is UTF-8; a name that is not is refused before the replicas are asked to read it."""
+    """A path that is not valid UTF-8 is refused, because the replicas' configuration files could not contain it."""
     refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path / "d\udcff")
     assert (refused.code, "UTF-8" in refused.err) == (2, True), refused.err
 
 
 def test_who_is_there_is_started(replog: Replog, tmp_path: Path) -> None:
-    """Whatever is asked for, a folder's cluster goes on with its own members; a person reads how many they are."""
+    """An existing cluster keeps its members regardless of ``--replicas``, and the message gives the real count."""
     LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1"}, "shop_sm:Shop", {})._format()
     lock = DirectoryLock(tmp_path)  # so that nothing is started
     said = replog("dev", "--replicas", 5, "--base-port", free_ports(5), "--data-dir", tmp_path).err
@@ -372,7 +377,7 @@ def test_who_is_there_is_started(replog: Replog, tmp_path: Path) -> None:
 
 
 def test_a_folder_may_be_called_as_people_like(tmp_path: Path) -> None:
-    """Beyond 16 bits, with quotes and control characters."""
+    """The directory name may contain emoji, quotes, backslashes and control characters."""
     with dev(
         "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path / "\U0001f375 \x7f'\"\\ [x]"
     ) as cluster:

@@ -30,14 +30,14 @@ BALLOT = Ballot(4, NodeId(3))
 
 
 def record(slot: int) -> AcceptedSlot:
-    """That of slot 12 is stored in pieces."""
+    """Return the record for ``slot``. The value of slot 12 is large enough to be stored in pieces."""
     value = encode_value(Batch(1_700_000_000_000 + slot, (b"needle %06d" % slot + bytes(10_000 * (slot == 12)),)))
     return AcceptedSlot(Slot(slot), BALLOT, crc32c(value), value)
 
 
 @pytest.fixture
 def directory(quick_path: Path) -> Path:
-    """A stopped node: 30 slots of which 5 are dropped, 3 above the chosen ones, and a state at slot 20."""
+    """Create a stopped node's directory with 30 slots, chosen through 27, applied through 20, compacted through 5."""
     path = quick_path / "node"
     format_directory(path, node=NodeId(2), cluster=CLUSTER, membership=MEMBERS)
     held = open_directory(path)
@@ -57,7 +57,7 @@ def directory(quick_path: Path) -> Path:
 
 
 def damage(path: Path, needle: bytes) -> None:
-    """Flip a bit wherever ``needle`` stands in the log."""
+    """Flip one bit in every occurrence of ``needle`` in the log's data file."""
     data_path = path / LOG_FOLDER / DATA_FILE
     data = data_path.read_bytes()
     assert needle in data
@@ -68,7 +68,7 @@ def damage(path: Path, needle: bytes) -> None:
 
 
 def test_inspect_prints_who_it_is_what_it_promised_and_how_far_it_came(replog: Replog, directory: Path) -> None:
-    """Everything a person asks of a stopped node's directory is on one screen."""
+    """The summary shows the node's identity, promise, membership and log positions."""
     done = replog("inspect", directory)
     assert done.code == 0
     lines = dict(line.split(maxsplit=1) for line in done.out.splitlines()[:11])
@@ -84,7 +84,7 @@ def test_inspect_prints_who_it_is_what_it_promised_and_how_far_it_came(replog: R
 
 
 def test_inspect_lists_the_newest_slots_or_those_asked_for(replog: Replog, directory: Path) -> None:
-    """Each with its ballot, and whether it is known chosen."""
+    """Each listed slot shows its ballot and whether it is known to be chosen."""
     table = replog("inspect", directory).out.split("CONTENT\n")[1].splitlines()
     assert [line.split()[:3] for line in table] == [
         ["chosen" if slot <= 27 else "accepted", "4.n3", str(slot)] for slot in range(21, 31)
@@ -94,7 +94,7 @@ def test_inspect_lists_the_newest_slots_or_those_asked_for(replog: Replog, direc
 
 
 def test_inspect_gives_programs_the_same_as_json(replog: Replog, directory: Path) -> None:
-    """With the values themselves."""
+    """``--json`` has the same facts as the text output, as separate fields."""
     fields = replog("inspect", directory, "--slots", "27:29", "--json").fields
     assert (fields["schema"], fields["node"], fields["holder"]) == (1, "n2", "")
     log, state = fields["log"], fields["state"]
@@ -119,7 +119,7 @@ def test_inspect_shows_a_node_that_never_ran(replog: Replog, tmp_path: Path) -> 
 
 
 def test_inspect_shows_what_is_damaged_where_it_stands(replog: Replog, directory: Path) -> None:
-    """A damaged slot takes its place in the table."""
+    """A corrupt slot appears as a row of the table, with the reason."""
     damage(directory, b"needle 000026")
     done = replog("inspect", directory)
     assert done.code == 0
@@ -130,7 +130,7 @@ def test_inspect_shows_what_is_damaged_where_it_stands(replog: Replog, directory
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
 def test_what_is_no_data_directory_is_refused(replog: Replog, tmp_path: Path, command: str) -> None:
-    """The code says refused, the text says what to do."""
+    """A path that is not a data directory exits with 4, and the message does not suggest ``replog init``."""
     done = replog(command, tmp_path / "absent")
     assert done.code == 4
     assert "is not a data directory" in " ".join(done.err.split())
@@ -141,7 +141,7 @@ def test_what_is_no_data_directory_is_refused(replog: Replog, tmp_path: Path, co
 
 
 def test_verify_says_that_a_whole_directory_is_intact(replog: Replog, directory: Path) -> None:
-    """It ends with 0 and says how much it read."""
+    """``verify`` exits with 0 and reports how many slots and rows it read."""
     done = replog("verify", directory)
     assert done.code == 0
     assert "read 25 slots in" in done.out
@@ -153,7 +153,7 @@ def test_verify_says_that_a_whole_directory_is_intact(replog: Replog, directory:
 
 
 def findings(replog: Replog, directory: Path) -> list[tuple[str, str]]:
-    """What and what comes of it, from a run that must end with 5."""
+    """Run ``verify``, assert exit code 5, and return each finding's problem and consequence."""
     done = replog("verify", directory, "--json")
     assert done.code == 5
     assert done.fields["is_intact"] is False
@@ -161,7 +161,10 @@ def findings(replog: Replog, directory: Path) -> list[tuple[str, str]]:
 
 
 def test_verify_finds_every_damaged_slot_and_says_what_each_means(replog: Replog, directory: Path) -> None:
-    """A chosen one is repaired, an unchosen one costs the vote; nothing is written."""
+    """A corrupt chosen slot can be fetched from peers, while an unchosen one makes the node abstain.
+
+    ``verify`` reports both and does not modify the log.
+    """
     damage(directory, b"needle 000007")
     damage(directory, b"needle 000028")
     before = (directory / LOG_FOLDER / DATA_FILE).read_bytes()
@@ -176,7 +179,7 @@ def test_verify_finds_every_damaged_slot_and_says_what_each_means(replog: Replog
 
 
 def test_verify_says_once_what_is_damaged_in_a_row(replog: Replog, directory: Path) -> None:
-    """A bad block of the disk holds hundreds of slots, and a person reads the list."""
+    """Consecutive corrupt slots are reported as one range, because one bad disk block can hold hundreds of them."""
     for slot in (7, 8, 9, 11, 28, 29):
         damage(directory, b"needle %06d" % slot)
     places = [problem.split(",")[0] for problem, _ in findings(replog, directory)]
@@ -184,7 +187,7 @@ def test_verify_says_once_what_is_damaged_in_a_row(replog: Replog, directory: Pa
 
 
 def test_verify_goes_on_after_a_damaged_identity(replog: Replog, directory: Path) -> None:
-    """The file and its copy in the log are two things."""
+    """A corrupt identity file is the only finding, because ``verify`` continues with the copy in the log."""
     path = directory / IDENTITY_FILE
     path.write_bytes(path.read_bytes()[:-1] + b"?")
     ((problem, consequence),) = findings(replog, directory)
@@ -194,7 +197,7 @@ def test_verify_goes_on_after_a_damaged_identity(replog: Replog, directory: Path
 
 @pytest.mark.parametrize("folder", [LOG_FOLDER, STATE_FOLDER])
 def test_verify_survives_a_file_that_is_too_short(replog: Replog, directory: Path, folder: str) -> None:
-    """Where LMDB would be killed, there is a finding with the file's name."""
+    """A truncated data file, which would crash the process inside LMDB, produces a finding that names the file."""
     path = directory / folder / DATA_FILE
     with path.open("r+b") as file:
         file.truncate(3 * 4096)
@@ -204,7 +207,7 @@ def test_verify_survives_a_file_that_is_too_short(replog: Replog, directory: Pat
 
 
 def test_verify_finds_a_state_that_the_log_no_longer_reaches(replog: Replog, directory: Path) -> None:
-    """A state from before the log's floor can't be replayed from it."""
+    """A state that is older than the log's compaction point cannot catch up by replaying the log."""
     held = open_directory(directory)
     store = held.open_log()
     store.recover()
@@ -244,7 +247,7 @@ LOOKS = 30
 
 
 def test_both_look_at_a_directory_that_is_being_written(replog: Replog, directory: Path) -> None:
-    """A writer that commits as fast as it can neither hides nor fakes anything, and is named."""
+    """With a concurrent writer, both commands see a consistent log, and ``inspect`` reports the writer's pid."""
     shutil.rmtree(directory / STATE_FOLDER)
     command = [sys.executable, "-c", WRITE_WITHOUT_END, str(directory)]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
@@ -265,7 +268,7 @@ def test_both_look_at_a_directory_that_is_being_written(replog: Replog, director
 
 
 def test_a_name_that_is_no_unicode_is_a_name(replog: Replog, tmp_path: Path) -> None:
-    """File systems take any bytes."""
+    """A directory name that is not valid UTF-8 works, and is printed with escapes."""
     place = tmp_path / "d\udcff"
     assert replog("init", place, "--node", "n1", "--member", "n1=h:1").code == 0
     for word in ("inspect", "verify"):
@@ -274,7 +277,7 @@ def test_a_name_that_is_no_unicode_is_a_name(replog: Replog, tmp_path: Path) -> 
 
 
 def test_an_interrupted_formatting_is_called_so(replog: Replog, tmp_path: Path) -> None:
-    """By every command that meets it, with what to do; a folder of something else is called that."""
+    """``init`` and ``inspect`` recognise a partially formatted directory. One with other files is "not empty"."""
     (tmp_path / "half" / "log").mkdir(parents=True)
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "letter.txt").touch()
@@ -287,7 +290,7 @@ def test_an_interrupted_formatting_is_called_so(replog: Replog, tmp_path: Path) 
 
 
 def test_a_place_where_nothing_can_be_made_is_no_broken_disk(replog: Replog, tmp_path: Path) -> None:
-    """The name is wrong, and nothing was done."""
+    """A path that cannot be a directory exits with 4 (refused), not with the code for a storage failure."""
     (tmp_path / "file").touch()
     for place in (tmp_path / "file", tmp_path / "file" / "below", tmp_path / ("x" * 300)):
         told = replog("init", place, "--node", "n1", "--member", "n1=h:1")

@@ -36,7 +36,7 @@ DEADLINE_S = 120
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """Settings of the only node of a cluster; its directory is not formatted."""
+    """Write the configuration of a single-node cluster. The data directory is not formatted."""
     (port,) = free_ports(1)
     path = tmp_path / "replica.toml"
     path.write_text(f'data_dir = "data"\nstate_machine = "shop_sm:Shop"\nmembers = {{n1 = "127.0.0.1:{port}"}}\n')
@@ -57,7 +57,7 @@ def environment() -> dict[str, str]:
 
 
 def refused(*words: object) -> tuple[int, str]:
-    """Exit code and stderr of a replica that must not start."""
+    """Run a replica that must fail to start, and return its exit code and stderr."""
     done = subprocess.run(
         command(*words), capture_output=True, text=True, check=False, timeout=DEADLINE_S, env=environment()
     )
@@ -72,7 +72,7 @@ class Serving:
         self.process = process
 
     def wait_for(self, event: str) -> dict[str, Any]:
-        """Its next log line with this event; the end of the process is a failure."""
+        """Return the next log line with this event. Fail if the process exits first."""
         assert self.process.stderr is not None
         for line in self.process.stderr:
             fields: dict[str, Any] = json.loads(line)
@@ -93,7 +93,7 @@ def serving(*words: object, before: tuple[str, ...] = (), stdin: int | None = No
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_it_cleanly(file: Path, number: signal.Signals) -> None:
-    """It says where it serves, why it stops and that it has stopped, each as one JSON line, and ends with 0."""
+    """The node logs its address, the signal and the completed stop as JSON lines, and exits with 0."""
     format_data(file)
     with serving("--config", file) as replica:
         line = replica.wait_for("serving")
@@ -106,7 +106,7 @@ def test_a_signal_stops_it_cleanly(file: Path, number: signal.Signals) -> None:
 
 
 def test_a_terminal_that_is_closed_stops_it_cleanly(file: Path) -> None:
-    """Though more than one hangup may come of it."""
+    """A closing terminal may send several SIGHUPs. The second one does not interrupt the clean shutdown."""
     format_data(file)
     terminal, end = pty.openpty()
     with serving("--config", file, before=("setsid", "--ctty"), stdin=end) as replica:
@@ -120,7 +120,7 @@ def test_a_terminal_that_is_closed_stops_it_cleanly(file: Path) -> None:
 
 
 def test_a_hangup_without_a_terminal_does_not_stop_it(file: Path) -> None:
-    """Who rotates logs sends one; a supervisor would not start again what has ended with 0."""
+    """Log rotation sends SIGHUP, and a supervisor would not restart a node that exited with 0."""
     format_data(file)
     with serving("--config", file, before=("setsid",)) as replica:
         replica.wait_for("serving")
@@ -131,7 +131,7 @@ def test_a_hangup_without_a_terminal_does_not_stop_it(file: Path) -> None:
 
 
 def test_hangups_that_were_ignored_stay_ignored(file: Path) -> None:
-    """``nohup`` means what it says."""
+    """Under ``nohup``, SIGHUP does not stop the node."""
     format_data(file)
     with serving("--config", file, before=("nohup",)) as replica:
         replica.wait_for("serving")
@@ -142,7 +142,7 @@ def test_hangups_that_were_ignored_stay_ignored(file: Path) -> None:
 
 
 def test_it_writes_no_core_dump(file: Path) -> None:
-    """That would hold the state, keys and secrets."""
+    """Core dumps are disabled, because they would contain the state, keys and secrets."""
     format_data(file)
     with serving("--config", file) as replica:
         replica.wait_for("serving")
@@ -163,7 +163,7 @@ def test_an_unformatted_directory_is_refused_with_the_hint(file: Path) -> None:
 
 
 def test_a_certificate_that_is_not_there_yet_is_waited_for(file: Path) -> None:
-    """Others write the files, one after the other: a supervisor starts the node again."""
+    """A missing certificate exits with 3, so that a supervisor retries while another tool is writing the files."""
     format_data(file)
     file.write_text(file.read_text() + '[tls]\ncertificate = "tls.crt"\nkey = "tls.key"\nca = "ca.crt"\n')
     code, stderr = refused("--config", file)
@@ -177,13 +177,13 @@ def test_a_directory_in_use_is_refused(file: Path) -> None:
     with serving("--config", file) as replica:
         replica.wait_for("serving")
         code, stderr = refused("--config", file, "--bind", "127.0.0.1:1")
-        assert code == 3  # the one before may not have come to its end yet
+        assert code == 3  # retryable: the previous process may still be shutting down
         assert f"is held by another process (id {replica.process.pid})" in stderr
         assert replica.process.poll() is None
 
 
 def test_a_record_is_written_when_it_is_asked_for(file: Path) -> None:
-    """Of this life, readable by nobody else, and whole when the node has stopped."""
+    """``--record`` writes a trace that only the owner can read, and that replays completely after a clean stop."""
     format_data(file)
     record = file.parent / "n1.record"
     with serving("--config", file, "--record", record) as replica:
@@ -198,7 +198,7 @@ def test_a_record_is_written_when_it_is_asked_for(file: Path) -> None:
 
 
 def test_a_record_that_can_not_be_written_is_refused(file: Path) -> None:
-    """Before the node serves; so is an option that says nothing alone, and a room that holds nothing."""
+    """An unwritable trace path, ``--record-contents`` without ``--record`` and a tiny size limit are usage errors."""
     format_data(file)
     code, stderr = refused("--config", file, "--record", file.parent / "nowhere" / "n1.record")
     assert (code, "can't be written: No such file or directory" in stderr) == (2, True)
@@ -209,7 +209,7 @@ def test_a_record_that_can_not_be_written_is_refused(file: Path) -> None:
 
 
 def test_an_address_in_use_is_named(file: Path) -> None:
-    """The message says which setting to change."""
+    """An address that is in use exits with 3, and the message contains the address."""
     format_data(file)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -219,16 +219,16 @@ def test_an_address_in_use_is_named(file: Path) -> None:
 
 
 def test_a_failure_is_in_the_log_too(file: Path) -> None:
-    """Who collects log lines sees the reason, the next step and the exit code."""
+    """With JSON logging, a startup failure is one log line with the reason, the error kind and the exit code."""
     code, stderr = refused("--config", file, "--log-format", "json")
-    fields = json.loads(stderr)  # and nothing else: whoever reads it expects an object a line
+    fields = json.loads(stderr)  # no other output: log collectors expect one JSON object per line
     assert code == 3
     assert (fields["event"], fields["level"], fields["kind"], fields["exit_code"]) == ("failed", "error", "Refused", 3)
     assert "is not formatted" in fields["reason"]
 
 
 def test_what_the_system_says_no_to_is_logged_as_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is no defect, so nobody is shown a traceback."""
+    """An ``OSError`` is not a bug, so it is logged with a reason and a next step instead of a traceback."""
 
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device", "/somewhere")
@@ -252,7 +252,7 @@ def test_what_the_system_says_no_to_is_logged_as_a_sentence(monkeypatch: pytest.
     ],
 )
 def test_a_wrong_setting_ends_with_two(file: Path, text: str, words: tuple[str, ...], mentions: str) -> None:
-    """Nothing is opened; the message names the setting."""
+    """An invalid or missing setting exits with 2, and the message names it."""
     if text:
         file.write_text("\n".join(line for line in file.read_text().splitlines() if not line.startswith(text)))
     code, stderr = refused("--config", file, *words)
@@ -261,7 +261,7 @@ def test_a_wrong_setting_ends_with_two(file: Path, text: str, words: tuple[str, 
 
 
 def test_a_state_machine_in_the_working_directory_is_found(file: Path) -> None:
-    """A person's first state machine is a file beside the configuration, not an installed package."""
+    """A user's first state machine is usually a file next to the configuration, not an installed package."""
     format_data(file)
     (file.parent / "echo.py").write_text(
         "from replog.state_machine import StateMachine\n"

@@ -50,7 +50,7 @@ def _folder_of_my_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_state_machine_in_the_working_directory_is_found(replog: Replog) -> None:
-    """Where `replog dev` works, `replog sim` works: the README's command."""
+    """``replog sim`` imports from the working directory as ``replog dev`` does, which the README relies on."""
     done = replog("sim", "--state-machine", "module_of_mine:Counter", "--seeds", 7, "--steps", 200, "--jobs", 1)
     assert (done.code, done.out.splitlines()[-1]) == (0, "CLEAN: 1 seed, no violation"), done.err
 
@@ -76,14 +76,14 @@ def test_the_documented_counters_get_valid_commands(replog: Replog, tmp_path: Pa
 
 @pytest.mark.parametrize("name", ["module_of_mine:Nothing", "module_of_mine:Missing", "nowhere:Counter", "Counter"])
 def test_what_is_no_state_machine_is_named(replog: Replog, name: str) -> None:
-    """The same sentence as from `serve` and `config check`, before anything runs."""
+    """An invalid state machine name is a usage error, with the same message as in ``serve`` and ``config check``."""
     done = replog("sim", "--state-machine", name, "--seeds", "0:2", "--jobs", 1)
     assert done.code == 2
     assert done.err.startswith(f"error: state machine {name}") or f"{name!r} is not module:Class" in done.err
 
 
 def test_a_working_directory_that_was_deleted_is_no_defect(tmp_path: Path) -> None:
-    """Somebody cleaned up behind a shell that is still there."""
+    """The simulator runs even if the shell's working directory has been deleted."""
     gone = tmp_path / "gone"
     gone.mkdir()
     script = f"rmdir {gone} && exec {sys.executable} -m replog sim --seeds 0:1"
@@ -94,7 +94,7 @@ def test_a_working_directory_that_was_deleted_is_no_defect(tmp_path: Path) -> No
 
 @pytest.mark.processes
 def test_a_violation_is_told_while_the_bar_runs(tmp_path: Path) -> None:
-    """With its seed: the report at the end is lost to whoever presses Ctrl-C."""
+    """A violation and its seed are printed immediately, because Ctrl-C would skip the final report."""
     terminal, end = pty.openpty()
     words = ["--state-machine", "module_of_mine:Broken", "--seeds", "7", "--steps", "200", "--jobs", "1"]
     environment = {**os.environ, "PYTHONPATH": str(Path(replog.__file__).parent.parent), "TERM": "xterm"}

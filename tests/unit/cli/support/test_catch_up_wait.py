@@ -13,7 +13,7 @@ from tests.unit.cli.clusters import up
 
 
 def test_who_needs_a_state_first_is_not_near() -> None:
-    """However short the log is: the leader would not let it vote."""
+    """A member behind the leader's compaction point needs a snapshot, so it is not caught up however small its lag."""
     leader = up(1, chosen_through=90, applied_through=90, compacted_through=60)
     for applied_through, expected in ((0, False), (59, False), (60, True), (90, True)):
         newcomer = up(2, role="learner", is_voter=False, chosen_through=90, applied_through=applied_through)

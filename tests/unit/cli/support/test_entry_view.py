@@ -22,7 +22,7 @@ def commands(*payloads: bytes) -> bytes:
 
 
 def test_a_batch_says_when_how_many_and_begins_with_its_first_command() -> None:
-    """A person sees log time, the number of commands and what the first one is."""
+    """A batch's line shows the log time, the number of commands and a preview of the first one."""
     value = batch(commands(b"put a=1", b"put b=2"))
     assert entry_line(1204311, value) == (
         f"  1,204,311  2023-11-14T22:13:20.120Z  batch       2 commands, {len(value)} bytes  put a=1"
@@ -30,14 +30,17 @@ def test_a_batch_says_when_how_many_and_begins_with_its_first_command() -> None:
 
 
 def test_a_no_op_and_a_membership_are_told_apart() -> None:
-    """What the log holds beside commands has its own line."""
+    """No-op and membership slots each have their own line format."""
     assert entry_line(2, NO_OP).split() == ["2", "-", "no-op"]
     membership = encode_value(Membership(version=3, voters=(NodeId(1), NodeId(2), NodeId(3))))
     assert "membership  version 3: n1, n2, n3" in entry_line(3, membership)
 
 
 def test_a_change_of_members_says_who_came_and_where() -> None:
-    """Also one without a vote: it gets the whole state. Who looks for a stranger finds him, in both forms."""
+    """Text and JSON show witnesses, learners and addresses, so that an operator can spot an unexpected member.
+
+    Learners matter too, because they receive the whole state.
+    """
     one, two, four = map(NodeId, (1, 2, 4))
     told = (Member(two, is_witness=True), Member(four, "10.9.9.9:7101"))
     value = encode_value(
@@ -50,19 +53,19 @@ def test_a_change_of_members_says_who_came_and_where() -> None:
 
 
 def test_opening_a_session_and_malformed_bytes_are_shown() -> None:
-    """Whatever was ordered is printed; unreadable bytes are no error of the reader."""
+    """A batch with an undecodable submission is still printed, with that submission marked as malformed."""
     value = batch(msgspec.msgpack.encode(OpenSession(bytes(16))), b"\xc1")
     assert "malformed, open session" in entry_line(5, value)
 
 
 def test_a_slot_that_holds_no_value_is_shown() -> None:
-    """Every replica skips it, and so does whoever reads the log."""
+    """A slot that cannot be decoded is shown as malformed instead of raising an error. Replicas skip it too."""
     assert "malformed" in entry_line(5, b"\xc1")
     assert entry_fields(5, b"\x93\x01")["kind"] == "malformed"
 
 
 def test_json_holds_every_command_whole() -> None:
-    """A program gets session, sequence and payloads, none of them cut."""
+    """The JSON form has the sequence number and the complete payloads, without truncation."""
     payload = b"x" * 500
     fields = entry_fields(9, batch(commands(payload, b"\x00")))
     assert (fields["slot"], fields["kind"], fields["time_ms"]) == (9, "batch", TIME_MS)
@@ -71,13 +74,13 @@ def test_json_holds_every_command_whole() -> None:
 
 
 def test_a_preview_never_breaks_a_line() -> None:
-    """Control characters and binary are shown in hex, and nothing is longer than the line has room for."""
+    """Control characters and binary data are shown in hex, and a long preview is truncated."""
     assert preview(b"two\nlines") == b"two\nlines".hex()
     assert preview(b"\xff\x00") == "ff00"
     assert len(preview(b"long " * 100)) == PREVIEW_CHARACTERS
 
 
 def test_a_call_of_a_service_is_previewed_by_name() -> None:
-    """An operator looks for a bad command in the log. Other MessagePack stays hex."""
+    """A service call is shown by name, so that an operator can find it in the log. Other MessagePack stays hex."""
     assert preview(msgspec.msgpack.encode(["free", {"seat": "1A", "count": 2}])) == "free seat='1A' count=2"
     assert preview(msgspec.msgpack.encode(["free", 2])) == "92a46672656502"

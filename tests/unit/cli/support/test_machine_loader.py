@@ -44,8 +44,10 @@ PLAN = RecoveryPlan(
     ids=" ".join,
 )
 def test_every_command_finds_it_in_the_working_directory(tmp_path: Path, words: tuple[str, ...]) -> None:
-    """The script has its own folder on the path, and not the one it is called from. This module only says that it is
-    there, so no command gets further."""
+    """The installed script does not have the working directory on ``sys.path``, so each command must add it.
+
+    The test module raises on import, which shows that it was found and stops the command early.
+    """
     (tmp_path / "here.py").write_text(f'raise RuntimeError("{FOUND}")\n')
     (tmp_path / "replica.toml").write_text(
         'data_dir = "data"\nstate_machine = "here:Here"\n[members]\nn1 = "[::1]:7101"'

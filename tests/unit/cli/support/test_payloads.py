@@ -17,7 +17,7 @@ from tests.unit.cli.conftest import Replog
 
 @pytest.fixture
 def pieces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
-    """Standard input is a pipe that does not block (``O_NONBLOCK``), and has these pieces one after the other."""
+    """Replace stdin with a non-blocking pipe, and provide a function that writes pieces to it 0.1 s apart."""
     reader, writer = os.pipe()
     os.set_blocking(reader, False)
     timers: list[Timer] = []
@@ -36,19 +36,19 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
 
 
 def test_a_standard_input_that_does_not_block_is_read_to_its_end(pieces: Callable[..., None]) -> None:
-    """Or half a command would be sent for a whole one."""
+    """The reader waits for end of file. Otherwise it would submit a truncated command."""
     pieces(b"one ", b"command")
     assert payloads.single(None, is_hex=False) == b"one command"
 
 
 async def test_lines_are_waited_for_where_standard_input_does_not_block(pieces: Callable[..., None]) -> None:
-    """Each group as it arrives."""
+    """Complete lines are yielded as they arrive, and a partial line waits for its remainder."""
     pieces(b"a\nb", b"b\n")
     assert [group async for group in payloads.lines(is_hex=False)] == [[b"a"], [b"bb"]]
 
 
 class Leaving:
-    """A client whose cluster is gone after so many groups."""
+    """A fake client that raises ``Unavailable`` after ``count`` successful submissions."""
 
     def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
         self._count = count
@@ -69,7 +69,7 @@ class Leaving:
 def test_nothing_was_done_is_never_said_after_some_lines_were(
     replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch, count: int, code: int
 ) -> None:
-    """A script that reads 3 would send all of them again."""
+    """After some lines were applied, a failure exits with 6. Exit code 3 would make a script resend all lines."""
     Leaving(count, monkeypatch)
     pieces(b"a\n", b"b\n")
     done = replog("submit", "--lines")
@@ -80,7 +80,7 @@ def test_nothing_was_done_is_never_said_after_some_lines_were(
 def test_no_thread_to_read_on_is_no_reason_to_send_all_again(
     replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nor is anything else that the process lacks for a moment."""
+    """Running out of threads after a line was applied also exits with 6, not with the retryable code 3."""
     pieces()
     arrived = [b"a\n"]
 

@@ -39,20 +39,20 @@ def drawn(renderable: object, width: int) -> str:
 
 
 def test_a_wide_screen_shows_everything() -> None:
-    """Verdict, a row a node with all columns, the next step."""
+    """A wide terminal shows the verdict, one row per node with all columns, and the next step."""
     report = judge([up(1), up(2), down(3, "timed out")], voter_count=3)
     assert drawn(render_cluster(report, width=115), 115) == WIDE
 
 
 def test_the_monitoring_page_shows_the_table_as_it_is() -> None:
-    """Whoever compares finds the same columns."""
+    """The example in the monitoring page has the same column headings as the real table."""
     page = (Path(__file__).parents[4] / "docs/operate/monitoring.md").read_text()
     shown_there = next(line for line in page.splitlines() if line.startswith("NODE  ROLE"))
     assert re.split(r"\s{2,}", shown_there) == [column.heading for column in COLUMNS]
 
 
 def test_a_narrow_screen_gives_up_columns_and_folds_nothing() -> None:
-    """At 80 columns the table is narrower, not broken."""
+    """At 80 columns, the table drops columns instead of wrapping rows."""
     report = judge([up(1), up(2), up(3)], voter_count=3)
     assert drawn(member_table(report, width=80), 80) == NARROW
 
@@ -60,7 +60,7 @@ def test_a_narrow_screen_gives_up_columns_and_folds_nothing() -> None:
 @pytest.mark.parametrize("width", [60, 70, 80, 90, 100, 120])
 @pytest.mark.parametrize("third", [up(3), down(3), down(3, "timed out")])
 def test_every_row_is_one_line_at_every_width(width: int, third: MemberReport) -> None:
-    """Three nodes are three lines and a heading: rows never fold."""
+    """Three nodes always take a heading and three lines, because rows never wrap."""
     report = judge([up(1), up(2), third], voter_count=3)
     assert len(drawn(member_table(report, width=width), width).splitlines()) == 4
 
@@ -77,12 +77,12 @@ def test_every_row_is_one_line_at_every_width(width: int, third: MemberReport) -
     ],
 )
 def test_sizes_have_three_digits(count: int | None, text: str) -> None:
-    """A size is read at a glance, and never as 1000 of a unit."""
+    """A size has at most three digits, and rounding never produces 1000 of a unit."""
     assert format_bytes(count) == text
 
 
 def test_a_long_id_is_shortened_a_short_one_is_not() -> None:
-    """Two ids can still be told apart by eye."""
+    """A long id is shortened to its first four and last two digits."""
     assert (short_id("e4c1" + "0" * 26 + "9a"), short_id("e4c1")) == ("e4c1..9a", "e4c1")
 
 
@@ -98,12 +98,12 @@ def test_a_long_id_is_shortened_a_short_one_is_not() -> None:
     ],
 )
 def test_a_clocks_offset_reads_as_a_person_says_it(offset_ms: int | None, text: str) -> None:
-    """With its sign, in the largest unit it has two of."""
+    """An offset has a sign, and uses the largest unit in which its magnitude is at least 2."""
     assert format_offset(offset_ms) == text
 
 
 def test_who_does_not_hear_whom_stands_in_the_row() -> None:
-    """With the node that is deaf; a node of another cluster is none of this one's."""
+    """A broken connection is shown in the row of the node that reports it. A node of another cluster is marked."""
     links = {"n2": "", "n3": "timed out"}
     report = judge([up(1, links=links), up(2), up(3), up(3, cluster_id="ff" * 16)], voter_count=3)
     rows = drawn(member_table(report, width=115), 115).splitlines()[1:]
@@ -116,7 +116,7 @@ def test_who_does_not_hear_whom_stands_in_the_row() -> None:
 def test_what_a_node_says_is_shown_and_does_nothing(
     field: str, text: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A stranger at the port draws no rows of its own, and reaches no terminal."""
+    """Text from a node is escaped, so that it cannot forge table rows or send control sequences to the terminal."""
     monkeypatch.setenv("COLUMNS", "250")
     stranger = attrs.evolve(up(2), **{field: text})
     print_text(render_cluster(judge([up(1), stranger, up(3)], voter_count=3), width=250))

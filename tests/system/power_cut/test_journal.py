@@ -36,7 +36,7 @@ def _small_ring(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def check(directory: Path, said: Acknowledged) -> None:
-    """As a node that goes on journaling finds it, and then, opened once more, as one does that doesn't."""
+    """Check a crash image by opening it with the journal enabled, and then again with the journal disabled."""
     first = check_log(directory, said, JOURNALED)
     assert check_log(directory, said, LIMITS) == first
     check_state(directory, said)
@@ -48,7 +48,7 @@ def is_open(directory: Path) -> bool:
 
 
 def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
-    """Around records, checkpoints, the ring's end, compaction and records that are too large for it."""
+    """The crash images cover journal writes, checkpoints, ring wraparound, compaction and oversized records."""
     formatted(power_cut)
     assert work(power_cut, 3, "--journal").returncode == 0
     power_cut.command(watch="/node", into=str(quick_path), count=300, stride=1)
@@ -62,14 +62,14 @@ def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: Pow
         check(directory, said)
         seen.add(said)
     assert len(seen) >= MOMENTS_MIN
-    assert ahead >= MOMENTS_MIN  # the journal alone had what was acknowledged
+    assert ahead >= MOMENTS_MIN  # in these images, some writes were only in the journal
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_cut_during_an_opening_that_takes_a_journal_over_loses_nothing(
     power_cut: PowerCut, quick_path: Path, seed: int | None
 ) -> None:
-    """The power fails, and once more at each storage call of the start after it (J13)."""
+    """The power fails, and then fails again at each storage call of the next start (J13)."""
     formatted(power_cut)
     assert work(power_cut, 23, "--journal", "--killed").returncode == 0
     before = Acknowledged.read(power_cut.said.read_text())
@@ -86,7 +86,10 @@ def test_a_cut_during_an_opening_that_takes_a_journal_over_loses_nothing(
 def test_a_cut_during_the_first_start_or_a_clean_stop_leaves_either_state(
     power_cut: PowerCut, quick_path: Path
 ) -> None:
-    """The journal is made before the log names it (J1), and given up after the log has everything (J19)."""
+    """The node creates the journal before the log refers to it (J1).
+
+    The node marks the journal closed only after the log has all its records (J19).
+    """
     formatted(power_cut)
     power_cut.command(watch="/node", into=str(quick_path), count=400, stride=1)
     assert work(power_cut, 2, "--journal").returncode == 0
@@ -101,7 +104,10 @@ def test_a_cut_during_the_first_start_or_a_clean_stop_leaves_either_state(
 def test_a_cut_while_the_format_is_raised_leaves_either(
     power_cut: PowerCut, quick_path: Path, words: tuple[str, ...]
 ) -> None:
-    """Identity and position change together, and both forms of the identity file are read (J19)."""
+    """The upgrade changes the identity and position records in one transaction (J19).
+
+    A starting node accepts the identity file in either format.
+    """
     unpack(ARCHIVE_OF_FORMAT_4, power_cut.mount)
     (power_cut.mount / "old").rename(power_cut.node)
     adopt(power_cut.node)
@@ -133,7 +139,10 @@ def test_a_cut_while_the_format_is_raised_leaves_either(
 def test_what_a_killed_process_left_unsynced_in_its_journal_is_settled_before_it_is_answered_on(
     power_cut: PowerCut, seed: int | None
 ) -> None:
-    """A process that was killed within its last write left it to be read, and on no disk (P1)."""
+    """A starting node fsyncs the journal before it answers (P1).
+
+    A process that is killed during a write can leave a record that is readable but not durable.
+    """
     formatted(power_cut)
     assert work(power_cut, 4, "--journal").returncode == 0
     power_cut.command(sync=False)
@@ -146,7 +155,7 @@ def test_what_a_killed_process_left_unsynced_in_its_journal_is_settled_before_it
 
 
 def test_a_journal_without_syncs_is_caught(power_cut: PowerCut, quick_path: Path) -> None:
-    """The harness can fail: a journal that is not durable when a write returns loses what was acknowledged."""
+    """The harness detects lost acknowledged writes when journal writes are not synchronous."""
     formatted(power_cut)
     assert work(power_cut, 3, "--journal").returncode == 0
     power_cut.command(watch="/node", into=str(quick_path), count=60, stride=3)

@@ -35,7 +35,7 @@ def formatted(disk: PowerCut) -> None:
 
 
 def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]:
-    """Every moment kept: what would be found, and what had been acknowledged."""
+    """Yield the directory of each crash image, with the writes that were acknowledged when it was taken."""
     for number in range(1, disk.command(report=True)["moments"] + 1):
         said = (folder / f"{number}.acknowledged").read_text()
         adopt(folder / str(number) / "node")
@@ -44,9 +44,9 @@ def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]
 
 
 def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
-    """Acceptances, promises and flushes that were acknowledged are found after a cut behind every storage call."""
+    """Acknowledged acceptances, promises and flushes survive a power cut after any storage call."""
     formatted(power_cut)
-    assert work(power_cut, 3).returncode == 0  # takes blocks ahead of use, which is many small writes on this disk
+    assert work(power_cut, 3).returncode == 0  # preallocates blocks, which takes many small writes on this disk
     power_cut.command(watch="/node", into=str(quick_path), count=240, stride=1)
     done = work(power_cut, 45)
     assert done.returncode == 0, done.stderr
@@ -62,7 +62,7 @@ def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: Pow
 
 
 def test_a_power_cut_while_blocks_are_taken_ahead_loses_nothing(power_cut: PowerCut, quick_path: Path) -> None:
-    """Zeros written ahead of use and lost again are beyond everything that is used."""
+    """Preallocation writes zeros only beyond the pages in use, so losing those writes loses no data."""
     formatted(power_cut)
     power_cut.command(watch="/node", into=str(quick_path), count=40, stride=2)
     assert work(power_cut, 8).returncode == 0
@@ -71,11 +71,11 @@ def test_a_power_cut_while_blocks_are_taken_ahead_loses_nothing(power_cut: Power
         check_log(directory, said)
         check_state(directory, said)
     assert len(found) == 40
-    assert len({said for _directory, said in found}) < MOMENTS_MIN  # most of them lie between two of the zeros
+    assert len({said for _directory, said in found}) < MOMENTS_MIN  # most images fall between two writes of zeros
 
 
 def test_a_power_cut_while_formatting_leaves_a_whole_node_or_none(power_cut: PowerCut, quick_path: Path) -> None:
-    """After a cut during ``init`` the directory opens with a sound log, or is refused as not formatted."""
+    """After a power cut during ``init``, the directory opens with a valid log or is refused as unformatted."""
     power_cut.command(watch="/", into=str(quick_path), count=200, stride=1)
     formatted(power_cut)
     refusals = []
@@ -94,7 +94,7 @@ def test_a_power_cut_while_formatting_leaves_a_whole_node_or_none(power_cut: Pow
 
 
 def test_a_node_goes_on_after_its_power_was_cut_again_and_again(power_cut: PowerCut) -> None:
-    """Work that meets a dead disk says nothing more; started again on what is left, it goes on from there."""
+    """The workload exits when the power fails. After a restart, it continues from the data that survived."""
     formatted(power_cut)
     for seed in range(5):
         text = _work_until_cut(power_cut, lines=60 + 7 * seed, seed=seed or None)
@@ -106,7 +106,7 @@ def test_a_node_goes_on_after_its_power_was_cut_again_and_again(power_cut: Power
 
 
 def _work_until_cut(disk: PowerCut, *, lines: int, seed: int | None) -> str:
-    """Let the workload say ``lines`` lines, cut the power, and return everything that it said."""
+    """Wait until the workload has printed ``lines`` lines, cut the power, and return all of its output."""
     command = [sys.executable, "-m", "tests.system.faults.workload", str(disk.node), "-", "100000"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
@@ -115,13 +115,13 @@ def _work_until_cut(disk: PowerCut, *, lines: int, seed: int | None) -> str:
         disk.command(cut=seed)
         text += child.stdout.read()
         errors = child.stderr.read()
-    # A read that fails is a signal to whoever mapped the file; a write that fails is an error.
+    # A failed read of a mapped file kills the process with SIGBUS. A failed write raises StorageError.
     assert child.returncode in (StorageError.exit_code, -signal.SIGBUS), errors
     return text
 
 
 def test_a_log_that_leaves_out_syncs_is_caught(power_cut: PowerCut, quick_path: Path) -> None:
-    """The harness can fail: without synchronous commits, acknowledged acceptances are lost and it says so."""
+    """The harness detects lost acknowledged acceptances when commits are not synchronous."""
     formatted(power_cut)
     assert work(power_cut, 3).returncode == 0
     power_cut.command(watch="/node", into=str(quick_path), count=60, stride=3)

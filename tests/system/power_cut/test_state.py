@@ -21,11 +21,11 @@ pytestmark = pytest.mark.power_cut
 
 CUTS_MIN = 20
 OLD, NEW = 4, 30
-"""Where the state stands that is replaced, and the one that replaces it."""
+"""The applied slot of the node's own state, and of the snapshot that replaces it."""
 
 
 def write(folder: Path, said: Path | str, count: int, *more: str | Path) -> None:
-    """Run the writer to its end."""
+    """Run ``state_writer`` and check that it exits successfully."""
     words = map(str, (folder, said, count, *more))
     command = [sys.executable, "-m", "tests.unit.storage.state_writer", *words]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
@@ -33,7 +33,7 @@ def write(folder: Path, said: Path | str, count: int, *more: str | Path) -> None
 
 
 def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]:
-    """Every moment kept: the state as it would be found, and what had been acknowledged."""
+    """Yield the state directory of each crash image, with the writes that were acknowledged when it was taken."""
     for number in range(1, disk.command(report=True)["moments"] + 1):
         said = (folder / f"{number}.acknowledged").read_text()
         yield folder / str(number) / "state", Acknowledged.read(said)
@@ -41,7 +41,7 @@ def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]
 
 @pytest.fixture
 def node(power_cut: PowerCut) -> Path:
-    """A data directory with a state that stands at slot ``OLD``, all of it durable."""
+    """Provide a data directory whose state is durable through slot ``OLD``."""
     power_cut.node.mkdir()
     fsync_directory(power_cut.mount)
     write(power_cut.node / "state", "-", OLD)
@@ -58,7 +58,7 @@ def source(quick_path: Path) -> Path:
 def test_state_and_position_agree_after_a_power_cut_at_any_moment(
     power_cut: PowerCut, node: Path, quick_path: Path
 ) -> None:
-    """What was flushed is there, rows and records are those of the position, wherever the power fails."""
+    """Every crash image has all acknowledged flushes, and its rows and records match its position."""
     power_cut.command(watch="/node", into=str(quick_path), count=160, stride=2)
     write(node / "state", power_cut.said, 40)
     seen = set()
@@ -71,7 +71,7 @@ def test_state_and_position_agree_after_a_power_cut_at_any_moment(
 def test_a_power_cut_while_a_snapshot_is_installed_leaves_the_old_state_or_the_new_one(
     power_cut: PowerCut, node: Path, source: Path, quick_path: Path
 ) -> None:
-    """Never a mixture, and the new one from the moment at which installing returned."""
+    """No crash image mixes the two states. Once the install has returned, every image has the new state."""
     power_cut.command(watch="/node", into=str(quick_path), count=400, stride=1)
     write(node / "state", power_cut.said, 3, source)
     found: dict[bool, list[int]] = {False: [], True: []}
@@ -88,7 +88,7 @@ def test_a_power_cut_while_a_snapshot_is_installed_leaves_the_old_state_or_the_n
 def test_an_installed_state_survives_a_power_cut_right_after_it(
     power_cut: PowerCut, node: Path, source: Path, seed: int | None
 ) -> None:
-    """Whoever is told that it is in place drops the log below it, so it may not be in memory only."""
+    """The state must be durable when the install returns, because the node then deletes the log below it."""
     write(node / "state", power_cut.said, 0, source)
     said = Acknowledged.read(power_cut.said.read_text())
     assert said.installed == NEW
@@ -98,7 +98,7 @@ def test_an_installed_state_survives_a_power_cut_right_after_it(
 
 
 def test_a_state_that_leaves_out_syncs_is_caught(power_cut: PowerCut, node: Path, source: Path) -> None:
-    """The harness can fail: without syncs, what was acknowledged is lost or in pieces, and the checks say so."""
+    """The harness detects a lost or corrupt state when fsync is disabled."""
     write(node / "state", power_cut.said, 5, source, "--careless")
     said = Acknowledged.read(power_cut.said.read_text())
     power_cut.command(cut=None)

@@ -80,7 +80,7 @@ def mounted(folder: Path) -> Iterator[PowerCut]:
         disk.said.touch()
         yield disk
     finally:
-        # Whether it is mounted can't be asked: without power every question to it fails.
+        # Unmount unconditionally: after a power cut, even checking for the mount fails.
         subprocess.run(["umount", "--lazy", str(folder)], check=False, stderr=subprocess.DEVNULL)
         assert process.stdin is not None
         process.stdin.close()

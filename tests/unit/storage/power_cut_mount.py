@@ -168,7 +168,7 @@ class Mounted(mfusepy.Operations):  # type: ignore[misc]
             file.write(offset, data)
             return is_synchronous
 
-        if self._do(write):  # the power may fail while it is under way
+        if self._do(write):  # a crash image may be taken between the write and its sync
             self._do(lambda: self._sync(self._opened(fh)[0]))
         return len(data)
 

@@ -34,12 +34,12 @@ from .power_cut import PowerCut
 from .state_cases import STEP_BYTES, Contents, chunks, contents, fill
 
 SEEDS = (None, 1, 2)
-"""What the disk does of the writes that were not synced: nothing of them, or one half or another."""
+"""The seeds that select which unsynced writes survive: none of them for None, otherwise a random half."""
 
 
 @pytest.fixture
 def disk(power_cut: PowerCut) -> PowerCut:
-    """One with a formatted directory that no node has run on, all of it durable."""
+    """Provide a ``PowerCut`` disk with a durably formatted directory on which no node has run."""
     format_directory(power_cut.node, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     return power_cut
 
@@ -56,7 +56,7 @@ def cut(disk: PowerCut, seed: int | None) -> None:
 
 
 def opened(path: Path) -> tuple[Recovered, Contents]:
-    """What a node would answer on, as a new process finds it in the directory ``path``."""
+    """Open the directory ``path`` as a starting node does, and return the recovered log and the state's contents."""
     with contextlib.ExitStack() as stack:
         held = stack.enter_context(contextlib.closing(open_directory(path)))
         store = stack.enter_context(contextlib.closing(held.open_log(LIMITS)))
@@ -69,7 +69,7 @@ def opened(path: Path) -> tuple[Recovered, Contents]:
 @pytest.mark.parametrize("is_first_run", [True, False])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_a_starting_node_finds_survives_a_power_cut(disk: PowerCut, seed: int | None, is_first_run: bool) -> None:
-    """Promise, acceptances, positions and state that a killed process left unsynced are answered on, so they stay."""
+    """A node answers from the unsynced promise, acceptances and state that it finds, so it must make them durable."""
     if not is_first_run:
         assert work(disk, 3).returncode == 0
     without_syncs(disk, lambda: work(disk, 20))
@@ -84,7 +84,7 @@ def test_what_a_starting_node_finds_survives_a_power_cut(disk: PowerCut, seed: i
 
 @pytest.mark.power_cut
 def test_a_directory_that_a_node_was_started_on_stays_formatted(power_cut: PowerCut) -> None:
-    """Formatting may have been killed before its last sync; whoever starts on the result makes its names durable."""
+    """Formatting may be killed before its last fsync, so a starting node makes the directory entries durable."""
     power_cut.node.mkdir()
     fsync_directory(power_cut.mount)
     without_syncs(
@@ -97,7 +97,7 @@ def test_a_directory_that_a_node_was_started_on_stays_formatted(power_cut: Power
 
 @pytest.mark.power_cut
 def test_every_folder_that_formatting_makes_is_durable(power_cut: PowerCut) -> None:
-    """A directory three folders deep is there after a power cut, not just its last name."""
+    """Formatting makes every parent directory that it creates durable, not only the data directory."""
     path = power_cut.mount / "srv" / "replog" / "node"
     format_directory(path, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     cut(power_cut, None)
@@ -106,7 +106,10 @@ def test_every_folder_that_formatting_makes_is_durable(power_cut: PowerCut) -> N
 
 @pytest.mark.power_cut
 def test_a_peer_that_was_let_in_is_known_after_a_power_cut(disk: PowerCut) -> None:
-    """What is refused on the word of the file ``peers`` stays refused, or a wiped node would vote (P9)."""
+    """A peer that is refused because of the ``peers`` file is still refused after a power cut.
+
+    Otherwise a wiped node could vote (P9).
+    """
     without_syncs(disk, lambda: KnownPeers(disk.node).refusal_of(NodeId(2), b"first incarnation"))
     assert KnownPeers(disk.node).refusal_of(NodeId(2), b"other incarnation")
     cut(disk, None)
@@ -117,7 +120,7 @@ def test_a_peer_that_was_let_in_is_known_after_a_power_cut(disk: PowerCut) -> No
 def test_a_transfer_goes_on_from_what_is_durable(
     disk: PowerCut, quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A half-received state that a new process finds is as much of it after a power cut."""
+    """The offset at which a restarted receiver resumes a transfer is the same after a power cut."""
     monkeypatch.setattr(replog.storage.state.snapshot_receiver, "COMMIT_BYTES", 20_000)
     source = LmdbStateStore.open(quick_path / "source", map_step_bytes=STEP_BYTES)
     fill(source, 4_000, 7, value_bytes=1000)
@@ -147,14 +150,14 @@ def test_a_transfer_goes_on_from_what_is_durable(
     source.close()
 
 
-# --- the sync fails, and what is read afterwards ---
+# --- fsync failures and the page cache ---
 
 
 @pytest.mark.parametrize("name", ["identity", "origin", "log/data.mdb", "state/data.mdb", "peers"])
 def test_a_sync_that_fails_at_opening_ends_it_and_says_what_to_do(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """Nothing is answered from a file that the disk didn't take; the message names it, and the next step."""
+    """A node does not start if it cannot fsync one of its files. The error names the file and the next step."""
     directory = formatted(quick_path / "node")
     KnownPeers(directory).refusal_of(NodeId(2), b"incarnation 0001")
     sync, fails = os.fsync, (directory / name).stat().st_ino
@@ -172,15 +175,17 @@ def test_a_sync_that_fails_at_opening_ends_it_and_says_what_to_do(
 
 
 def started(directory: Path) -> None:
-    """Every file that a starting node relies on is read."""
+    """Open every file that a starting node relies on."""
     opened(directory)
     KnownPeers(directory)
 
 
 @pytest.mark.parametrize("is_lmdb", [False, True])
 def test_what_is_read_after_settling_comes_from_the_disk(tmp_path: Path, is_lmdb: bool) -> None:
-    """The kernel keeps pages that it failed to write as if they were sound; so it may not keep any, of a file without
-    root pages neither."""
+    """``settle`` evicts the whole file from the page cache, also for an LMDB file without valid root pages.
+
+    After a failed write, the kernel keeps the cached pages as if they were on disk.
+    """
     path = tmp_path / "data.mdb"
     path.write_bytes(bytes(2 * FOLIO_BYTES_MAX))
     if not resident_pages(path):
@@ -190,7 +195,10 @@ def test_what_is_read_after_settling_comes_from_the_disk(tmp_path: Path, is_lmdb
 
 
 def test_the_kernel_keeps_what_was_durable_before_a_root_page_named_it(tmp_path: Path) -> None:
-    """So a large log is not read from the disk again. What was written ahead of its last page is not kept."""
+    """``settle`` keeps committed pages cached, so that a large log is not read from disk again.
+
+    It evicts the preallocated pages after the last committed one.
+    """
     path = tmp_path / "data.mdb"
     with make_environment(tmp_path, 8 * FOLIO_BYTES_MAX) as env:
         for key, value in ((b"large", bytes(3 * FOLIO_BYTES_MAX)), (b"small", b"")):
@@ -208,7 +216,7 @@ def test_the_kernel_keeps_what_was_durable_before_a_root_page_named_it(tmp_path:
 
 
 def resident_pages(path: Path) -> list[int]:
-    """Which of the file's pages the kernel holds and could let go of (mincore)."""
+    """Return the numbers of the file's pages that are in the page cache, according to ``mincore``."""
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         pages = -(-len(mapped) // mmap.PAGESIZE)
         vector = ctypes.create_string_buffer(pages)

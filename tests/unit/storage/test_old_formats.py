@@ -40,7 +40,7 @@ def old(quick_path: Path) -> Path:
 
 
 def contents(path: Path) -> dict[str, bytes]:
-    """Everything but LMDB's table of readers, which holds nothing that must last."""
+    """Return the contents of all files except LMDB's reader table, which holds nothing durable."""
     files = (file for file in path.rglob("*") if file.is_file() and file.name != "lock.mdb")
     return {str(file.relative_to(path)): file.read_bytes() for file in files}
 
@@ -50,7 +50,7 @@ def contents(path: Path) -> dict[str, bytes]:
 def test_an_unknown_format_is_refused_and_left_as_it_is(
     old: Path, look: Callable[[Path], object], version: int
 ) -> None:
-    """Both numbers and the next step, from whatever opens the directory."""
+    """Opening, ``inspect`` and ``verify`` all report the directory's version, the supported ones and the next step."""
     set_format(old, version)
     before = contents(old)
     with pytest.raises(StorageError) as caught:
@@ -68,7 +68,7 @@ def set_format(path: Path, version: int) -> None:
 
 
 def test_a_state_of_format_2_is_read_but_not_opened_without_the_migration(old: Path) -> None:
-    """Only the migration of its whole directory may change it."""
+    """``inspect`` and ``verify`` read a format 2 state, but only the migration of the whole directory may change it."""
     before = contents(old)
     assert inspect_state(old / STATE_FOLDER).applied_through == 8
     assert verify_state(old / STATE_FOLDER)[1] == []
@@ -79,7 +79,7 @@ def test_a_state_of_format_2_is_read_but_not_opened_without_the_migration(old: P
 
 @pytest.mark.processes
 def test_a_node_does_not_start_on_it(old: Path) -> None:
-    """``replog serve`` ends with the exit code of a storage failure and that sentence."""
+    """``replog serve`` reports the unknown format without a traceback, and exits with the code of ``StorageError``."""
     set_format(old, 2)
     before = contents(old)
     settings = old.parent / "replica.toml"
@@ -94,7 +94,7 @@ def test_a_node_does_not_start_on_it(old: Path) -> None:
     assert contents(old) == before
 
 
-# --- the format before ---
+# --- upgrade from format 4 ---
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def recovered(path: Path, *, is_journaled: bool) -> Recovered:
 
 
 def formats(path: Path) -> tuple[bool, bool]:
-    """Whether the identity file, and the log's record of it, are of format 4."""
+    """Return whether the identity file and the log's identity record are still in format 4."""
     with open_pinned_log(path / LOG_FOLDER) as log:
         stored = log.identity_record()
     return has_older_format((path / IDENTITY_FILE).read_bytes()), has_older_format(stored)
@@ -129,7 +129,7 @@ def log_findings(path: Path) -> list[Finding]:
 
 @pytest.mark.parametrize("is_journaled", [True, False])
 def test_a_log_of_format_4_is_raised_when_a_node_starts_on_it(before: Path, *, is_journaled: bool) -> None:
-    """Nothing of what it remembered changes, and a second start finds it as the first one left it."""
+    """The upgrade preserves the log's contents, and a second start recovers the same log."""
     assert formats(before) == (True, True)
     assert inspect(before).log.chosen_through == 10
     assert log_findings(before) == []
@@ -144,7 +144,7 @@ def test_a_log_of_format_4_is_raised_when_a_node_starts_on_it(before: Path, *, i
 
 
 def test_a_file_of_identity_that_was_left_behind_follows(before: Path) -> None:
-    """The power failed between the log and the file: both are read, and then the file says the log's format."""
+    """If the power fails between upgrading the log and the identity file, the next start upgrades the file."""
     stale = (before / IDENTITY_FILE).read_bytes()
     found = recovered(before, is_journaled=True)
     (before / IDENTITY_FILE).write_bytes(stale)
@@ -154,10 +154,13 @@ def test_a_file_of_identity_that_was_left_behind_follows(before: Path) -> None:
 
 
 def test_a_program_of_format_4_refuses_what_was_raised(before: Path) -> None:
-    """By its identity file, and by the log alone where that file was left behind: neither record is one of format 4."""
+    """After the upgrade, neither the identity file nor the position record is valid in format 4.
+
+    An older release therefore refuses the log even if the identity file was not upgraded.
+    """
     recovered(before, is_journaled=False)
     stored = msgspec.msgpack.decode((before / IDENTITY_FILE).read_bytes()[4:])
     assert stored[0] == FORMAT_VERSION == 5
     with open_pinned_log(before / LOG_FOLDER) as log:
         position = encode_position(log.position())
-    assert len(position) - 4 != 44  # the length that it insists on
+    assert len(position) - 4 != 44  # the length that format 4 requires

@@ -34,7 +34,10 @@ def stamped(time_ms: int) -> bytes:
 
 
 def test_the_newest_stamp_that_the_state_has_not_seen_is_found() -> None:
-    """P11: below what is chosen, whatever stands beside it; what the state has applied it knows itself."""
+    """``log_time_ms`` is the newest timestamp among the slots that are chosen but not applied (P11).
+
+    The state already knows the timestamps of the applied slots.
+    """
     log = log_of(stamped(100), stamped(300), stamped(200), NO_OP, stamped(900), chosen_through=4)
     assert reconcile(log, BEFORE_LOG, BEFORE_LOG).log_time_ms == 300
     assert reconcile(log, Slot(2), BEFORE_LOG).log_time_ms == 200
@@ -42,7 +45,7 @@ def test_the_newest_stamp_that_the_state_has_not_seen_is_found() -> None:
 
 
 def test_a_damaged_record_hides_only_its_own_stamp() -> None:
-    """It is repaired before it is applied."""
+    """Recovery can skip a corrupt slot's timestamp, because the slot is repaired before it is applied."""
     log = log_of(stamped(100), stamped(300), stamped(200), chosen_through=3)
     log.damage(Slot(2))
     assert reconcile(log, BEFORE_LOG, BEFORE_LOG).log_time_ms == 200
@@ -60,14 +63,17 @@ def log_through(last: int, *, chosen_through: int) -> SimLogStore:
 
 
 def test_what_the_own_flushes_cover_is_known_chosen() -> None:
-    """It was released from this log before it was applied."""
+    """Slots that the node applied from its own log must have been chosen, so recovery raises ``chosen_through``."""
     recovered = reconcile(log_through(15, chosen_through=10), Slot(13), BEFORE_LOG)
     assert (recovered.chosen_through, recovered.compacted_through) == (13, 0)
     assert [record.slot for record in recovered.accepted] == [14, 15]
 
 
 def test_what_is_missing_below_the_own_state_is_repaired_and_nothing_else_goes() -> None:
-    """W1: the slots around it may be kept for a state that is behind; a floor would take them, and a witness's too."""
+    """Recovery marks a missing applied slot for repair, and does not compact past it (W1).
+
+    A lagging state may still need the neighbouring slots, also from a witness's log.
+    """
     log = log_through(15, chosen_through=10)
     del log.slots[Slot(12)]
     recovered = reconcile(log, Slot(13), BEFORE_LOG)
@@ -76,13 +82,16 @@ def test_what_is_missing_below_the_own_state_is_repaired_and_nothing_else_goes()
 
 
 def test_a_log_that_holds_nothing_begins_at_the_state() -> None:
-    """A restored cluster counts on from far above its first slot."""
+    """An empty log starts at the state's slot, as in a restored cluster, whose first slot is far above 1."""
     recovered = reconcile(SimLogStore(b"c", NodeId(1), b"1", MEMBERS), Slot(5_000), BEFORE_LOG)
     assert (recovered.chosen_through, recovered.compacted_through, recovered.damaged_chosen) == (5_000, 5_000, ())
 
 
 def test_a_membership_that_the_own_flushes_cover_is_known_chosen() -> None:
-    """Its slot was released here, and the write that says so was lost; with a gap before it, too."""
+    """Recovery adopts a membership from an applied slot, even if the write that marked the slot as chosen was lost.
+
+    This also holds if an earlier slot is missing.
+    """
     later = Membership(2, (N1, NodeId(2)))
     value = encode_value(later)
     for lost in (False, True):
@@ -96,7 +105,10 @@ def test_a_membership_that_the_own_flushes_cover_is_known_chosen() -> None:
 
 
 def test_acceptances_below_a_received_state_are_not_taken_for_chosen() -> None:
-    """P6: the node died between the state and the floor; what it had accepted there may have lost."""
+    """The node crashed after it installed a snapshot, but before it raised the log's compaction point.
+
+    Recovery drops the acceptances that the snapshot covers, because other values may have been chosen (P6).
+    """
     log = log_through(15, chosen_through=10)
     recovered = reconcile(log, Slot(13), Slot(13))
     assert (recovered.chosen_through, recovered.compacted_through) == (13, 13)
@@ -105,7 +117,7 @@ def test_acceptances_below_a_received_state_are_not_taken_for_chosen() -> None:
 
 
 def test_an_install_that_is_finished_is_not_finished_again() -> None:
-    """What was applied above the floor since then stays in the log, for peers that are behind."""
+    """Slots applied after a completed install stay in the log, because lagging peers may need them."""
     log = log_through(20, chosen_through=10)
     log.install_floor(Slot(13), MEMBERS)
     recovered = reconcile(log, Slot(18), Slot(13))
@@ -113,7 +125,10 @@ def test_an_install_that_is_finished_is_not_finished_again() -> None:
 
 
 def test_a_state_remembers_where_it_stood_when_it_was_received(tmp_path: Path) -> None:
-    """From the swap on, over flushes and restarts; a state that grew here has no such place."""
+    """An install sets ``installed_through``, which survives flushes and restarts.
+
+    A state that was never installed from a snapshot has ``BEFORE_LOG``.
+    """
     sender = LmdbStateStore.open(tmp_path / "sender")
     sender.write({b"k": b"v"})
     sender.begin_flush(Slot(7))
@@ -141,7 +156,10 @@ def test_a_state_remembers_where_it_stood_when_it_was_received(tmp_path: Path) -
 
 
 def test_a_received_state_says_who_votes_where_it_stands() -> None:
-    """M12: a crash came before the floor below it, so the log does not know yet; and the slot is gone for good."""
+    """Recovery takes the membership from the state if the node crashed before it updated the log (M12).
+
+    The snapshot covers the slot of that change, so the log will never receive it.
+    """
     later = Membership(2, (N1, NodeId(2)))
     log = log_through(15, chosen_through=10)
     assert reconcile(log, Slot(13), Slot(13), later).membership == later

@@ -40,7 +40,10 @@ WRITERS: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.parametrize("what", WRITERS)
 def test_what_else_is_there_stays(what: str, tmp_path: Path) -> None:
-    """Settings, a pipe, and a folder for what takes no folder; a rename would put the file in their place."""
+    """Each writer refuses a configuration file, a pipe or a directory, which its rename would otherwise replace.
+
+    A backup accepts a directory as its target, so that case is left out.
+    """
     settings, pipe, folder = tmp_path / "replica.toml", tmp_path / "pipe", tmp_path / "folder"
     settings.write_text("[members]")
     os.mkfifo(pipe)
@@ -53,7 +56,7 @@ def test_what_else_is_there_stays(what: str, tmp_path: Path) -> None:
 
 
 def test_its_own_kind_is_replaced(tmp_path: Path) -> None:
-    """So is an empty file, as `mktemp` makes one; a link stays, and leads to the new file."""
+    """A plan replaces an earlier plan or an empty file from ``mktemp``. A symlink stays and points to the new file."""
     plan, link = tmp_path / "plan", tmp_path / "link"
     plan.touch()
     link.symlink_to(plan)

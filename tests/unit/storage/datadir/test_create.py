@@ -17,7 +17,7 @@ MEMBERS = ("n1", "n2", "n3")
 
 
 def test_a_directory_is_formatted_by_names_or_by_values(tmp_path: Path) -> None:
-    """A path as text, nodes as they are written in settings: the same cluster on every machine."""
+    """Paths and node ids may be strings or typed values, and both forms give the same cluster id and membership."""
     replog.format_directory(str(tmp_path / "one"), node="n1", members=MEMBERS, cluster="counters")
     members = [replog.NodeId(3), replog.NodeId(1), replog.NodeId(2)]
     replog.format_directory(tmp_path / "two", node=replog.NodeId(2), members=members, cluster="counters")
@@ -36,21 +36,21 @@ def test_a_directory_is_formatted_by_names_or_by_values(tmp_path: Path) -> None:
     ],
 )
 def test_a_wrong_name_formats_nothing(tmp_path: Path, node: str, members: list[str], words: str) -> None:
-    """The mistake is named before anything is written."""
+    """``format_directory`` reports an invalid node id before it creates the directory."""
     with pytest.raises(replog.ConfigError, match=words):
         replog.format_directory(tmp_path / "one", node=node, members=members, cluster="counters")
     assert not (tmp_path / "one").exists()
 
 
 def test_a_directory_that_holds_something_is_refused(tmp_path: Path) -> None:
-    """Once in a node's life."""
+    """A data directory can be formatted only once."""
     replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
     with pytest.raises(replog.Refused, match="already formatted for node n1"):
         replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
 
 
 def test_settings_made_in_a_program_take_text_for_paths_and_nodes(tmp_path: Path) -> None:
-    """What a file may say, a program may say."""
+    """``ReplicaConfig`` accepts strings for paths and node ids, as a configuration file does."""
     config = replog.ReplicaConfig(data_dir=str(tmp_path), members={"n1": "127.0.0.1:7101"})
     assert (config.data_dir, config.members) == (tmp_path, {replog.NodeId(1): "127.0.0.1:7101"})
     with pytest.raises(ValueError, match="is not a node id; write n1"):
@@ -58,7 +58,7 @@ def test_settings_made_in_a_program_take_text_for_paths_and_nodes(tmp_path: Path
 
 
 def test_an_interrupted_formatting_is_told_from_a_folder_of_somebody_else(tmp_path: Path) -> None:
-    """What to do differs, and depends on whether the node ever ran."""
+    """The error identifies an interrupted formatting, because it needs different advice than a foreign directory."""
     replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
     (tmp_path / "one" / "identity").unlink()
     with pytest.raises(replog.Refused, match="has a log but no identity file: formatting was interrupted"):

@@ -28,12 +28,12 @@ SINCE = Membership(2, (NodeId(1), NodeId(2)), (N4,), NodeId(5))
 
 
 class Killed(BaseException):
-    """Nothing of the process runs any more."""
+    """Simulates the death of the process. ``except Exception`` does not catch it."""
 
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Of n3: it has promised and accepted something, and has a state."""
+    """Provide the data directory of n3, with a promise, an acceptance and a flushed state."""
     path = tmp_path / "n3"
     format_directory(path, node=N3, cluster=bytes(16), membership=FOUNDERS)
     found = open_directory(path)
@@ -53,7 +53,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def become(path: Path) -> None:
-    """What ``rejoin_directory`` does on the disk."""
+    """Run the disk steps of ``rejoin_directory``, which turn n3's directory into n4's."""
     with RejoiningDirectory(path) as place:
         if place.becoming is None and place.owner.node == N3:
             place.note(N4, FOUNDERS)
@@ -62,7 +62,7 @@ def become(path: Path) -> None:
 
 
 def dying_at(step: int, monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
-    """The process dies where it would make something durable for the ``step``th time."""
+    """Make fsync call number ``step`` raise ``Killed``, and return a function that gives the number of calls."""
     steps, sync = 0, os.fsync
 
     def fsync(descriptor: int) -> None:
@@ -77,7 +77,7 @@ def dying_at(step: int, monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
 
 
 def test_it_has_the_state_and_none_of_the_promises(directory: Path) -> None:
-    """P9: what n3 promised and accepted is gone with its name; what was chosen stays."""
+    """A rejoin discards the promises and acceptances of the old id, and keeps the applied state (P9)."""
     become(directory)
     found = open_directory(directory)
     log = found.open_log()
@@ -93,7 +93,7 @@ def test_it_has_the_state_and_none_of_the_promises(directory: Path) -> None:
 
 
 def test_killed_at_every_step_and_run_again(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Until it is done the directory is n3's as it was, or nobody's."""
+    """After each crash, the directory is still n3's, is refused until the rejoin is rerun, or is already n4's."""
     seen = set()
     for step in range(1, 30):
         with monkeypatch.context() as patch:
@@ -122,7 +122,10 @@ def test_killed_at_every_step_and_run_again(directory: Path, monkeypatch: pytest
 
 
 def test_a_copy_may_rejoin_and_may_not_start(directory: Path) -> None:
-    """A restored backup has forgotten promises; under another name it has none."""
+    """A copied directory may lack later promises, so it must not start.
+
+    Under a new id, the node has made no promises.
+    """
     (directory / ORIGIN_FILE).write_text("another file")
     found = open_directory(directory)
     with pytest.raises(Refused, match="is a copy"):
@@ -135,7 +138,10 @@ def test_a_copy_may_rejoin_and_may_not_start(directory: Path) -> None:
 
 
 def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
-    """Each with its sentence, and nothing is changed."""
+    """A rejoin refuses a directory that is in use, is absent, or has a corrupt or missing identity file.
+
+    Each case has its own message, and the state is kept.
+    """
     used = open_directory(directory)
     with pytest.raises(Refused, match="already held by this process"):
         RejoiningDirectory(directory)
@@ -153,7 +159,10 @@ def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_witness", [False, True])
 def test_a_witness_brings_no_state(directory: Path, is_witness: bool) -> None:
-    """Its new node fetches one, or is a witness as well: nobody leads, or answers, from nothing."""
+    """A witness's state has no rows, so a node that rejoins as a full member must fetch a snapshot.
+
+    Otherwise it could lead or answer from an empty state. A node that rejoins as a witness keeps the state.
+    """
     found = open_directory(directory)
     state = LmdbStateStore.open(found.state_path)
     state.put_record(BARE_KEY, b"1")

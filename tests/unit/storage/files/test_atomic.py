@@ -8,7 +8,7 @@ from replog.storage.files.atomic import write_durably
 
 
 def test_nobody_reads_a_key_through_a_file_that_was_there_before(tmp_path: Path) -> None:
-    """Not who may read what lay beside its place, nor who has that open."""
+    """A leftover ``.partial`` file leaks the key neither through its permissions nor through an open descriptor."""
     partial = tmp_path / "tls.key.partial"
     partial.touch()
     partial.chmod(0o666)
@@ -19,7 +19,7 @@ def test_nobody_reads_a_key_through_a_file_that_was_there_before(tmp_path: Path)
 
 
 def test_a_link_leads_no_key_elsewhere(tmp_path: Path) -> None:
-    """What it leads to is left as it is."""
+    """``write_durably`` does not follow a symlink at the ``.partial`` path, so the link's target is unchanged."""
     elsewhere = tmp_path / "elsewhere"
     elsewhere.write_bytes(b"mine")
     (tmp_path / "tls.key.partial").symlink_to(elsewhere)

@@ -53,7 +53,7 @@ def verdict(file: bytearray, reads: list[int] | None = None) -> PageReport | str
 
 
 def structure_of(file: bytearray) -> list[int]:
-    """The places of all bytes of the tree of slots but its values."""
+    """Return the file offsets of the structural bytes of the slot tree: headers, indexes and keys, but no values."""
     places: list[int] = []
     for page in range(2 * PAGE_BYTES, len(file), PAGE_BYTES):
         _number, _pad, flags, lower, upper = struct.unpack_from("<QHHHH", file, page)
@@ -77,7 +77,7 @@ def verdicts_of_flips(file: bytearray) -> list[PageReport | str]:
 def test_every_flipped_bit_has_the_same_verdict_without_shapes(
     file: bytearray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In the headers and keys of leaves that are all alike, and in the branch above them."""
+    """The test flips each bit of the headers and keys in leaves of equal shape, and in their branch page."""
     by_shapes = verdicts_of_flips(file)
     monkeypatch.setattr(LeafShapes, "keys_of", lambda *_: None)
     assert by_shapes == verdicts_of_flips(file)
@@ -87,7 +87,11 @@ def test_every_flipped_bit_has_the_same_verdict_without_shapes(
 def test_leaves_that_are_alike_are_looked_at_once_and_read_together(
     file: bytearray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else the test above compares the slow way with itself, and a full log takes three times as long to open."""
+    """The checker learns one shape for equal leaves, and reads several pages per call.
+
+    Without the fast path, the previous test would compare the slow path with itself, and a full log would take three
+    times as long to open.
+    """
     learned: list[bytes] = []
     reads: list[int] = []
     learn = LeafShapes.learn

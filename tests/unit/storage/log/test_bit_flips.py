@@ -40,14 +40,17 @@ EACH_PART = [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1
 
 
 def record(slot: int) -> AcceptedSlot:
-    """Records that fill two leaves, and one that lies in three pieces on others."""
+    """Return a slot's record. The small records fill two leaves, and ``BIG_SLOT`` is stored in three pieces."""
     value = bytes([slot]) * (4300 if slot == BIG_SLOT else 310)
     return AcceptedSlot(Slot(slot), Ballot(slot, NodeId(2)), crc32c(value), value)
 
 
 @pytest.fixture
 def directory(quick_path: Path) -> Path:
-    """A stopped node with chosen and unchosen slots, and freed pages; one flipped bit makes its newest root older."""
+    """Provide a stopped node's directory with chosen slots, unchosen slots and freed pages.
+
+    The last transaction number is such that one bit flip makes the newest root page look like the older one.
+    """
     path = formatted(quick_path / "node")
     held = open_directory(path)
     store = held.open_log(LIMITS)
@@ -68,7 +71,7 @@ def transaction_of(path: Path) -> int:
 
 
 class Flipped:
-    """A file's bytes, one bit of which is other than on the disk, or the same bytes once more."""
+    """Corrupts a file and an in-memory copy of it, and records which pages of the copy are read."""
 
     def __init__(self, path: Path) -> None:
         self.original = path.read_bytes()
@@ -81,16 +84,16 @@ class Flipped:
         return bytes(self.data[offset : offset + length])
 
     def flip(self, place: int, bit: int) -> None:
-        """In memory and in the file; the same again undoes it."""
+        """Flip one bit in memory and in the file. A second call undoes the flip."""
         self.data[place] ^= 1 << bit
         os.pwrite(self._descriptor, self.data[place : place + 1], place)
 
     def overwrite(self, page: int) -> None:
-        """A page full of ones."""
+        """Fill one page of the file with 0xFF bytes."""
         os.pwrite(self._descriptor, b"\xff" * PAGE_BYTES, page * PAGE_BYTES)
 
     def restore(self) -> None:
-        """Whatever was written to the file in the meantime."""
+        """Restore the original bytes, which undoes both the flips and the store's own writes."""
         self.data[:] = self.original
         os.pwrite(self._descriptor, self.original, 0)
 
@@ -99,7 +102,7 @@ class Flipped:
 
 
 def pages_in_use(flipped: Flipped) -> set[int]:
-    """What the structure check reads, with the further pages of big records."""
+    """Return the pages that the structure check reads, plus the overflow pages of large records."""
     check_pages(flipped.read, len(flipped.original), LOG_LAYOUT)
     used = set(flipped.pages_read)
     for page in flipped.pages_read:
@@ -110,7 +113,7 @@ def pages_in_use(flipped: Flipped) -> set[int]:
 
 
 def places_in(flipped: Flipped, page: int) -> list[int]:
-    """Every byte of a page that means something, and some of those that don't."""
+    """Return the file offsets of all used bytes of a page, and of a sample of its free space."""
     start = page * PAGE_BYTES
     _number, _pad, flags, lower, upper = struct.unpack_from("<QHHHH", flipped.original, start)
     free = {8: range(ROOT_BYTES, PAGE_BYTES), 2: range(lower, upper), 1: range(lower, upper)}.get(flags, range(0))
@@ -118,7 +121,7 @@ def places_in(flipped: Flipped, page: int) -> list[int]:
 
 
 def facts(log: PinnedLog) -> tuple[Any, ...]:
-    """Everything the log says. Raises ``Damaged`` if something of it is known to be wrong."""
+    """Return the log's full contents. Raises ``Damaged`` if a scan detects corruption."""
     scan = log.scan()
     if scan.damaged_chosen or scan.damaged_unchosen or scan.distrust():
         raise Damaged("the scan found it")
@@ -126,7 +129,7 @@ def facts(log: PinnedLog) -> tuple[Any, ...]:
 
 
 def facts_on_opening(directory: Path) -> tuple[Any, ...]:
-    """What a starting node learns. Raises ``StorageError`` if it does not start, or not whole."""
+    """Return what a starting node reads. Raises ``StorageError`` if the log does not open or is corrupt."""
     held = open_directory(directory)
     try:
         store = held.open_log(LIMITS)
@@ -143,8 +146,8 @@ def facts_on_opening(directory: Path) -> tuple[Any, ...]:
 
 
 def test_bits_outside_the_pages_in_use_are_never_read(directory: Path) -> None:
-    """Opening and recovering reads no page but those whose every bit the other tests flip."""
-    before = facts_on_opening(directory)  # which writes: a life begins
+    """Opening and recovery depend only on the pages that the other tests corrupt."""
+    before = facts_on_opening(directory)  # opening also writes to the log
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
     used = pages_in_use(flipped)
     for page in range(len(flipped.original) // PAGE_BYTES):
@@ -156,7 +159,7 @@ def test_bits_outside_the_pages_in_use_are_never_read(directory: Path) -> None:
 
 @pytest.mark.parametrize("part", EACH_PART)
 def test_every_flipped_bit_is_detected_or_harmless(directory: Path, part: int) -> None:
-    """No bit of any page in use can be flipped so that the log says something else without saying so."""
+    """No bit flip in a page in use changes the log's contents without being detected."""
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
     places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in places_in(flipped, page)]
     assert len(places) > 5000
@@ -179,7 +182,7 @@ def test_every_flipped_bit_is_detected_or_harmless(directory: Path, part: int) -
 
 @pytest.mark.parametrize("part", EACH_PART)
 def test_flipped_bits_of_root_pages_and_a_sample_of_the_others_are_found_on_opening(directory: Path, part: int) -> None:
-    """The whole store, opened over a flipped bit, refuses, abstains or repairs, or says what it said before."""
+    """After a bit flip, the store refuses to open, reports the corruption, or returns unchanged contents."""
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
     pages = sorted(pages_in_use(flipped))
     bits = [(place, bit) for page in (0, 1) for place in places_in(flipped, page) for bit in range(8)]

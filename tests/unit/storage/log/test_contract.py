@@ -37,7 +37,7 @@ CHECKSUM_BYTES = 4
 
 
 class MemoryDisk:
-    """The simulator's log: what ``write`` returned from is durable as it stands."""
+    """The simulator's in-memory log, in which a write is durable as soon as ``write`` returns."""
 
     def __init__(self, _path: Path) -> None:
         self._store = SimLogStore(CLUSTER, NODE, b"incarnation 0001", FOUNDERS)
@@ -56,7 +56,7 @@ class MemoryDisk:
 
 
 class SimulatedDisk:
-    """With the simulator's journal in front of it, by a process that was killed each time."""
+    """The simulator's log with its journal. Each reopening simulates a restart after a kill."""
 
     def __init__(self, _path: Path) -> None:
         self._disk = SimDisk(CLUSTER, NODE, b"incarnation 0001", FOUNDERS, random=random.Random(1))
@@ -77,11 +77,11 @@ class SimulatedDisk:
         self._disk.damage_promise()
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because the simulated disk holds no resources."""
 
 
 class LmdbDisk:
-    """A formatted directory, opened anew each time; every write goes to LMDB."""
+    """A real data directory without a journal, so that every write goes directly to LMDB."""
 
     limits = LIMITS
 
@@ -102,11 +102,11 @@ class LmdbDisk:
         self._flip(value_of(slot))
 
     def damage_promise(self, promise: Ballot) -> None:
-        """Flip a bit of the record that says ``promise``."""
+        """Flip a bit of the record that stores ``promise``."""
         self._flip(encode_promise(Promised(promise))[CHECKSUM_BYTES:])
 
     def _flip(self, needle: bytes) -> None:
-        """In the file, under the open store, wherever a copy of it is."""
+        """Flip a bit in every occurrence of ``needle`` in the log file, while the store is open."""
         if self._store is not None:
             self._store.checkpoint()
         path = self._path / "log" / "data.mdb"
@@ -129,13 +129,13 @@ class LmdbDisk:
 
 
 class JournaledDisk(LmdbDisk):
-    """With a journal, by a process that was killed each time: what it wrote last is in the journal alone."""
+    """A journaled log that is closed as if by a kill, so that the latest writes are only in the journal."""
 
     limits = LogLimits(map_step_bytes=MIB, reserve_bytes=0, journal=True)
 
 
 class StoppedDisk(JournaledDisk):
-    """With a journal, by a process that stopped in order each time."""
+    """A journaled log that is stopped cleanly before each reopening."""
 
     def close(self) -> None:
         if self._store is not None:
@@ -144,7 +144,7 @@ class StoppedDisk(JournaledDisk):
 
 
 class TurnedOffDisk(JournaledDisk):
-    """Each process that writes a journal is killed, and the next one is told to write none."""
+    """A log whose journal is alternately disabled and enabled. Each reopening simulates a restart after a kill."""
 
     def open(self) -> LogStore:
         self.limits = LIMITS if self.limits.journal else JournaledDisk.limits
@@ -204,7 +204,7 @@ def read(store: LogStore, first: int, last: int, *, slots_max: int = 1000, bytes
     return [item.slot for item in found]
 
 
-# --- a new store, and what it remembers ---
+# --- a new store, and what survives a restart ---
 
 
 def test_a_new_store_remembers_nothing_but_its_founders(disk: Disk) -> None:
@@ -216,14 +216,14 @@ def test_a_new_store_remembers_nothing_but_its_founders(disk: Disk) -> None:
 
 
 def test_a_promise_is_remembered(disk: Disk) -> None:
-    """The last promise written is the one found."""
+    """Recovery returns the last promise that was written."""
     store, _recovered = opened(disk)
     store.write([LogWrite(Ballot(3, NodeId(1)), (), None), LogWrite(BALLOT, (), None)])
     assert again(disk).promise == BALLOT
 
 
 def test_acceptances_above_the_chosen_ones_are_recovered_whole(disk: Disk) -> None:
-    """What is not known chosen comes back ascending, each with ballot, checksum and value."""
+    """Recovery returns the acceptances above ``chosen_through`` in slot order, with ballot, checksum and value."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=2)])
     recovered = again(disk)
@@ -242,7 +242,7 @@ def test_several_writes_become_durable_in_their_order(disk: Disk) -> None:
 
 
 def test_a_later_transaction_replaces_an_acceptance(disk: Disk) -> None:
-    """A slot holds one acceptance: the last."""
+    """A slot keeps only its latest acceptance."""
     store, _recovered = opened(disk)
     newer = Ballot(6, NodeId(3))
     store.write([LogWrite(BALLOT, (record(1), record(2), record(3)), None)])
@@ -252,7 +252,7 @@ def test_a_later_transaction_replaces_an_acceptance(disk: Disk) -> None:
 
 @pytest.mark.parametrize("size", [0, 2003, 2004, 2005, 4024, 4025, 1_000_000])
 def test_a_value_of_any_size_comes_back(disk: Disk, size: int) -> None:
-    """Between short ones, read, recovered, and dropped again."""
+    """A value of any size can be read, recovered and compacted without affecting its small neighbours."""
     store, _recovered = opened(disk)
     large = sized(2, size)
     store.write([LogWrite(BALLOT, (record(1), large, record(3)), None)])
@@ -266,7 +266,7 @@ def test_a_value_of_any_size_comes_back(disk: Disk, size: int) -> None:
 
 @pytest.mark.parametrize(("before", "after"), [(9_000, 3_000), (3_000, 9_000), (9_000, 10)])
 def test_a_replaced_acceptance_leaves_nothing_of_the_one_before(disk: Disk, before: int, after: int) -> None:
-    """Whichever of the two is larger."""
+    """The new value fully replaces the old one, whether it is larger or smaller."""
     store, _recovered = opened(disk)
     newer = Ballot(6, NodeId(3))
     store.write([LogWrite(BALLOT, (record(1), sized(2, before), record(3)), None)])
@@ -277,21 +277,21 @@ def test_a_replaced_acceptance_leaves_nothing_of_the_one_before(disk: Disk, befo
 
 
 def test_the_chosen_position_never_goes_back(disk: Disk) -> None:
-    """A hint below what is known is passed over."""
+    """The store ignores a ``chosen_through`` that is lower than the stored one."""
     store, _recovered = opened(disk)
     store.write([accept(1, 2, 3, chosen_through=3), LogWrite(BALLOT, (), Slot(1))])
     assert again(disk).chosen_through == 3
 
 
 def test_gaps_above_what_is_chosen_stay_gaps(disk: Disk) -> None:
-    """Slots that were never accepted are not made up."""
+    """Recovery returns no record for a slot that was never accepted."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(2), record(7)), None)])
     assert [item.slot for item in again(disk).accepted] == [2, 7]
 
 
 def test_a_chosen_membership_is_remembered_with_what_says_that_it_is_chosen(disk: Disk) -> None:
-    """What the cluster was founded with does not come back."""
+    """Recovery returns the chosen membership instead of the founding one, also after writes without a membership."""
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (record(1),), Slot(1), LATER), accept(2)])
     store.write([LogWrite(None, (), Slot(2))])
@@ -300,7 +300,11 @@ def test_a_chosen_membership_is_remembered_with_what_says_that_it_is_chosen(disk
 
 
 def test_an_older_membership_replaces_no_newer_one(disk: Disk) -> None:
-    """Whoever installs a floor may not have heard of the newest one, and a lesson is written before it is released."""
+    """Neither ``write`` nor ``install_floor`` replaces the stored membership with an older one.
+
+    The caller of ``install_floor`` may not know the newest membership. A value learned from a peer is also written
+    before it is released to the state machine.
+    """
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (), None, LATER), LogWrite(None, (), Slot(1), FOUNDERS)])
     store.install_floor(Slot(3), FOUNDERS)
@@ -311,7 +315,7 @@ def test_an_older_membership_replaces_no_newer_one(disk: Disk) -> None:
 
 
 def test_recover_may_be_asked_again(disk: Disk) -> None:
-    """Recovery after the owner's own writes says what a new process would find."""
+    """Calling ``recover`` on an open store after writes returns what a restart would find."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(1), record(2)), Slot(1))])
     assert store.recover() == again(disk)
@@ -321,7 +325,10 @@ def test_recover_may_be_asked_again(disk: Disk) -> None:
 
 
 def test_slots_are_read_in_order_up_to_the_limits(disk: Disk) -> None:
-    """Reading stops at the last slot asked for, at a count, and at a size, but never before the first record."""
+    """A read stops at the last requested slot, ``slots_max`` or ``bytes_max``.
+
+    It returns the first record even if that exceeds ``bytes_max``.
+    """
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 21), chosen_through=20)])
     size = len(value_of(1))
@@ -333,7 +340,7 @@ def test_slots_are_read_in_order_up_to_the_limits(disk: Disk) -> None:
 
 
 def test_reading_stops_before_a_slot_that_is_absent(disk: Disk) -> None:
-    """What is above a gap is not read over it, and a read that begins in one finds nothing."""
+    """A read stops at a gap, and a read that starts in a gap returns nothing."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(1), record(2), record(4)), None)])
     assert read(store, 1, 10) == [1, 2]
@@ -342,7 +349,7 @@ def test_reading_stops_before_a_slot_that_is_absent(disk: Disk) -> None:
 
 
 def test_a_damaged_record_is_an_error_where_a_read_begins_and_an_end_where_it_arrives(disk: Disk) -> None:
-    """Damage is never the same as absence, and what stands before it is still read."""
+    """A read that starts at a corrupt slot raises ``Damaged``. A read that starts earlier stops before that slot."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=4)])
     disk.damage(3)
@@ -356,7 +363,7 @@ def test_a_damaged_record_is_an_error_where_a_read_begins_and_an_end_where_it_ar
 
 
 def test_a_damaged_chosen_slot_is_reported_and_repaired_by_writing_it(disk: Disk) -> None:
-    """It costs no vote; a record written over it is whole again."""
+    """A corrupt chosen slot does not make the node abstain, and rewriting the slot repairs it."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=3)])
     disk.damage(2)
@@ -380,7 +387,10 @@ def test_a_damaged_acceptance_costs_the_vote_for_good(disk: Disk) -> None:
 
 
 def test_a_damaged_promise_is_forgotten_and_costs_the_vote_for_good(disk: Disk) -> None:
-    """What is left to go by is the highest acceptance; that the node abstains stays, whatever is written later."""
+    """Recovery uses the highest accepted ballot in place of the corrupt promise.
+
+    The node keeps abstaining after later writes.
+    """
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, chosen_through=1)])
     promise = Ballot(9, NodeId(3))
@@ -397,7 +407,7 @@ def test_a_damaged_promise_is_forgotten_and_costs_the_vote_for_good(disk: Disk) 
 
 
 def test_a_damaged_promise_above_no_acceptance_is_none_at_all(disk: Disk) -> None:
-    """The ballot is lost, not made up."""
+    """With a corrupt promise and no acceptances, recovery returns ballot zero."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None)])
     disk.damage_promise(BALLOT)
@@ -407,7 +417,10 @@ def test_a_damaged_promise_above_no_acceptance_is_none_at_all(disk: Disk) -> Non
 
 
 def test_the_first_damage_found_is_the_reason(disk: Disk) -> None:
-    """Promise before acceptances, the lowest of those; both are lost."""
+    """``damaged_reason`` names the lowest corrupt acceptance, and recovery omits every corrupt acceptance.
+
+    The node still abstains when the promise is corrupted too.
+    """
     store, _recovered = opened(disk)
     promise = Ballot(9, NodeId(3))
     store.write([LogWrite(promise, (), None), accept(1, 2, 3, 4, chosen_through=1)])
@@ -418,12 +431,15 @@ def test_the_first_damage_found_is_the_reason(disk: Disk) -> None:
     store.write([LogWrite(promise, (), None)])
     disk.damage_promise(promise)
     recovered = again(disk)
-    assert recovered.damaged_reason  # the first one, if it is kept elsewhere than with the promise
+    assert recovered.damaged_reason  # the first reason, if the store keeps it outside the promise record
     assert recovered.accepted == (record(2),)
 
 
 def test_an_acceptance_above_the_promise_costs_the_vote(disk: Disk) -> None:
-    """No transaction writes one, so the promise was put back; the acceptance is the higher word."""
+    """A correct node never stores an acceptance above its promise, so the promise must have been rolled back.
+
+    Recovery raises the promise to the accepted ballot.
+    """
     store, _recovered = opened(disk)
     store.write([accept(1)])
     recovered = again(disk)
@@ -432,7 +448,10 @@ def test_an_acceptance_above_the_promise_costs_the_vote(disk: Disk) -> None:
 
 
 def test_a_chosen_slot_without_a_record_is_damaged(disk: Disk) -> None:
-    """Found by recovery and where a read begins; a read that arrives there ends before it, one beyond it goes on."""
+    """Recovery reports a missing chosen slot as corrupt, and a read that starts at it raises ``Damaged``.
+
+    A read that starts earlier stops before the slot. A read that starts later succeeds.
+    """
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 4, 5, chosen_through=4)])
     store, recovered = opened(disk)
@@ -445,7 +464,7 @@ def test_a_chosen_slot_without_a_record_is_damaged(disk: Disk) -> None:
 
 
 def test_the_neighbours_of_a_damaged_acceptance_are_read(disk: Disk) -> None:
-    """Above what is known chosen, too, damage is an error where a read begins and an end where it arrives."""
+    """Above ``chosen_through`` too, only a read that starts at the corrupt slot raises ``Damaged``."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=1)])
     disk.damage(3)
@@ -458,7 +477,7 @@ def test_the_neighbours_of_a_damaged_acceptance_are_read(disk: Disk) -> None:
 
 
 def test_damage_that_is_dropped_is_none(disk: Disk) -> None:
-    """Compaction and an installed floor take it along, and what is below the floor is not missed."""
+    """Recovery does not report a corrupt slot that compaction or ``install_floor`` has deleted."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 9), chosen_through=8)])
     disk.damage(2)
@@ -472,11 +491,11 @@ def test_damage_that_is_dropped_is_none(disk: Disk) -> None:
     assert (recovered.damaged_chosen, recovered.damaged_reason) == ((), "")
 
 
-# --- dropping ---
+# --- compaction ---
 
 
 def test_compaction_drops_a_bounded_number_from_below(disk: Disk) -> None:
-    """Each call drops at most what it may; the floor follows, and stays."""
+    """Each call deletes at most ``slots_max`` slots. The compaction point is durable and never moves back."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 11), chosen_through=10)])
     assert store.compact(Slot(7), slots_max=3) == 3
@@ -489,7 +508,7 @@ def test_compaction_drops_a_bounded_number_from_below(disk: Disk) -> None:
 
 
 def test_what_is_written_at_or_below_the_floor_is_passed_over(disk: Disk) -> None:
-    """A late acceptance of a dropped slot does not come back to life."""
+    """The store ignores a late acceptance for a compacted slot."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, chosen_through=3)])
     store.compact(Slot(2), slots_max=10)
@@ -500,7 +519,7 @@ def test_what_is_written_at_or_below_the_floor_is_passed_over(disk: Disk) -> Non
 
 
 def test_an_installed_state_leaves_its_floor_and_what_is_above_it(disk: Disk) -> None:
-    """Slots up to the floor are gone, slots above stay, the membership is the state's."""
+    """``install_floor`` deletes the slots up to the snapshot, keeps later ones, and stores the given membership."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 5, 9, 12, chosen_through=2)])
     store.install_floor(Slot(10), LATER)
@@ -513,7 +532,7 @@ def test_an_installed_state_leaves_its_floor_and_what_is_above_it(disk: Disk) ->
 
 
 def test_a_floor_below_the_own_one_drops_nothing(disk: Disk) -> None:
-    """A state that was installed late does not bring the floor down."""
+    """Installing a snapshot from below the compaction point does not lower the compaction point."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 9), chosen_through=8)])
     store.compact(Slot(6), slots_max=10)
@@ -523,11 +542,11 @@ def test_a_floor_below_the_own_one_drops_nothing(disk: Disk) -> None:
     assert read(opened(disk)[0], 7, 8) == [7, 8]
 
 
-# --- looking after it ---
+# --- scrub and size ---
 
 
 def test_the_scrub_goes_round_in_bounded_steps_and_finds_what_is_damaged(disk: Disk) -> None:
-    """Chosen slots only, above the floor; after the last it begins again."""
+    """The scrub checks only chosen slots above the compaction point, and starts over after the last one."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 10), chosen_through=8)])
     store.compact(Slot(1), slots_max=10)
@@ -540,7 +559,7 @@ def test_the_scrub_goes_round_in_bounded_steps_and_finds_what_is_damaged(disk: D
 
 
 def test_a_small_log_is_not_full_and_says_how_large_it_is(disk: Disk) -> None:
-    """What new commands are refused by, and what status shows."""
+    """The node uses these values to refuse new commands and to report its status."""
     store, _recovered = opened(disk)
     store.write([accept(1)])
     assert not store.is_nearly_full()

@@ -59,7 +59,7 @@ def opened(directory: Path) -> Iterator[JournaledLogStore]:
 
 @pytest.fixture
 def directory(quick_path: Path) -> Path:
-    """Twelve slots, eight of them known chosen, written at one ballot and then promised to a higher one."""
+    """Provide a log with twelve accepted slots, eight of them chosen, and a promise above their ballots."""
     path = formatted(quick_path / "node")
     with opened(path) as store:
         store.recover()
@@ -68,7 +68,7 @@ def directory(quick_path: Path) -> Path:
 
 
 def tamper(directory: Path, change: Tamper) -> None:
-    """Change records in one transaction whose position record carries its number, as every transaction's does."""
+    """Apply ``change`` in one LMDB transaction, and store that transaction's number in the position record."""
     path = directory / LOG_FOLDER
     env = open_environment(path, 2 * (path / "data.mdb").stat().st_size)
     slots = env.open_db(SLOTS_NAME, create=False)
@@ -85,7 +85,7 @@ def recover(directory: Path) -> Recovered:
 
 
 def look(directory: Path) -> Recovered:
-    """What a start would find, which stores nothing of it."""
+    """Return what a starting node would recover, without storing a reason to abstain."""
     with closing(LmdbLogStore.open(directory / LOG_FOLDER, None, LIMITS)) as log:
         return log.recover()
 
@@ -102,7 +102,7 @@ def flip(key: bytes) -> Tamper:
 
 
 def test_tampering_with_nothing_changes_nothing(directory: Path) -> None:
-    """The tool of these tests is not what they find."""
+    """``tamper`` itself causes no corruption, so the other tests detect only their own changes."""
     before = recover(directory)
     tamper(directory, lambda _transaction, _slots: None)
     assert recover(directory) == before
@@ -111,7 +111,7 @@ def test_tampering_with_nothing_changes_nothing(directory: Path) -> None:
 
 @pytest.mark.parametrize(("key", "word"), [(PROMISE_KEY, "promise"), (MEMBERSHIP_KEY, "membership")])
 def test_a_damaged_promise_or_membership_costs_the_vote(directory: Path, key: bytes, word: str) -> None:
-    """The node abstains and says why; what it accepted is still known."""
+    """The node abstains, gives the reason, and still recovers its acceptances."""
     tamper(directory, flip(key))
     recovered = recover(directory)
     assert recovered.damaged_reason == f"the {word} record fails its checksum"
@@ -119,7 +119,10 @@ def test_a_damaged_promise_or_membership_costs_the_vote(directory: Path, key: by
 
 
 def test_a_damaged_identity_in_the_log_costs_the_vote_and_with_the_file_the_start(directory: Path) -> None:
-    """One copy tells whose it is; without any nobody knows."""
+    """One intact copy of the identity is enough to start.
+
+    With both copies corrupt, the directory's owner is unknown.
+    """
     tamper(directory, flip(IDENTITY_KEY))
     assert "the identity record fails its checksum" in recover(directory).damaged_reason
     path = directory / "identity"
@@ -129,13 +132,13 @@ def test_a_damaged_identity_in_the_log_costs_the_vote_and_with_the_file_the_star
 
 
 def test_an_acceptance_that_vanished_costs_the_vote(directory: Path) -> None:
-    """A missing record leaves no bad checksum behind; the unchosen sum misses it."""
+    """A missing record has no checksum that could fail, so the unchosen count and sum must reveal it."""
     tamper(directory, lambda transaction, slots: transaction.delete(slot_key(11), db=slots))
     assert "the 3 accepted values above slot 8 are not the 4" in recover(directory).damaged_reason
 
 
 def test_an_older_acceptance_that_came_back_costs_the_vote(directory: Path) -> None:
-    """It is whole in itself, and yet not what was stored last."""
+    """The older record has a valid checksum, but it does not match the unchosen sum."""
     newer = record_of(11)
     older = AcceptedSlot(newer.slot, Ballot(1, NodeId(2)), newer.crc, newer.value)
     _checksums, [(_key, data)] = seal_slots([older])
@@ -144,7 +147,7 @@ def test_an_older_acceptance_that_came_back_costs_the_vote(directory: Path) -> N
 
 
 def test_a_promise_below_an_acceptance_costs_the_vote(directory: Path) -> None:
-    """An older promise that came back whole contradicts what was accepted since."""
+    """A rolled-back promise has a valid checksum, but it is lower than the ballots that were accepted since."""
     stale = encode_promise(Promised(Ballot(1, NodeId(1))))
     tamper(directory, lambda transaction, _slots: transaction.put(PROMISE_KEY, stale))
     recovered = recover(directory)
@@ -153,7 +156,7 @@ def test_a_promise_below_an_acceptance_costs_the_vote(directory: Path) -> None:
 
 
 def test_a_chosen_slot_that_vanished_costs_nothing_but_a_question_to_the_peers(directory: Path) -> None:
-    """Missing and damaged are the same below the chosen position: it is fetched by its slot."""
+    """Recovery reports a missing chosen slot as corrupt, so that the node fetches it from a peer and keeps its vote."""
     tamper(directory, lambda transaction, slots: transaction.delete(slot_key(4), db=slots))
     recovered = recover(directory)
     assert recovered.damaged_chosen == (4,)
@@ -161,7 +164,10 @@ def test_a_chosen_slot_that_vanished_costs_nothing_but_a_question_to_the_peers(d
 
 
 def test_a_start_goes_over_what_is_chosen_once(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It asks the log again behind its journal and its state: of what was judged, only damage is looked at anew."""
+    """A repeated ``recover`` does not verify the chosen slots that it has already found intact.
+
+    A starting node calls ``recover`` again after it replays the journal and after it reconciles the log with the state.
+    """
     tamper(directory, lambda transaction, slots: [transaction.delete(slot_key(slot), db=slots) for slot in (2, 4, 6)])
     verified: list[int] = []
     with opened(directory) as store:
@@ -174,7 +180,10 @@ def test_a_start_goes_over_what_is_chosen_once(directory: Path, monkeypatch: pyt
 
 
 def test_a_gap_costs_no_reading_of_what_stands_behind_it(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a start with thousands of slots missing before a large one takes minutes."""
+    """Recovery reports a missing slot without reading the record after it.
+
+    Otherwise, a start with thousands of missing slots before a large one would take minutes.
+    """
     tamper(directory, lambda transaction, slots: [transaction.delete(slot_key(slot), db=slots) for slot in (2, 3, 4)])
     with opened(directory) as store:
         store.recover()
@@ -207,7 +216,7 @@ def _is_damaged(recovered: Recovered, slot: int) -> bool:
 
 
 def test_a_vote_once_lost_stays_lost(directory: Path) -> None:
-    """The reason is stored with the next write, since damage that was written over is still a forgotten vote."""
+    """The store persists the reason for abstaining, because overwriting a corrupt record does not restore the vote."""
     tamper(directory, flip(PROMISE_KEY))
     with opened(directory) as store:
         reason = store.recover().damaged_reason
@@ -218,7 +227,7 @@ def test_a_vote_once_lost_stays_lost(directory: Path) -> None:
 
 
 def test_a_scrub_finds_damage_among_old_slots_a_few_at_a_time(directory: Path) -> None:
-    """It goes on where it stopped, begins again at the end, and never looks at what is not known chosen."""
+    """The scrub resumes where it stopped, starts over at the end, and checks only chosen slots."""
 
     def damage(transaction: Any, slots: Any) -> None:
         transaction.delete(slot_key(3), db=slots)

@@ -24,7 +24,7 @@ KINDS = {"write": 12, "checkpoint": 2, "compact": 2, "floor": 1, "kill": 2, "sto
 
 
 class Life:
-    """One directory, and what must be in it."""
+    """A log in a real data directory, and the in-memory model that it must match."""
 
     def __init__(self, path: Path, seed: int) -> None:
         self.path = formatted(path)
@@ -72,7 +72,10 @@ class Life:
         self.compare()
 
     def write(self) -> LogWrite:
-        """What a core could ask for: the promise rises, slots lie above what is chosen, what is chosen has a record."""
+        """Return a random write that the Paxos core could issue.
+
+        The promise never falls, new slots are above ``chosen_through``, and every chosen slot has a record.
+        """
         chance = self.random
         self.round += chance.random() < 0.3
         ballot = Ballot(self.round, NodeId(1))
@@ -93,7 +96,7 @@ class Life:
         return LogWrite(ballot, tuple(records), Slot(chosen) if chance.random() < 0.7 else None, membership)
 
     def compare(self) -> None:
-        """Reads find in the store what is in the model, wherever they begin."""
+        """Check that the store and the model return the same records for a read from each slot."""
         last = max(self.model.slots, default=self.model.chosen_through) + 1
         for slot in range(self.model.compacted_through + 1, last + 1):
             asked = {"slots_max": 4, "bytes_max": 5000}
@@ -104,7 +107,7 @@ class Life:
 def test_a_log_with_a_journal_is_the_log_in_memory(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """Promise, acceptances, positions, membership and every read, whatever process begins and ends in between."""
+    """The promise, acceptances, positions, membership and reads match the model across kills and clean stops."""
     monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     life = Life(quick_path / "node", seed)
     try:

@@ -46,7 +46,7 @@ def directory(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @contextlib.contextmanager
 def opened(directory: Path, limits: LogLimits = JOURNALED) -> Iterator[JournaledLogStore]:
-    """Closed as the end of a killed process would."""
+    """Open the log, and close it afterwards without a checkpoint, as if the process were killed."""
     held = open_directory(directory)
     try:
         store = held.open_log(limits)
@@ -70,7 +70,7 @@ def write(store: JournaledLogStore, *slots: int, chosen_through: int | None = No
 
 
 def killed(directory: Path, first: int = 1, last: int = 5) -> None:
-    """A process that was killed: slots up to three are in the log, the others and a promise in the journal alone."""
+    """Simulate a killed node whose last two slots and last promise are only in the journal."""
     with opened(directory) as store:
         store.recover()
         write(store, *range(first, last - 1))
@@ -103,7 +103,7 @@ def contents(directory: Path) -> dict[str, bytes]:
 
 
 def refusal(directory: Path, kind: type[StorageError] = Damaged, limits: LogLimits = JOURNALED) -> str:
-    """Starting is refused, and neither file has changed."""
+    """Check that a start fails and changes neither the log nor the journal, and return the error message."""
     before = contents(directory)
     with pytest.raises(kind) as caught:
         recovered(directory, limits)
@@ -112,14 +112,14 @@ def refusal(directory: Path, kind: type[StorageError] = Damaged, limits: LogLimi
     return str(caught.value)
 
 
-# --- what is taken over ---
+# --- replay ---
 
 
 @pytest.mark.parametrize("limits", [JOURNALED, DIRECT], ids=["journal", "no journal"])
 def test_what_a_killed_process_had_only_journaled_is_in_the_log_when_the_next_one_begins(
     directory: Path, limits: LogLimits
 ) -> None:
-    """In one transaction, before anything is answered; a start without a journal takes it over, too."""
+    """Recovery replays the journal into LMDB before the node answers, even if the journal is now disabled."""
     killed(directory)
     found = recovered(directory, limits)
     assert found.promise == PROMISE
@@ -133,7 +133,7 @@ def test_what_a_killed_process_had_only_journaled_is_in_the_log_when_the_next_on
 
 
 def test_every_start_passes_over_a_number(directory: Path) -> None:
-    """So a number is never used twice, whatever a cut left of the last one (J6)."""
+    """Each start skips a record number, so that the number of a torn record is never reused (J6)."""
     numbers = []
     for _start in range(4):
         killed(directory)
@@ -144,7 +144,7 @@ def test_every_start_passes_over_a_number(directory: Path) -> None:
 
 
 def test_nothing_is_changed_before_recovery(directory: Path) -> None:
-    """Opening only looks: a process that ends before it recovered has changed nothing."""
+    """Opening the log without calling ``recover`` changes neither the log file nor the journal."""
     killed(directory)
     before = contents(directory)
     with opened(directory):
@@ -153,7 +153,7 @@ def test_nothing_is_changed_before_recovery(directory: Path) -> None:
 
 
 def test_a_clean_stop_leaves_everything_in_the_log_and_needs_the_journal_no_more(directory: Path) -> None:
-    """It may be lost, damaged or exchanged then, and is made anew."""
+    """After a clean stop, the next start replaces a missing, corrupt or truncated journal with a new one."""
     stopped(directory)
     assert not mark(directory).is_open
     for spoil in (Path.unlink, lambda path: path.write_bytes(b"\xff" * 5000), lambda path: os.truncate(path, 100)):
@@ -168,7 +168,7 @@ def test_a_clean_stop_leaves_everything_in_the_log_and_needs_the_journal_no_more
 
 
 def test_a_journal_that_is_turned_off_is_read_once_and_may_go(directory: Path) -> None:
-    """The log then says that nothing is in it."""
+    """A start with the journal disabled replays it and marks it closed, so the file can then be deleted."""
     killed(directory)
     found = recovered(directory, DIRECT)
     journal(directory).unlink()
@@ -177,7 +177,7 @@ def test_a_journal_that_is_turned_off_is_read_once_and_may_go(directory: Path) -
 
 
 def test_a_log_that_was_written_without_a_journal_gets_one_at_its_next_start(directory: Path) -> None:
-    """Nobody has to say so: with the settings left as they are, a directory of an older release is raised."""
+    """The journal is enabled by default, so a directory from an older release gets one without a change of settings."""
     with opened(directory, DIRECT) as store:
         store.recover()
         write(store, 1, 2, 3)
@@ -190,7 +190,7 @@ def test_a_log_that_was_written_without_a_journal_gets_one_at_its_next_start(dir
 
 
 def test_a_bit_that_flips_in_a_stopped_nodes_journal_means_nothing(directory: Path) -> None:
-    """Even where the next record would begin: after a clean stop nothing can be there."""
+    """After a clean stop, recovery ignores corruption even in the block where the next record would begin."""
     stopped(directory)
     place = mark(directory).end * BLOCK_BYTES
     data = bytearray(journal(directory).read_bytes())
@@ -199,15 +199,15 @@ def test_a_bit_that_flips_in_a_stopped_nodes_journal_means_nothing(directory: Pa
     assert recovered(directory).damaged_reason == ""
 
 
-# --- what makes it abstain ---
+# --- journals that make the node abstain ---
 
 
 def test_a_damaged_record_makes_the_node_abstain_for_ever_and_what_came_before_it_is_kept(directory: Path) -> None:
-    """The reason is stored with the records before it, and stays when the journal is written on (J16)."""
+    """Recovery stores the earlier records and the reason for abstaining, which survives later journal writes (J16)."""
     killed(directory)
     covered = mark(directory)
     data = bytearray(journal(directory).read_bytes())
-    data[(covered.end + 1) * BLOCK_BYTES + 100] ^= 1  # slot 5's: slot 4 stands before it, the promise behind
+    data[(covered.end + 1) * BLOCK_BYTES + 100] ^= 1  # corrupts slot 5, between slot 4 and the promise
     journal(directory).write_bytes(data)
     found = recovered(directory)
     assert "of the journal is corrupt" in found.damaged_reason
@@ -220,24 +220,27 @@ def test_a_damaged_record_makes_the_node_abstain_for_ever_and_what_came_before_i
 
 
 def test_a_log_that_was_set_back_under_its_journal_is_noticed_after_a_clean_stop(directory: Path) -> None:
-    """Its journal has records that it does not know of."""
+    """The journal contains records that are newer than the log, which reveals the rollback."""
     stopped(directory)
     before = (directory / LOG_FOLDER / DATA_FILE).read_bytes()
     with opened(directory) as store:
         store.recover()
         write(store, 4, 5)
         store.finish()
-    with (directory / LOG_FOLDER / DATA_FILE).open("r+b") as file:  # in place: the file is the original
+    with (directory / LOG_FOLDER / DATA_FILE).open("r+b") as file:  # overwrite in place to keep the inode
         file.write(before)
         file.truncate(len(before))
     assert "the log was rolled back" in recovered(directory).damaged_reason
 
 
-# --- what is refused ---
+# --- journals that prevent a start ---
 
 
 def test_a_journal_that_is_gone_is_not_begun_anew(directory: Path) -> None:
-    """It may hold what the node promised: the message says what to put back, with or without a journal from now on."""
+    """A missing journal may have held promises, so the node refuses to start even with the journal disabled.
+
+    The error tells the operator which file to restore.
+    """
     killed(directory)
     data = journal(directory).read_bytes()
     journal(directory).unlink()
@@ -268,7 +271,7 @@ def test_a_journal_that_is_short_or_zeroed_is_refused(
 
 
 def test_an_older_copy_of_the_journal_is_refused(directory: Path) -> None:
-    """One from before the last checkpoint lacks what the log has (J15)."""
+    """A copy from before the last checkpoint lacks the last record that the log covers (J15)."""
     killed(directory)
     copy = journal(directory).read_bytes()
     killed(directory, 6, 10)
@@ -280,7 +283,7 @@ def test_an_older_copy_of_the_journal_is_refused(directory: Path) -> None:
 
 
 def test_the_journal_of_another_node_is_refused(directory: Path, quick_path: Path) -> None:
-    """Another directory's by its first block, another one of this directory's by its id."""
+    """The journal's header identifies a journal of another directory, or another journal of this directory."""
     other = quick_path / "other"
     format_directory(other, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     killed(directory)
@@ -301,7 +304,7 @@ def test_the_journal_of_another_node_is_refused(directory: Path, quick_path: Pat
 
 
 def test_a_directory_that_was_copied_with_its_journal_is_still_a_copy(directory: Path, quick_path: Path) -> None:
-    """Whoever vouches for it gets both, as they were."""
+    """Once the operator deletes the ``origin`` file, a copy of log and journal recovers as the original does."""
     killed(directory)
     shutil.copytree(directory, quick_path / "copy")
     (quick_path / "copy" / ORIGIN_FILE).unlink()
@@ -314,7 +317,7 @@ def test_a_directory_that_was_copied_with_its_journal_is_still_a_copy(directory:
 def test_a_block_that_the_disk_can_not_read_is_damage_where_it_counts(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A pending record can't be read: the node abstains. What the log covers is not needed."""
+    """An unreadable journal block makes the node abstain only if its record is not checkpointed yet."""
     killed(directory)
     with failing_reads(monkeypatch, journal(directory), BLOCK_BYTES):
         assert recovered(directory).damaged_reason == ""
@@ -326,7 +329,7 @@ def test_a_block_that_the_disk_can_not_read_is_damage_where_it_counts(
 
 @contextlib.contextmanager
 def failing_reads(monkeypatch: pytest.MonkeyPatch, path: Path, bad: int) -> Iterator[None]:
-    """Reads of the file ``path`` fail that touch the byte ``bad``."""
+    """Make every read of ``path`` that includes the offset ``bad`` fail with EIO."""
     pread, fails = os.pread, path.stat().st_ino
 
     def failing(descriptor: int, length: int, offset: int) -> bytes:
@@ -343,7 +346,10 @@ def failing_reads(monkeypatch: pytest.MonkeyPatch, path: Path, bad: int) -> Iter
 def test_a_write_that_fails_or_comes_back_short_is_the_last(
     directory: Path, monkeypatch: pytest.MonkeyPatch, outcome: int
 ) -> None:
-    """Its outcome is unknown: nothing is written any more, neither there nor to the log, not at a clean stop (J5)."""
+    """A failed journal write has an unknown outcome, so the store refuses all further writes (J5).
+
+    It changes neither the journal nor the log, even at a clean stop.
+    """
     with opened(directory) as store:
         store.recover()
         write(store, 1)
@@ -375,7 +381,7 @@ def test_a_write_that_fails_or_comes_back_short_is_the_last(
 def test_a_disk_that_has_no_room_for_a_journal_is_written_without_one(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is left of the attempt, the reason is kept to be told, and the next start tries again (J1)."""
+    """The store removes the partial journal and keeps a warning in ``lack``. The next start tries again (J1)."""
 
     def full(_descriptor: int, _offset: int, _count: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -397,7 +403,7 @@ def test_a_disk_that_has_no_room_for_a_journal_is_written_without_one(
 
 
 def test_nothing_that_the_log_does_not_cover_is_ever_written_over(directory: Path) -> None:
-    """Whoever forgets the checkpoint is stopped before the write, not after it (J11)."""
+    """If the caller skips checkpoints, ``append`` fails an assertion before it overwrites a pending record (J11)."""
     with opened(directory) as store:
         store.recover()
         write(store, 1)

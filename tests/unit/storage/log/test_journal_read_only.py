@@ -36,7 +36,7 @@ def directory(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_what_only_the_journal_has_is_told_as_a_start_would_find_it(directory: Path) -> None:
-    """Promise, positions, membership and slots; and nothing is written by looking."""
+    """``inspect`` includes the journaled promise, positions, membership and slots, and it writes nothing."""
     killed(directory)
     with opened(directory) as store:
         store.recover()
@@ -61,7 +61,7 @@ def test_what_only_the_journal_has_is_told_as_a_start_would_find_it(directory: P
 
 
 def test_a_damaged_journal_and_a_missing_one_are_findings(directory: Path) -> None:
-    """Each with what comes of it; after a clean stop neither is one."""
+    """For a killed node, ``verify`` reports a corrupt or missing journal together with its consequence."""
     killed(directory)
     data = bytearray(journal(directory).read_bytes())
     data[mark(directory).end * BLOCK_BYTES + 100] ^= 1
@@ -78,7 +78,7 @@ def test_a_damaged_journal_and_a_missing_one_are_findings(directory: Path) -> No
 
 
 def test_a_stopped_nodes_journal_is_no_finding_whatever_became_of_it(directory: Path) -> None:
-    """The log has everything."""
+    """After a clean stop, the log has all the writes, so a missing journal is not a problem."""
     stopped(directory)
     journal(directory).unlink()
     assert verify(directory).findings == ()
@@ -87,7 +87,7 @@ def test_a_stopped_nodes_journal_is_no_finding_whatever_became_of_it(directory: 
 
 
 def test_a_write_that_a_floor_has_overtaken_is_neither_shown_nor_replayed(directory: Path) -> None:
-    """Slot 3 was on its way when a state at slot 5 was installed: the journal has it, and the log never will."""
+    """Slot 3 reaches the journal after a snapshot at slot 5 was installed, so readers and recovery must ignore it."""
     with opened(directory) as store:
         store.install_floor(Slot(5), store.recover().membership)
         write(store, 3, 6)
@@ -98,7 +98,7 @@ def test_a_write_that_a_floor_has_overtaken_is_neither_shown_nor_replayed(direct
 
 
 def test_what_looks_damaged_only_once_is_no_finding(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first reading met a record that was being written; the second finds it whole (J20)."""
+    """The first read sees a partly written record, and the second read finds it complete (J20)."""
     killed(directory)
     whole = journal(directory).read_bytes()
     half = bytearray(whole)
@@ -116,7 +116,7 @@ def test_what_looks_damaged_only_once_is_no_finding(directory: Path, monkeypatch
 
 
 def test_nothing_looks_damaged_beside_a_node_that_writes(directory: Path) -> None:
-    """The journal goes round and round while it is read, and the log is checkpointed behind it."""
+    """A reader sees no corruption while another process wraps around the journal and checkpoints the log."""
     words = [*workload(directory, 100_000), "--journal"]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None

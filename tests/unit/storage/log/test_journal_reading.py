@@ -44,7 +44,7 @@ OWNER = Identity(b"cluster of tests", NodeId(1), b"incarnation 0001", MEMBERS)
 SMALL_RING = Ring(b"journal of tests", 32 * 1024)
 ONE_BLOCK, TWO_BLOCKS = 300, 5000
 SETS_STRIDE = 23
-"""So many-th of the 65,536 sets of sectors of two blocks are tried; 1 tries each, and takes minutes."""
+"""The tests try every nth of the 65,536 subsets of two blocks' sectors. A stride of 1 tries all, and takes minutes."""
 
 
 def body(sequence: int, size: int) -> bytes:
@@ -63,7 +63,7 @@ class Written:
         self.bodies: list[bytes] = []
 
     def next_frame(self, size: int) -> tuple[int, bytes]:
-        """Where the next record goes, and its blocks."""
+        """Return the offset and the encoded blocks of the next record."""
         return self.ring.place_after(self.end) * BLOCK_BYTES, self.ring.frame(
             self.sequence + 1, body(self.sequence + 1, size)
         )
@@ -76,12 +76,12 @@ class Written:
         self.bodies.append(body(self.sequence, size))
 
     def cover(self, *, is_open: bool = True) -> None:
-        """The log has everything that was written."""
+        """Simulate a checkpoint that covers all records written so far."""
         self.mark = JournalMark(self.ring.id, self.sequence, self.end, self.last, is_open)
         self.bodies.clear()
 
     def open_again(self) -> None:
-        """A process began here: one number is passed over (J6)."""
+        """Simulate a restart, which skips one record number (J6)."""
         self.cover()
         self.sequence += 1
         self.mark = JournalMark(self.ring.id, self.sequence, self.end, self.last, is_open=True)
@@ -91,7 +91,7 @@ class Written:
 
 
 def laps(sizes: list[int], count: int, ring: Ring = RING) -> Written:
-    """A ring that was gone round many times, with sectors of every age in it."""
+    """Return a journal with ``count`` checkpointed records, so that its ring holds stale sectors of various ages."""
     written = Written(ring)
     for number in range(count):
         written.append(sizes[number % len(sizes)])
@@ -107,12 +107,12 @@ GROUNDS = {
 }
 
 
-# --- whole ---
+# --- complete records ---
 
 
 @pytest.mark.parametrize("size", [0, 1, 487, 488, 489, 3987, 3988, 3989, 7000])
 def test_what_was_written_is_found(size: int) -> None:
-    """Bodies of every length, as they were, in their order, and where the next one begins."""
+    """The reader returns bodies of any length unchanged and in order, and finds where the next record begins."""
     written = Written()
     for _count in range(3):
         written.append(size)
@@ -121,7 +121,7 @@ def test_what_was_written_is_found(size: int) -> None:
 
 
 def test_records_go_round_the_ring_and_are_found_over_its_end() -> None:
-    """The place of each follows from the end of the one before (J4)."""
+    """The reader derives each record's position from the end of the previous record, also across a wraparound (J4)."""
     written = Written()
     places = set()
     for number in range(1, 200):
@@ -134,13 +134,13 @@ def test_records_go_round_the_ring_and_are_found_over_its_end() -> None:
 
 
 def test_a_record_is_as_large_as_it_may_be_and_no_larger() -> None:
-    """256 KiB of blocks in a ring of the size that nodes have; what doesn't fit in is no record."""
+    """A ring of production size accepts a record of 256 KiB, and rejects a body that is one byte larger."""
     ring = Ring(RING.id, 8 * 2**20)
     size = JOURNAL_RECORD_BYTES_MAX // BLOCK_BYTES * BLOCK_PAYLOAD_BYTES - HEAD.size
     assert ring.takes(size)
     assert not ring.takes(size + 1)
     written = Written(ring)
-    for _count in range(33):  # the last one begins at the front again
+    for _count in range(33):  # the last record wraps around to the first block
         written.cover()
         written.append(size)
     assert written.end == FIRST_BLOCK + JOURNAL_RECORD_BYTES_MAX // BLOCK_BYTES
@@ -148,7 +148,7 @@ def test_a_record_is_as_large_as_it_may_be_and_no_larger() -> None:
 
 
 def test_every_sector_is_stamped_and_belongs_to_one_record() -> None:
-    """Also those of the padding (J2)."""
+    """Every sector carries the record's number, including the padding sectors (J2)."""
     for size in (0, ONE_BLOCK, TWO_BLOCKS):
         data = RING.frame(77, body(77, size))
         assert len(data) == blocks_for(size) * BLOCK_BYTES
@@ -157,7 +157,7 @@ def test_every_sector_is_stamped_and_belongs_to_one_record() -> None:
 
 
 def test_a_group_of_writes_comes_back_as_it_was() -> None:
-    """Promise, acceptances, position, membership; values that no core would write, too (J3)."""
+    """Encoding preserves the promise, acceptances, position and membership, even with extreme values (J3)."""
     record = AcceptedSlot(Slot(2**63 - 1), Ballot(2**62, NodeId(2**32 - 1)), 2**32 - 1, b"")
     writes = [
         LogWrite(Ballot(3, NodeId(1)), (), None),
@@ -168,12 +168,12 @@ def test_a_group_of_writes_comes_back_as_it_was() -> None:
         decode_body(b"\xc1")
 
 
-# --- torn ---
+# --- torn records ---
 
 
 @cache
 def _torn_case(ground: str, size: int) -> tuple[Written, int, bytes, bytes]:
-    """A journal with one pending record, where the next one goes, its blocks, and what stands there."""
+    """Return a journal with one pending record, the next record's offset and blocks, and the bytes they replace."""
     written = GROUNDS[ground]()
     written.append(TWO_BLOCKS)
     place, new = written.next_frame(size)
@@ -195,7 +195,10 @@ def _cut(data: bytes) -> list[bytes]:
 def test_every_set_of_sectors_that_a_cut_leaves_of_the_newest_record_is_an_end(
     ground: str, size: int, stride: int
 ) -> None:
-    """What was acknowledged before it is found, it itself if all of it is there, and nothing is called damage."""
+    """The reader treats a torn last record as the end of the journal, and never as corruption.
+
+    It returns all earlier records, and returns the last record only if all of its sectors were written.
+    """
     written, place, new, old = _torn_case(ground, size)
     new_sectors, old_sectors = _cut(new), _cut(old)
     count = 2 ** len(new_sectors)
@@ -213,7 +216,10 @@ def test_every_set_of_sectors_that_a_cut_leaves_of_the_newest_record_is_an_end(
 
 @pytest.mark.parametrize("ground", GROUNDS)
 def test_garbage_in_a_torn_record_never_makes_anything_forgotten(ground: str) -> None:
-    """A disk that leaves garbage in a sector may make the node abstain: every mixture of old, new and garbage."""
+    """No mixture of old, new and garbage sectors in the last record loses an earlier record.
+
+    A garbage sector may make the node abstain.
+    """
     written, place, new, old = _torn_case(ground, ONE_BLOCK)
     garbage = [random.Random(number).randbytes(SECTOR_BYTES) for number in range(SECTORS_A_BLOCK)]
     choices = list(zip(_cut(old), _cut(new), garbage, strict=True))
@@ -224,7 +230,7 @@ def test_garbage_in_a_torn_record_never_makes_anything_forgotten(ground: str) ->
 
 
 def test_what_a_second_tear_leaves_is_an_end_too() -> None:
-    """A number is never used twice: sectors that the first torn record left are older than the second one (J6)."""
+    """Record numbers are never reused, so the sectors of a first torn record count as old for the second one (J6)."""
     for first, second in itertools.product(range(1, 255, 7), repeat=2):
         written = Written()
         written.append(ONE_BLOCK)
@@ -242,16 +248,16 @@ def test_what_a_second_tear_leaves_is_an_end_too() -> None:
             written.mark = JournalMark(RING.id, found.used_through, found.end, found.last, is_open=True)
 
 
-# --- damaged ---
+# --- corrupt records ---
 
 
 def telling(places: range, stride: int) -> list[int]:
-    """Every byte of a stamp or a head, and some of the others."""
+    """Return the offsets of all bytes that can hold a stamp or a record header, and a sample of the others."""
     return [place for place in places if place % SECTOR_BYTES < STAMP.size + HEAD.size or place % stride == 0]
 
 
 def flips(data: bytearray, places: Iterable[int]) -> Iterator[tuple[int, int]]:
-    """Each bit of these places, flipped; the same again undoes it."""
+    """Flip each bit at the offsets ``places`` in turn, yield its offset and bit number, and flip it back."""
     for place in places:
         for bit in range(8):
             data[place] ^= 1 << bit
@@ -260,7 +266,7 @@ def flips(data: bytearray, places: Iterable[int]) -> Iterator[tuple[int, int]]:
 
 
 def test_a_flipped_bit_of_a_pending_record_is_damage_or_changes_nothing() -> None:
-    """No record that was acknowledged is ever taken for an end."""
+    """A bit flip never makes the reader mistake an acknowledged record for the end of the journal."""
     written = laps([ONE_BLOCK], 31, SMALL_RING)
     places: list[int] = []
     for size in (ONE_BLOCK, 700, 200):
@@ -279,7 +285,10 @@ def test_a_flipped_bit_of_a_pending_record_is_damage_or_changes_nothing() -> Non
 
 
 def test_a_last_record_whose_length_has_grown_is_not_taken_for_torn() -> None:
-    """It would seem to go on over old sectors, and an acknowledged write would be forgotten in silence (J14)."""
+    """The header checksum detects a corrupt length (J14).
+
+    Otherwise the record would extend over old sectors and look torn, which would silently lose an acknowledged write.
+    """
     written = Written()
     written.append(ONE_BLOCK)
     place = FIRST_BLOCK * BLOCK_BYTES + STAMP.size
@@ -290,7 +299,7 @@ def test_a_last_record_whose_length_has_grown_is_not_taken_for_torn() -> None:
 
 
 def test_a_flipped_bit_elsewhere_changes_nothing_but_at_the_place_of_the_next_record() -> None:
-    """What the log covers is not needed any more."""
+    """Corruption in checkpointed records is harmless, except in the sector where the next record would begin."""
     written = laps([ONE_BLOCK], 31, SMALL_RING)
     written.append(ONE_BLOCK)
     pending = range((written.end - 1) * BLOCK_BYTES, written.end * BLOCK_BYTES)
@@ -306,7 +315,7 @@ def test_a_flipped_bit_elsewhere_changes_nothing_but_at_the_place_of_the_next_re
 
 @pytest.mark.parametrize("lost", [1, 2])
 def test_a_record_that_is_gone_while_a_later_one_stands_is_damage(lost: int) -> None:
-    """Whatever is left of it: nothing at all, a part, or garbage."""
+    """A later record proves that the lost one was acknowledged, whether it is stale, zeroed or partly written."""
     written = laps([ONE_BLOCK], 20)
     before = bytes(written.data)
     ends = []
@@ -324,7 +333,7 @@ def test_a_record_that_is_gone_while_a_later_one_stands_is_damage(lost: int) -> 
 
 
 def test_a_head_that_can_not_be_read_is_damage() -> None:
-    """Whether its stamp fails or its own checksum; the file's reader fills what the disk can't read with ones."""
+    """A first sector of 0xFF bytes is corruption. The file reader substitutes those bytes for unreadable data."""
     written = laps([ONE_BLOCK], 9)
     written.append(ONE_BLOCK)
     start = (written.end - 1) * BLOCK_BYTES
@@ -332,11 +341,11 @@ def test_a_head_that_can_not_be_read_is_damage() -> None:
     assert "head" in written.found().damage
 
 
-# --- another file ---
+# --- stale and foreign files ---
 
 
 def test_a_journal_that_was_set_back_lacks_the_last_record_of_the_log() -> None:
-    """An older copy has an older sector there; one from before the first record has nothing (J15)."""
+    """Where the log's last covered record ends, an older copy of the journal has an older or empty sector (J15)."""
     written = Written()
     copies = []
     for _count in range(40):
@@ -349,7 +358,7 @@ def test_a_journal_that_was_set_back_lacks_the_last_record_of_the_log() -> None:
 
 
 def test_a_log_that_was_set_back_is_told_by_its_journal() -> None:
-    """Where its last record ends stands a later one, once the ring was gone round."""
+    """Once the ring has wrapped, a later record occupies the place of the rolled-back log's last covered record."""
     written = laps([ONE_BLOCK], 3)
     mark = written.mark
     for _count in range(20):
@@ -358,7 +367,7 @@ def test_a_log_that_was_set_back_is_told_by_its_journal() -> None:
 
 
 def test_a_sector_of_another_journal_is_none_of_this_one() -> None:
-    """Its stamps are made with the journal's id."""
+    """A sector's stamp depends on the journal id, so a sector from another journal counts as corrupt."""
     other = Ring(b"another journal!", RING.size_bytes)
     written = Written()
     place, _data = written.next_frame(ONE_BLOCK)
@@ -367,7 +376,7 @@ def test_a_sector_of_another_journal_is_none_of_this_one() -> None:
 
 
 def test_the_first_block_says_whose_journal_it_is() -> None:
-    """Cluster, node and incarnation are the directory's, or it is refused; every bit of what it says counts."""
+    """The header is refused if it names another cluster, node or incarnation, or if any of its bits is flipped."""
     block = encode_header(RING, OWNER)
     assert decode_header(block, OWNER) == RING
     for other in (

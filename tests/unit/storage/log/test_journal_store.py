@@ -36,13 +36,13 @@ def spread(store: JournaledLogStore) -> float:
     return store._journal.spread
 
 
-# --- readers beside a checkpoint ---
+# --- reads during a checkpoint ---
 
 
 def test_what_is_durable_is_found_at_every_moment_of_a_checkpoint(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is let go of before LMDB has it (J11, J18)."""
+    """The store releases pending records only after LMDB has committed them (J11, J18)."""
     with opened(directory) as store:
         store.recover()
         write(store, 1, 2, 3, chosen_through=2)
@@ -61,7 +61,7 @@ def test_what_is_durable_is_found_at_every_moment_of_a_checkpoint(
 
 
 def test_a_checkpoint_in_the_middle_of_a_read_hides_nothing(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The reader has looked into LMDB before it, and finds the rest where it looked before that (J18)."""
+    """A reader takes the pending records before it reads LMDB, so a concurrent checkpoint hides no slot (J18)."""
     with opened(directory) as store:
         store.recover()
         write(store, 1)
@@ -79,11 +79,11 @@ def test_a_checkpoint_in_the_middle_of_a_read_hides_nothing(directory: Path, mon
         write(store, 4)
         assert slots(store, 1, 4) == [1, 2, 3, 4]
         write(store, 5)
-        assert slots(store, 5, 5) == [5]  # not known chosen, so nobody would miss it and look again
+        assert slots(store, 5, 5) == [5]  # slot 5 is not chosen, so a read that missed it would not be retried
 
 
 def test_slots_are_read_across_journal_and_log_up_to_the_limits(directory: Path) -> None:
-    """Whatever lies where, in turns: a size and a count end a read as they do in one store."""
+    """``slots_max`` and ``bytes_max`` apply to the whole read, even if its slots alternate between journal and LMDB."""
     with opened(directory) as store:
         store.recover()
         write(store, 1, 2, 4, 5, 7)
@@ -97,7 +97,10 @@ def test_slots_are_read_across_journal_and_log_up_to_the_limits(directory: Path)
 
 
 def test_a_slot_that_has_just_been_dropped_is_not_damaged(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between the commit of a compaction and the word of it; also for who began to read before a checkpoint."""
+    """A slot is not reported as corrupt between a compaction's commit and the update of the in-memory position.
+
+    This also holds for a read that began before a checkpoint.
+    """
     with opened(directory) as store:
         store.recover()
         write(store, 1, 2, 3, 4, chosen_through=2)
@@ -118,7 +121,7 @@ def test_a_slot_that_has_just_been_dropped_is_not_damaged(directory: Path, monke
 
 
 def compact(store: JournaledLogStore, through: int) -> None:
-    """Drop slots, and say nothing of it yet."""
+    """Compact the log, but keep the old in-memory position, as it is just after the commit."""
     store.checkpoint()
     before = store.log.position
     store.compact(Slot(through), slots_max=100)
@@ -126,7 +129,7 @@ def compact(store: JournaledLogStore, through: int) -> None:
 
 
 def test_the_scrub_passes_over_a_slot_that_waits_to_be_written_over(directory: Path) -> None:
-    """It was damaged in LMDB and repaired in the journal."""
+    """The scrub does not report a slot that is missing from LMDB if the journal already has its repair."""
     with opened(directory) as store:
         store.recover()
         write(store, 1, 2, 4, chosen_through=4)
@@ -138,13 +141,16 @@ def test_the_scrub_passes_over_a_slot_that_waits_to_be_written_over(directory: P
         assert store.scrub(Slot(1), slots_max=10) == (5, [])
 
 
-# --- when ---
+# --- checkpoint timing ---
 
 
 def test_a_checkpoint_is_due_so_long_after_the_first_write_or_with_so_many_bytes(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is due after a delay or twenty times the last one's duration, and at once at an eighth of the ring (J12)."""
+    """A checkpoint is due after a fixed delay, or after twenty times the last checkpoint's duration (J12).
+
+    It is due immediately when pending records fill an eighth of the ring.
+    """
     with opened(directory) as store:
         now_s = [1000.0]
         store._clock = lambda: now_s[0]
@@ -170,7 +176,7 @@ def test_a_checkpoint_is_due_so_long_after_the_first_write_or_with_so_many_bytes
 
 
 def test_no_two_nodes_bring_the_same_bytes_to_their_logs_at_one_moment(quick_path: Path) -> None:
-    """Each checkpoint is early or late by a share of its own (J12)."""
+    """Each checkpoint has its own random jitter, so that nodes do not all checkpoint at the same time (J12)."""
     shares: set[float] = set()
     for name in ("a", "b", "c"):
         with opened(formatted(quick_path / name)) as store:
@@ -185,7 +191,7 @@ def test_no_two_nodes_bring_the_same_bytes_to_their_logs_at_one_moment(quick_pat
 
 
 def test_what_is_too_large_for_a_record_goes_to_the_log_behind_what_waits(directory: Path) -> None:
-    """And takes no number (J17)."""
+    """An oversized group goes directly to LMDB after the pending records, and uses no record number (J17)."""
     with opened(directory) as store:
         store.recover()
         write(store, 8)
@@ -199,11 +205,14 @@ def test_what_is_too_large_for_a_record_goes_to_the_log_behind_what_waits(direct
     assert [one.slot for one in recovered(directory).accepted] == [8, 9, 10]
 
 
-# --- room ---
+# --- space reservation ---
 
 
 def test_room_is_found_before_the_journal_is_written(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full disk refuses the group while nothing was tried, and what was journaled finds its room (J9)."""
+    """The store reserves LMDB space before it journals a group, so a checkpoint succeeds on a full disk (J9).
+
+    A group that does not fit is refused before anything is written.
+    """
     monkeypatch.setattr(format, "JOURNAL_BYTES", 2 * MIB)
     with small_disk(quick_path / "disk", "8m") as disk:
         path = formatted(disk / "node")
@@ -215,14 +224,14 @@ def test_room_is_found_before_the_journal_is_written(quick_path: Path, monkeypat
             with pytest.raises(StorageFull):
                 store.write([LogWrite(BALLOT, (record(last + 1, 4_000),), None)])
             store.checkpoint()
-            store.write([LogWrite(BALLOT.next_for(BALLOT.node), (), None)])  # a promise finds the last pages
+            store.write([LogWrite(BALLOT.next_for(BALLOT.node), (), None)])  # a promise may use the last pages
         found = recovered(path, limits)
         assert [one.slot for one in found.accepted] == [*range(1, last + 1)]
         assert found.promise == BALLOT.next_for(BALLOT.node)
 
 
 def test_pending_groups_keep_their_room(directory: Path) -> None:
-    """What one reserves no later one is told to have."""
+    """Space reserved for a pending group is unavailable to later groups until the checkpoint."""
     with opened(directory) as store:
         store.recover()
         space = store.log._space
@@ -238,7 +247,7 @@ def test_pending_groups_keep_their_room(directory: Path) -> None:
 
 
 def test_a_start_on_a_full_disk_takes_its_journal_over(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The room was reserved before it was journaled."""
+    """Replay succeeds on a full disk, because the store reserved LMDB space before it journaled the records."""
     monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     with small_disk(quick_path / "disk", "4m") as disk:
         path = formatted(disk / "node")

@@ -58,7 +58,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A stopped node that promised and accepted."""
+    """Provide the directory of a stopped node with a promise and four acceptances."""
     path = tmp_path / "node"
     format_directory(path, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     held = open_directory(path)
@@ -71,7 +71,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def refusal(path: Path, kind: type[ReplogError]) -> str:
-    """What starting from ``path`` is refused with; whatever happens, nothing in it may change."""
+    """Check that a start from ``path`` fails and changes no stored data, and return the error message."""
     before = contents(path)
     with pytest.raises(kind) as caught:
         start(path)
@@ -88,7 +88,7 @@ def start(path: Path) -> None:
 
 
 def live(path: Path, promise: int = 1) -> str:
-    """From a start to a clean stop; returns why the log can't be trusted."""
+    """Open the log, write a promise and stop cleanly. Return the reason for abstaining, or ``""``."""
     held = open_directory(path)
     store = held.open_log(LIMITS)
     distrust = store.recover().damaged_reason
@@ -100,19 +100,19 @@ def live(path: Path, promise: int = 1) -> str:
 
 
 def be_killed(path: Path, promise: int, *, is_journaled: bool) -> None:
-    """From a start to a promise, and no further."""
+    """Run a process that opens the log, writes a promise and kills itself."""
     arguments = [sys.executable, "-c", KILLED, path, str(promise), str(is_journaled)]
     assert subprocess.run(arguments, cwd=ROOT, check=False).returncode == -signal.SIGKILL
 
 
 def put_over(folder: Path, copy: Path) -> None:
-    """As cp does: into the files that are there."""
+    """Overwrite the files in ``folder`` with those in ``copy``, keeping their inodes as ``cp`` does."""
     for file in copy.iterdir():
         (folder / file.name).write_bytes(file.read_bytes())
 
 
 def contents(path: Path) -> dict[str, bytes]:
-    """Every file but for those that say who is looking and where it lies."""
+    """Return the contents of all files except the lock files and ``origin``."""
     passing = (LOCK_FILE, ORIGIN_FILE, "lock.mdb")
     files = [file for file in path.rglob("*") if file.is_file() and file.name not in passing]
     return {str(file.relative_to(path)): file.read_bytes() for file in files}
@@ -128,7 +128,7 @@ def overwrite(path: Path, place: int, data: bytes) -> None:
 
 
 def test_an_absent_or_empty_directory_is_not_formatted(tmp_path: Path) -> None:
-    """It says to format it once, but not where a disk may be missing, and makes nothing."""
+    """The error suggests ``replog init``, but warns against it if a disk may be unmounted. Nothing is created."""
     for path in (tmp_path / "absent", tmp_path):
         text = refusal(path, Refused)
         assert f"{path} is not formatted" in text
@@ -137,13 +137,13 @@ def test_an_absent_or_empty_directory_is_not_formatted(tmp_path: Path) -> None:
 
 
 def test_a_directory_of_something_else_is_none(tmp_path: Path) -> None:
-    """It is named as foreign, and not offered to be formatted."""
+    """The error says that a directory with unrelated files is not a data directory."""
     (tmp_path / "photos").mkdir()
     assert "is not a data directory of replog" in refusal(tmp_path, Refused)
 
 
 def test_a_file_is_no_directory(tmp_path: Path) -> None:
-    """It is said so, and nothing of it is read."""
+    """The error says that the path is not a directory."""
     (tmp_path / "file").write_text("x")
     with pytest.raises(Refused, match="file is not a directory; specify the node's data directory"):
         open_directory(tmp_path / "file")
@@ -153,7 +153,7 @@ def test_a_file_is_no_directory(tmp_path: Path) -> None:
 def test_a_directory_that_may_not_be_read_lacks_a_permission(
     directory: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """Wherever that is noticed, nothing stored is at fault."""
+    """Whichever call is denied, the error reports a missing permission and says that the stored data is intact."""
 
     def refuse(path: Path) -> None:
         raise PermissionError(errno.EACCES, "Permission denied", str(path))
@@ -164,7 +164,7 @@ def test_a_directory_that_may_not_be_read_lacks_a_permission(
 
 
 def test_a_directory_that_lost_its_identity_is_not_taken_for_a_new_one(directory: Path) -> None:
-    """A log without an identity may have been a node's."""
+    """A log without an identity file may belong to a node that has voted, so the directory is refused."""
     (directory / IDENTITY_FILE).unlink()
     text = refusal(directory, Refused)
     assert f"{directory / IDENTITY_FILE} is missing" in text
@@ -172,7 +172,7 @@ def test_a_directory_that_lost_its_identity_is_not_taken_for_a_new_one(directory
 
 
 def test_formatting_refuses_what_is_not_empty(directory: Path, tmp_path: Path) -> None:
-    """Neither a formatted directory nor anybody's files are formatted over."""
+    """Formatting overwrites neither a formatted directory nor a directory with unrelated files."""
     before = contents(directory)
     with pytest.raises(Refused, match="already formatted for node n1 of cluster"):
         format_directory(directory, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
@@ -185,14 +185,14 @@ def test_formatting_refuses_what_is_not_empty(directory: Path, tmp_path: Path) -
 
 
 def test_a_formatted_directory_is_its_owners_alone(directory: Path) -> None:
-    """Nobody else reads commands or writes promises."""
+    """File permissions keep other users from reading commands or changing promises."""
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
     assert stat.S_IMODE((directory / LOG_FOLDER).stat().st_mode) == 0o700
     assert stat.S_IMODE((directory / LOG_FOLDER / DATA_FILE).stat().st_mode) == 0o600
     assert stat.S_IMODE((directory / IDENTITY_FILE).stat().st_mode) == 0o600
 
 
-# --- another's ---
+# --- foreign and copied files ---
 
 
 @pytest.mark.parametrize("cluster", [CLUSTER, b"another cluster!"], ids=["other incarnation", "foreign cluster"])
@@ -211,7 +211,7 @@ def test_a_log_of_another_directory_is_refused(directory: Path, tmp_path: Path, 
 
 
 def test_a_directory_of_another_format_names_both_versions(directory: Path) -> None:
-    """A release that does not know a format leaves it alone."""
+    """The node refuses a directory in an unknown format and does not change it."""
     newer = [FORMAT_VERSION + 1, CLUSTER, NODE, b"i" * 16, MEMBERSHIP]
     (directory / IDENTITY_FILE).write_bytes(seal(IDENTITY_KEY, msgspec.msgpack.encode(newer)))
     text = refusal(directory, StorageError)
@@ -222,13 +222,16 @@ def test_a_directory_of_another_format_names_both_versions(directory: Path) -> N
 
 
 def test_a_damaged_identity_file_is_made_up_for_by_the_logs_copy(directory: Path) -> None:
-    """One of two copies is enough."""
+    """The node starts with a corrupt identity file, because the log has a second copy of the identity."""
     overwrite(directory / IDENTITY_FILE, 9, b"?")
     start(directory)
 
 
 def test_a_copy_of_a_directory_is_refused_until_somebody_vouches_for_it(directory: Path, tmp_path: Path) -> None:
-    """A backup that is put back forgot what was promised since; a directory that was only moved did not."""
+    """A copy may lack later promises, so it is refused until the operator deletes its ``origin`` file.
+
+    A directory that was only renamed starts normally.
+    """
     copy = tmp_path / "copy"
     shutil.copytree(directory, copy)
     text = refusal(copy, Refused)
@@ -243,7 +246,7 @@ def test_a_copy_of_a_directory_is_refused_until_somebody_vouches_for_it(director
 
 
 def test_an_older_copy_over_the_files_is_refused(directory: Path, tmp_path: Path) -> None:
-    """They stay the same files; but a start or a clean stop since the copy shows."""
+    """The inodes do not change, but the node detects the rollback if it has started or stopped since the copy."""
     copy = tmp_path / "copy"
     for begins_since in (1, 2, 3):
         if copy.exists():
@@ -256,7 +259,7 @@ def test_an_older_copy_over_the_files_is_refused(directory: Path, tmp_path: Path
         for file in (path for path in copy.rglob("*") if path.is_file()):
             there = directory / file.relative_to(copy)
             (now / f"{there.parent.name}-{there.name}").write_bytes(there.read_bytes())
-            there.write_bytes(file.read_bytes())  # as cp does: into the file that is there
+            there.write_bytes(file.read_bytes())  # keeps the inode, as cp does
         text = refusal(directory, Refused)
         assert f"{directory} was overwritten with an older copy" in text
         assert "`replog rejoin`" in text
@@ -264,11 +267,11 @@ def test_an_older_copy_over_the_files_is_refused(directory: Path, tmp_path: Path
             there = directory / file.relative_to(copy)
             there.write_bytes((now / f"{there.parent.name}-{there.name}").read_bytes())
         shutil.rmtree(now)
-        start(directory)  # what was newest is put back
+        start(directory)  # succeeds now that the newest files are restored
 
 
 def test_an_older_copy_over_the_log_alone_is_never_trusted(directory: Path, tmp_path: Path) -> None:
-    """It has not come as far as the directory says; the node keeps silent, also after further starts."""
+    """The log is behind the transaction that ``origin`` records, so the node abstains, also after further restarts."""
     shutil.copytree(directory / LOG_FOLDER, tmp_path / "copy")
     assert live(directory, 2) == ""
     put_over(directory / LOG_FOLDER, tmp_path / "copy")
@@ -280,7 +283,10 @@ def test_an_older_copy_over_the_log_alone_is_never_trusted(directory: Path, tmp_
 def test_an_older_copy_over_the_log_of_a_killed_node_is_never_trusted(
     directory: Path, tmp_path: Path, *, is_journaled: bool
 ) -> None:
-    """Whether it was made after a clean stop or after another kill; what was killed itself is trusted as it stands."""
+    """The node detects the rollback whether the copy was made after a clean stop or after a kill.
+
+    The log that a killed process left is itself trusted.
+    """
     live(directory)
     for promise in (2, 3):
         older, newest = tmp_path / f"older-{promise}", tmp_path / f"newest-{promise}"
@@ -310,7 +316,7 @@ def test_a_directory_in_use_names_the_process_that_uses_it(directory: Path) -> N
 
 
 def test_a_directory_in_use_here_names_no_other_process(directory: Path) -> None:
-    """Who is told to stop that process would stop his own."""
+    """The error says that this process holds the lock, because advice to stop another process would mislead."""
     held = open_directory(directory)
     assert "is already held by this process" in refusal(directory, Refused)
     held.close()
@@ -318,7 +324,7 @@ def test_a_directory_in_use_here_names_no_other_process(directory: Path) -> None
 
 
 def test_a_look_keeps_no_node_from_starting(directory: Path) -> None:
-    """`inspect` tries the lock for a moment; a node that is refused then would not be started again."""
+    """A starting node waits while ``inspect`` briefly holds the lock, because a refused node would not be restarted."""
     start(directory)
     with (directory / LOCK_FILE).open() as looking:
         fcntl.flock(looking, fcntl.LOCK_SH)
@@ -329,7 +335,7 @@ def test_a_look_keeps_no_node_from_starting(directory: Path) -> None:
 
 
 def test_the_lock_of_a_killed_process_is_free(directory: Path) -> None:
-    """A lock ends with its process, however that ended."""
+    """The directory lock is released when its process exits, even after SIGKILL."""
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, directory], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as child:
@@ -344,7 +350,7 @@ def test_the_lock_of_a_killed_process_is_free(directory: Path) -> None:
 
 
 def test_a_log_that_is_gone_is_not_begun_afresh(directory: Path) -> None:
-    """A formatted directory without its log is a node that forgot."""
+    """A node without its log has forgotten its promises, so it must not start with an empty one."""
     (directory / LOG_FOLDER / DATA_FILE).unlink()
     text = refusal(directory, StorageError)
     assert str(directory / LOG_FOLDER / DATA_FILE) in text
@@ -353,7 +359,7 @@ def test_a_log_that_is_gone_is_not_begun_afresh(directory: Path) -> None:
 
 @pytest.mark.parametrize("size", [0, 100, 4096, 3 * 4096, 6 * 4096])
 def test_a_truncated_log_is_refused_before_it_is_mapped(directory: Path, size: int) -> None:
-    """LMDB would be killed by a file that is too short; the check says so instead."""
+    """The page check reports a truncated file before LMDB maps it, because reading past its end causes SIGBUS."""
     os.truncate(directory / LOG_FOLDER / DATA_FILE, size)
     text = refusal(directory, Damaged)
     assert f"{directory / LOG_FOLDER / DATA_FILE} is corrupt" in text
@@ -363,21 +369,21 @@ def test_a_truncated_log_is_refused_before_it_is_mapped(directory: Path, size: i
 
 @pytest.mark.parametrize("pages", [(0,), (1,), (0, 1)])
 def test_zeroed_root_pages_are_refused(directory: Path, pages: tuple[int, ...]) -> None:
-    """A log without its root pages is lost, not empty."""
+    """A log with a zeroed root page is reported as corrupt, and is not treated as empty."""
     for page in pages:
         overwrite(directory / LOG_FOLDER / DATA_FILE, page * 4096, bytes(4096))
     assert f"root page {pages[0]} is overwritten or zeroed" in refusal(directory, Damaged)
 
 
 def test_a_zeroed_log_is_refused(directory: Path) -> None:
-    """A file full of zeros is not an empty log either."""
+    """A log file that contains only zeros is reported as corrupt, and is not treated as empty."""
     path = directory / LOG_FOLDER / DATA_FILE
     overwrite(path, 0, bytes(path.stat().st_size))
     assert "overwritten or zeroed" in refusal(directory, Damaged)
 
 
 def test_an_unreadable_log_is_a_storage_error(directory: Path) -> None:
-    """Something that is no file where the log should be is said, not raised through."""
+    """A directory in place of the log file causes a ``StorageError`` that names the path, not a raw ``OSError``."""
     path = directory / LOG_FOLDER / DATA_FILE
     path.unlink()
     path.mkdir()

@@ -51,7 +51,7 @@ def record(slot: int, size: int) -> AcceptedSlot:
 
 @contextmanager
 def opened(path: Path, limits: LogLimits) -> Iterator[JournaledLogStore]:
-    """The log of a new node in ``path``, or of the one that is there."""
+    """Open and recover the log in ``path``, formatting the directory first if it does not exist."""
     if not path.exists():
         format_directory(path, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     held = open_directory(path)
@@ -70,7 +70,7 @@ def pages(store: JournaledLogStore) -> PageReport:
 
 
 def pages_for(slots: int, value_bytes: int) -> int:
-    """Pages that ``slots`` appended records fill, with the branches above them."""
+    """Return how many leaf and branch pages ``slots`` appended records fill."""
     pieces = pieces_of(value_bytes)
     node_bytes = 8 + SLOT_KEY_BYTES + SLOT_HEADER_BYTES + value_bytes
     nodes_a_page = 2 if pieces > 1 else (PAGE_BYTES - 16) // (node_bytes + node_bytes % 2 + 2)
@@ -83,14 +83,14 @@ def pieces_of(value_bytes: int) -> int:
 
 
 def pages_bound(retained_slots: int, value_bytes: int, group_slots: int, drop_slots: int) -> int:
-    """The highest page the file can get to: what is in use, and what two transactions freed and one takes."""
+    """Return the bound on the last page number: the pages in use, plus the turnover of three transactions."""
     kept = pages_for(retained_slots + group_slots + drop_slots, value_bytes)
     turned_over = pages_for(max(group_slots, drop_slots), value_bytes) + 12
     return 2 + 2 + kept + 3 * turned_over
 
 
 def file_bound(pages: int, value_bytes: int, group_slots: int, drop_slots: int) -> int:
-    """With what is allocated ahead: the larger transaction's estimate and one step."""
+    """Return the bound on the file size: ``pages``, the largest transaction's estimate, and one preallocation step."""
     record_bytes = PAGE_BYTES + 64
     need_bytes = max(group_slots * (value_bytes * 65 // 64 + record_bytes), drop_slots * record_bytes) + PATH_BYTES
     used_bytes = pages * PAGE_BYTES
@@ -98,7 +98,7 @@ def file_bound(pages: int, value_bytes: int, group_slots: int, drop_slots: int) 
 
 
 def run_through(store: JournaledLogStore, slots: int, *, retained: int, size: int, group: int, drop: int) -> int:
-    """Write ``slots`` in groups, keep ``retained`` of them; returns the largest size the file had."""
+    """Write ``slots`` slots in groups, compact all but ``retained`` of them, and return the largest file size."""
     largest = 0
     compacted = 0
     for first in range(1, slots + 1, group):
@@ -122,7 +122,7 @@ def run_through(store: JournaledLogStore, slots: int, *, retained: int, size: in
 def test_a_log_that_retains_slots_stays_within_its_bound(
     quick_path: Path, slots: int, size: int, group: int, drop: int
 ) -> None:
-    """However many slots go through, file and pages stay within what retained slots and transactions need."""
+    """The page count and the file size stay within the bound, however many slots are written and compacted."""
     retained = 1_000
     bound = pages_bound(retained, size, group, drop)
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
@@ -143,7 +143,10 @@ with open_pinned_log(pathlib.Path(sys.argv[1])):
 
 
 def test_a_reader_that_never_ends_breaks_the_bound_until_it_is_gone(quick_path: Path) -> None:
-    """The bound is not vacuous: a log held open keeps every freed page, and a killed one does not after a restart."""
+    """An open reader pins freed pages and pushes the file past the bound, which shows that the bound can fail.
+
+    After the reader is killed and the log is reopened, the pages are reused.
+    """
     bound = pages_bound(1_000, 200, 100, 256)
     path = quick_path / "node"
     with opened(path, LogLimits(journal=False)) as store:
@@ -168,11 +171,14 @@ def _go_on(store: JournaledLogStore, first: int, last: int) -> None:
         store.compact(Slot(start - 1_000), slots_max=256)
 
 
-# --- full ---
+# --- full disks and quotas ---
 
 
 def test_a_quota_refuses_early_keeps_promising_and_takes_writes_again(quick_path: Path) -> None:
-    """New commands are refused before the log is full; promises and compaction go on; space made is space used."""
+    """The log reports that it is nearly full before writes fail.
+
+    Promises and compaction still succeed on a full log, and new writes reuse the freed space.
+    """
     limits = LogLimits(map_step_bytes=MIB, bytes_max=4 * MIB, journal=False)
     with opened(quick_path / "node", limits) as store:
         last, early = _fill(store)
@@ -196,7 +202,7 @@ def test_a_quota_refuses_early_keeps_promising_and_takes_writes_again(quick_path
 
 
 def _fill(store: JournaledLogStore, first: int = 1) -> tuple[int, int]:
-    """Write until there is no space: the last slot that went in, and the one at which it was nearly full."""
+    """Write until the log is full. Return the last slot written, and the slot at which it was first nearly full."""
     early = 0
     for slot in range(first, first + 100_000):
         if not early and store.is_nearly_full():
@@ -210,7 +216,7 @@ def _fill(store: JournaledLogStore, first: int = 1) -> tuple[int, int]:
 
 @contextmanager
 def small_disk(path: Path, size: str) -> Iterator[Path]:
-    """A tmpfs that is soon full; skips where none can be mounted."""
+    """Mount a tmpfs of the given size, or skip the test if mounting fails."""
     path.mkdir()
     done = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(path)], capture_output=True, text=True, check=False
@@ -224,7 +230,7 @@ def small_disk(path: Path, size: str) -> Iterator[Path]:
 
 
 def test_a_disk_without_room_for_a_new_directory_is_called_full(quick_path: Path) -> None:
-    """However little is missing: what LMDB says of a write that is cut short is that the disk failed."""
+    """Formatting reports a full disk however little is missing, although LMDB calls a short write an I/O error."""
     told = set[tuple[str, str]]()
     for size_kib in range(4, 400, 12):
         with small_disk(quick_path / f"{size_kib}", f"{size_kib}k") as disk:
@@ -238,12 +244,12 @@ def test_a_disk_without_room_for_a_new_directory_is_called_full(quick_path: Path
             assert not left
     assert told == {
         ("its disk is full. Free some space, then run the command again.", "")
-    }  # nothing goes on by itself here
+    }  # formatting is not retried automatically
     assert 100 < size_kib < 300
 
 
 def test_a_state_that_finds_no_room_in_a_new_directory_is_refused(tmp_path: Path) -> None:
-    """Its store says that it goes on by itself, which is so in a node."""
+    """A restore refuses a full disk. The store's own error promises a retry, which only a running node performs."""
 
     def full(_folder: Path) -> bytes:
         raise StorageFull("it goes on by itself")
@@ -253,7 +259,7 @@ def test_a_state_that_finds_no_room_in_a_new_directory_is_refused(tmp_path: Path
 
 
 def test_a_full_disk_is_waited_for_and_left_behind_unaided(quick_path: Path) -> None:
-    """The writer holds a group that finds no space, and writes it when somebody made some; nothing is lost."""
+    """The writer keeps a group that does not fit, and writes it once space is freed. No write is lost."""
     with (
         small_disk(quick_path / "disk", "8m") as disk,
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store,
@@ -297,7 +303,7 @@ with open_pinned_log(pathlib.Path(sys.argv[1])):
 
 @contextmanager
 def _looking(store: JournaledLogStore) -> Iterator[None]:
-    """Another process looks at the log meanwhile."""
+    """Keep a read transaction on the log open in another process during the block."""
     words = [sys.executable, "-c", LOOK, str(store.log.path)]
     with subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as look:
         assert look.stdout is not None
@@ -307,14 +313,14 @@ def _looking(store: JournaledLogStore) -> Iterator[None]:
 
 
 def _promise_and_compact(store: JournaledLogStore, last: int) -> None:
-    """Until there is no room even for that; some steps find room yet."""
+    """Write promises and compact in small steps until that raises ``StorageFull``. The first steps may succeed."""
     for ballot in range(2, 1_000):
         store.write([LogWrite(Ballot(ballot, NODE), (), Slot(last))])
         store.compact(Slot(last), slots_max=4)
 
 
 def test_a_full_disk_is_waited_for_while_somebody_looks(quick_path: Path) -> None:
-    """Whoever looks keeps free pages from being used: LMDB would find no other in the middle of a commit."""
+    """A reader pins the free pages, so the store must raise ``StorageFull`` before LMDB runs out during a commit."""
     with (
         small_disk(quick_path / "disk", "8m") as disk,
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store,
@@ -328,7 +334,7 @@ def test_a_full_disk_is_waited_for_while_somebody_looks(quick_path: Path) -> Non
 
 
 class _Overstating:
-    """The system's functions as a quota makes them: there is room on the disk, and none for this user."""
+    """A stand-in for ``os`` that simulates a user quota: ``statvfs`` reports space that cannot be allocated."""
 
     def __getattr__(self, name: str) -> object:
         return getattr(os, name)
@@ -340,7 +346,10 @@ class _Overstating:
 
 
 def test_a_quota_of_the_system_is_a_full_disk(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ends no node while somebody looks, and new commands are refused until there is room, whatever the disk has."""
+    """An exhausted file system quota causes ``StorageFull``, not a fatal error, even while a reader pins pages.
+
+    The log counts as nearly full until space can be allocated again, whatever ``statvfs`` reports.
+    """
     with (
         small_disk(quick_path / "disk", "8m") as disk,
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False, reserve_bytes=MIB)) as store,
@@ -359,7 +368,7 @@ def test_a_quota_of_the_system_is_a_full_disk(quick_path: Path, monkeypatch: pyt
 
 
 def test_a_start_that_finds_no_room_may_be_tried_again(quick_path: Path) -> None:
-    """Nobody waits for room before a node runs, and whoever started it starts it again only if that may help."""
+    """A starting node does not wait for space, so it raises ``Lacking`` to signal that a restart may succeed."""
     with (
         small_disk(quick_path / "disk", "8m") as disk,
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store,
@@ -376,7 +385,7 @@ def test_a_start_that_finds_no_room_may_be_tried_again(quick_path: Path) -> None
 def test_a_log_without_address_space_goes_on_in_its_free_pages(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its map can't grow, and need not as long as compaction frees what is written."""
+    """The log keeps working when its memory map cannot grow, as long as compaction frees enough pages."""
 
     def lack(*_arguments: object, **_named: object) -> NoReturn:
         raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
@@ -399,18 +408,18 @@ def _fill_with_ballast(path: Path, *, leave_bytes: int) -> None:
 
 
 def _wait(changed: threading.Condition, is_so: Callable[[], bool]) -> None:
-    """Until it is so; what nobody announces is looked at again and again."""
+    """Wait until ``is_so`` returns True. Poll as well, because not every change notifies the condition variable."""
     deadline = time.monotonic() + WAIT_S
     with changed:
         while not changed.wait_for(is_so, timeout=0.01):
             assert time.monotonic() < deadline, "it did not happen in time"
 
 
-# --- how much of the log is kept ---
+# --- log retention ---
 
 
 def keep_retained(store: JournaledLogStore, through: int, *, retained_bytes: int, retained_slots: int = 10**9) -> int:
-    """Drop what should go now, as the writer does; returns the new ``compacted_through``."""
+    """Compact to the retention target, as the writer does, and return the new ``compacted_through``."""
     while True:
         before = store.recover().compacted_through
         target = store.compaction_target(Slot(through), retained_slots=retained_slots, retained_bytes=retained_bytes)
@@ -420,20 +429,23 @@ def keep_retained(store: JournaledLogStore, through: int, *, retained_bytes: int
 
 
 def test_beyond_those_retained_slots_go_only_while_free_pages_are_few(quick_path: Path) -> None:
-    """A file never shrinks, so with free pages enough more slots are kept."""
+    """Deleting slots does not shrink the file, so the log keeps extra slots while it has enough free pages."""
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
         for slot in range(1, 41):
             store.write([LogWrite(None, (record(slot, MIB),), Slot(slot - 1))])
         assert store.compaction_target(Slot(39), retained_slots=50, retained_bytes=2**63) == 0
         assert store.compaction_target(Slot(39), retained_slots=10, retained_bytes=2**63) == 29
         compacted = keep_retained(store, 39, retained_slots=10, retained_bytes=2**63)
-        assert 16 <= compacted <= 24  # 16 MiB are free, and it went 4 MiB at a time
+        assert 16 <= compacted <= 24  # compaction stops at 16 MiB free, in steps of 4 MiB
         assert store.compaction_target(Slot(39), retained_slots=10, retained_bytes=2**63) == compacted
         assert store.compaction_target(Slot(39), retained_slots=10, retained_bytes=8 * MIB) == 39
 
 
 def test_slots_beyond_those_retained_go_when_there_is_no_other_space(quick_path: Path) -> None:
-    """Free pages enough for LMDB may be less than the reserve: keeping slots would refuse commands for ever."""
+    """A nearly full log deletes the slots beyond ``retained_slots``, even if LMDB has enough free pages.
+
+    Those pages may be less than the reserve, and the node would then refuse commands forever.
+    """
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
         for slot in range(1, 41):
             store.write([LogWrite(None, (record(slot, MIB),), Slot(slot - 1))])
@@ -446,7 +458,7 @@ def test_slots_beyond_those_retained_go_when_there_is_no_other_space(quick_path:
 
 
 def test_the_tail_gives_way_to_a_quota(quick_path: Path) -> None:
-    """Slots that are retained for those that are behind never keep commands from being written."""
+    """The log deletes slots that it retains for lagging nodes before a quota makes it refuse commands."""
     with opened(quick_path / "node", LogLimits(bytes_max=40 * MIB, reserve_bytes=10 * MIB, journal=False)) as store:
         compacted = 0
         for slot in range(1, 200):
@@ -458,7 +470,7 @@ def test_the_tail_gives_way_to_a_quota(quick_path: Path) -> None:
 
 
 def test_a_log_is_short_of_room_before_commands_are_refused(quick_path: Path) -> None:
-    """What is kept for others goes then."""
+    """``is_short`` becomes true before ``is_nearly_full``, so that slots kept for lagging nodes are deleted first."""
     with opened(quick_path / "node", LogLimits(bytes_max=40 * MIB, reserve_bytes=10 * MIB, journal=False)) as store:
         said = []
         for slot in range(1, 36):
@@ -479,7 +491,7 @@ def test_a_step_drops_few_slots_if_they_are_large(quick_path: Path) -> None:
 
 @pytest.mark.long
 def test_a_log_of_slots_of_changing_size_keeps_to_its_bytes(quick_path: Path) -> None:
-    """Short ones, then long ones, again and again: what goes is as many bytes as came, and the file stops growing."""
+    """With runs of small and large slots, the log keeps to ``retained_bytes`` and its file stops growing."""
     retained_bytes = 24 * MIB
     sizes = [250] * 800 + [13_000] * 500 + [50_000] * 150 + [MIB] * 20 + [5_000] * 400
     file_bytes: list[int] = []
@@ -498,7 +510,7 @@ def test_a_log_of_slots_of_changing_size_keeps_to_its_bytes(quick_path: Path) ->
 def test_what_was_written_beyond_the_estimate_is_not_overwritten(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However wrong an estimate is, blocks are taken ahead from the true end of the file on."""
+    """Preallocation starts at the real end of the file, so it overwrites no data after a space estimate was too low."""
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
         with monkeypatch.context() as patch:
             prepare = store.log._space.prepare

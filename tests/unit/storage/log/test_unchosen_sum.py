@@ -17,7 +17,7 @@ stores = st.dictionaries(slots, checksums, max_size=4).map(lambda some: dict(sor
 def test_count_and_sum_are_those_of_the_slots_that_are_not_chosen(
     steps: list[tuple[dict[Slot, int], Slot | None]],
 ) -> None:
-    """Slots come in any runs, also again, and leave up to any slot."""
+    """The count and sum match the model when slots are stored in any batches, overwritten, and released."""
     unchosen = UnchosenSum()
     model: dict[Slot, int] = {}
     for stored, through in steps:

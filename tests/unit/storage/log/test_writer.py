@@ -34,7 +34,7 @@ WAIT_S = 30.0
 
 
 class GatedLog(SimLogStore):
-    """Each call waits until the gate is open, and is noted when it is done."""
+    """A log whose calls block until ``gate`` is set, and are recorded in ``calls`` when they finish."""
 
     def __init__(self) -> None:
         super().__init__(b"cluster of tests", NodeId(1), b"incarnation 0001", MEMBERS)
@@ -84,7 +84,7 @@ class GatedLog(SimLogStore):
 
 
 class Owner:
-    """Hears what the writer says, on the writer's thread."""
+    """Owns a ``LogWriter`` and records its callbacks, which run on the writer thread."""
 
     def __init__(self, store: LogStore, **options: object) -> None:
         self.durable: list[int] = []
@@ -127,7 +127,7 @@ def accept(slot: int, *, chosen_through: int | None = None) -> LogWrite:
 
 
 def test_what_gathers_behind_a_slow_disk_becomes_one_transaction_and_one_word(log: GatedLog, owner: Owner) -> None:
-    """While the first write is under way the others wait together; the last ticket speaks for all of them."""
+    """Writes that arrive during a commit form one group commit, which is reported once with its last ticket."""
     log.gate.clear()
     owner.writer.submit(1, accept(1))
     assert log.arrived.wait(WAIT_S)
@@ -144,11 +144,11 @@ def test_what_gathers_behind_a_slow_disk_becomes_one_transaction_and_one_word(lo
 
 
 def test_an_idle_writer_of_a_fast_disk_writes_on_the_callers_thread(log: GatedLog, owner: Owner) -> None:
-    """It is durable when the call returns, in order with what the thread wrote, and nobody is called back."""
+    """An inline write is durable when the call returns, follows the thread's earlier writes, and causes no callback."""
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: owner.durable == [1])
     written = False
-    while not written:  # the thread may still be on its way to its next job
+    while not written:  # the writer thread may not be idle yet
         written = owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     assert log.calls == [("write", 1), ("write", 1)]
     assert owner.durable == [1]
@@ -156,7 +156,7 @@ def test_an_idle_writer_of_a_fast_disk_writes_on_the_callers_thread(log: GatedLo
 
 
 def test_a_write_on_the_callers_thread_that_hangs_is_told_by_the_writers(log: GatedLog) -> None:
-    """The caller can't say it: an event loop that waits for its disk logs nothing and answers nobody. Told once."""
+    """The writer thread reports a stalled inline write once, because the blocked event loop cannot report it."""
     stalls = list[float]()
     owner = Owner(log, on_stalled=stalls.append, stall_s=0.02)
     owner.writer.start()
@@ -177,7 +177,7 @@ def test_a_write_on_the_callers_thread_that_hangs_is_told_by_the_writers(log: Ga
 
 
 def test_a_busy_writer_a_slow_disk_and_a_full_one_leave_the_write_to_the_thread(log: GatedLog, owner: Owner) -> None:
-    """Nothing is written out of turn, and nothing waits on the caller's thread."""
+    """``write_inline`` declines a write that would overtake a queued write or block the caller."""
     log.gate.clear()
     owner.writer.submit(1, accept(1))
     assert log.arrived.wait(WAIT_S)
@@ -191,7 +191,7 @@ def test_a_busy_writer_a_slow_disk_and_a_full_one_leave_the_write_to_the_thread(
 
 
 def test_a_failed_write_is_said_once_and_is_the_last(log: GatedLog, owner: Owner) -> None:
-    """What was durable before it stays so; nothing submitted after it is written or acknowledged (P1)."""
+    """After a failed write, earlier writes stay durable, and later ones are neither written nor acknowledged (P1)."""
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: owner.durable == [1])
     log.fail_next_write()
@@ -206,7 +206,7 @@ def test_a_failed_write_is_said_once_and_is_the_last(log: GatedLog, owner: Owner
 
 
 def test_a_full_disk_is_waited_for_in_order(log: GatedLog, owner: Owner) -> None:
-    """Nothing overtakes the group that waits, and it is written when there is space."""
+    """The writer retries a group until there is space, and no later write overtakes that group."""
     log.is_full = True
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: owner.writer.is_waiting_for_space)
@@ -220,7 +220,7 @@ def test_a_full_disk_is_waited_for_in_order(log: GatedLog, owner: Owner) -> None
 
 
 def test_closing_gives_up_what_waits_for_space(log: GatedLog, owner: Owner) -> None:
-    """It was never written, so giving it up loses nothing that was acknowledged."""
+    """``close`` drops a group that is waiting for space, which is safe because the group was never acknowledged."""
     log.is_full = True
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: owner.writer.is_waiting_for_space)
@@ -230,7 +230,7 @@ def test_closing_gives_up_what_waits_for_space(log: GatedLog, owner: Owner) -> N
 
 
 def test_a_full_disk_lets_compaction_make_space(log: GatedLog, owner: Owner) -> None:
-    """What may be dropped is dropped while the group waits."""
+    """A compaction that is requested while a group waits for space completes, and so does the group."""
     for slot in range(1, 9):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
     owner.wait_until(lambda: 8 in owner.durable)
@@ -246,7 +246,10 @@ def test_a_full_disk_lets_compaction_make_space(log: GatedLog, owner: Owner) -> 
 def test_a_floor_and_compaction_wait_for_room_as_well(
     log: GatedLog, owner: Owner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While somebody looks at the log of a full disk nothing can be dropped, and nothing has failed."""
+    """``StorageFull`` from ``compact`` or ``install_floor`` is not a failure, and the writer retries the install.
+
+    The error occurs when a reader pins the log's free pages on a full disk.
+    """
     refused = []
 
     def refuse(*_: object, **__: object) -> Slot:
@@ -267,7 +270,7 @@ def test_a_floor_and_compaction_wait_for_room_as_well(
 
 
 def test_compaction_drops_a_bounded_number_at_a_time_and_lets_writes_in_between(log: GatedLog, owner: Owner) -> None:
-    """A write that arrives does not wait for all of it."""
+    """A write that arrives during a compaction runs between two steps, instead of waiting for the last one."""
     for slot in range(1, 21):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
     owner.wait_until(lambda: 20 in owner.durable)
@@ -284,7 +287,7 @@ def test_compaction_drops_a_bounded_number_at_a_time_and_lets_writes_in_between(
 
 
 def test_a_floor_is_installed_in_its_turn(log: GatedLog, owner: Owner) -> None:
-    """What was submitted before it is durable before it, and what comes after it comes after."""
+    """``install_floor`` runs after the writes that were submitted before it, and before those submitted after it."""
     log.gate.clear()
     owner.writer.submit(1, accept(1))
     assert log.arrived.wait(WAIT_S)
@@ -300,7 +303,7 @@ def test_a_floor_is_installed_in_its_turn(log: GatedLog, owner: Owner) -> None:
 
 
 def test_closing_finishes_what_was_submitted(log: GatedLog, owner: Owner) -> None:
-    """A clean stop leaves nothing behind that was promised to be written."""
+    """``close`` makes all submitted writes durable and finishes the store."""
     for ticket in range(1, 101):
         owner.writer.submit(ticket, accept(ticket))
     owner.writer.close()
@@ -313,7 +316,10 @@ def test_closing_finishes_what_was_submitted(log: GatedLog, owner: Owner) -> Non
 
 
 def test_a_checkpoint_comes_by_itself_when_it_is_due(log: GatedLog, owner: Owner) -> None:
-    """Nothing else has to happen, and nothing is said of it: what it holds was durable before."""
+    """The writer runs a due checkpoint without further writes.
+
+    It calls nobody back, since the data was already durable.
+    """
     log.due_in_s = 0.01
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
@@ -323,7 +329,7 @@ def test_a_checkpoint_comes_by_itself_when_it_is_due(log: GatedLog, owner: Owner
 
 
 def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owner: Owner) -> None:
-    """Or every lone write would cost both flushes again (J12)."""
+    """A checkpoint on idleness would make every isolated write pay for LMDB's two fsyncs again (J12)."""
     log.due_in_s = 1e6
     for ticket in range(1, 20):
         owner.writer.submit(ticket, accept(ticket))
@@ -333,14 +339,14 @@ def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owne
 
 
 def test_a_write_on_the_callers_thread_starts_the_time_to_the_checkpoint(log: GatedLog, owner: Owner) -> None:
-    """The thread sleeps meanwhile, and has to be told."""
+    """An inline write must wake the sleeping writer thread, so that the thread schedules the checkpoint."""
     log.due_in_s = 0.01
     owner.wait_until(lambda: owner.writer.write_inline(accept(1), is_fast_below_s=10.0))
     owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
 
 
 def test_nothing_is_written_on_the_callers_thread_while_a_checkpoint_is_under_way(log: GatedLog, owner: Owner) -> None:
-    """One call of the store at a time, whichever thread it is on (J5); the caller does not wait for it."""
+    """Only one thread calls the store at a time (J5), so ``write_inline`` declines during a checkpoint."""
     log.due_in_s = 0.0
     log.before_checkpoint = log.gate.clear
     owner.writer.submit(1, accept(1))
@@ -352,7 +358,7 @@ def test_nothing_is_written_on_the_callers_thread_while_a_checkpoint_is_under_wa
 
 
 def test_a_store_that_failed_is_not_finished(log: GatedLog, owner: Owner) -> None:
-    """A clean stop is one after which nothing is unknown."""
+    """The writer does not record a clean stop after a failed write, because that write's outcome is unknown."""
     log.fail_next_write()
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: bool(owner.failures))
@@ -362,7 +368,7 @@ def test_a_store_that_failed_is_not_finished(log: GatedLog, owner: Owner) -> Non
 
 @pytest.mark.parametrize("limits", [LIMITS, JOURNALED], ids=["lmdb", "journal"])
 def test_reads_go_on_beside_the_writer(quick_path: Path, monkeypatch: pytest.MonkeyPatch, limits: LogLimits) -> None:
-    """Slots are read from the real log while it is written, checkpointed and compacted, and are whole or gone."""
+    """During writes, checkpoints and compaction, a read returns the intact slot, or nothing if it was compacted."""
     monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     held = open_directory(formatted(quick_path / "node"))
     store = held.open_log(limits)
@@ -387,7 +393,7 @@ def test_reads_go_on_beside_the_writer(quick_path: Path, monkeypatch: pytest.Mon
 
 
 class NeverIdle(GatedLog):
-    """While one write is under way the next one comes."""
+    """A log that submits the next write during each write, so that the writer is never idle."""
 
     def __init__(self, last: int, size: int) -> None:
         super().__init__()
@@ -409,7 +415,10 @@ class NeverIdle(GatedLog):
 
 @pytest.mark.parametrize(("size", "is_outrun"), [(2**20, False), (2**10, True)])
 def test_large_slots_do_not_outrun_compaction(size: int, *, is_outrun: bool) -> None:
-    """Under load a step is due after 4 MiB, however few slots that were; short ones can wait for more of them."""
+    """Under load, a compaction step runs after 4 MiB of writes, however few slots that is.
+
+    With small slots, the step waits until the writer is idle or more slots have been written.
+    """
     log = NeverIdle(20, size)
     owner = Owner(log, compaction_slots_max=1_000)
     log.submit = owner.writer.submit
@@ -435,7 +444,10 @@ def test_some_of_what_may_go_is_retained(log: GatedLog) -> None:
 
 
 def test_what_is_retained_is_looked_at_again_when_asked(log: GatedLog) -> None:
-    """A log that became nearly full lets go of what it kept beyond its retained slots, though nothing new may go."""
+    """Every compaction request recomputes the retention target, even if it allows no further slots.
+
+    A log that has become nearly full can then delete the extra slots that it kept.
+    """
     owner = Owner(log, retained_slots=10)
     owner.writer.start()
     for slot in range(1, 21):

@@ -36,9 +36,9 @@ def open_store(path: Path) -> LmdbStateStore:
 
 @pytest.fixture
 def path(quick_path: Path) -> Path:
-    """A stopped state of two leaves, a row with pages of its own, records, and freed pages.
+    """Provide a closed state with two leaves, a row on overflow pages, records and freed pages.
 
-    A single flipped bit makes its newest root page look older than the other one.
+    The last transaction number is such that one bit flip makes the newest root page look like the older one.
     """
     path = quick_path / "state"
     store = open_store(path)
@@ -57,7 +57,7 @@ def path(quick_path: Path) -> Path:
 
 
 def pages_in_use(flipped: Flipped) -> set[int]:
-    """What the structure check reads, with the further pages of big records."""
+    """Return the pages that the structure check reads, plus the overflow pages of large rows."""
     report = check_pages(flipped.read, len(flipped.original), STATE_LAYOUT)
     used = set(flipped.pages_read)
     for page in flipped.pages_read:
@@ -69,13 +69,13 @@ def pages_in_use(flipped: Flipped) -> set[int]:
 
 
 def bits_in(place: int) -> range:
-    """Which bits of a byte are flipped: all where structure is, one elsewhere, another one from byte to byte."""
+    """Return the bits to flip in a byte: all of them in root pages and page headers, and one rotating bit elsewhere."""
     is_head = place % PAGE_BYTES < WHOLE_HEAD_BYTES or place < 2 * PAGE_BYTES
     return range(8) if is_head else range(place % 8, place % 8 + 1)
 
 
 def facts(environment: PinnedEnvironment) -> tuple[Any, ...]:
-    """Everything the state says. Raises ``Damaged`` if something of it is known to be wrong."""
+    """Return the state's full contents. Raises ``Damaged`` if a checksum fails."""
     if damaged_rows(environment):
         raise Damaged("a row fails its checksum")
     trees = [list(environment.transaction.cursor(tree)) for tree in environment.trees]
@@ -84,7 +84,7 @@ def facts(environment: PinnedEnvironment) -> tuple[Any, ...]:
 
 
 def facts_on_opening(path: Path) -> Contents:
-    """What a starting node reads, if ``verify`` would find nothing. Raises ``StorageError``."""
+    """Verify and open the state, and return its contents. Raises ``StorageError`` if either step finds corruption."""
     report, damaged = verify_state(path)
     if damaged:
         raise Damaged(damaged[0])
@@ -98,7 +98,7 @@ def facts_on_opening(path: Path) -> Contents:
 
 
 def test_bits_outside_the_pages_in_use_are_never_read(path: Path) -> None:
-    """Opening, reading and scrubbing reads no page but those that the other tests damage."""
+    """Opening, reading and scrubbing depend only on the pages that the other tests corrupt."""
     flipped = Flipped(path / DATA_FILE)
     used = pages_in_use(flipped)
     before = facts_on_opening(path)
@@ -116,7 +116,7 @@ def test_bits_outside_the_pages_in_use_are_never_read(path: Path) -> None:
 
 
 def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
-    """No byte of any page in use can change so that the state says something else without saying so."""
+    """No bit flip in a page in use changes the state's contents without being detected."""
     flipped = Flipped(path / DATA_FILE)
     places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in places_in(flipped, page)]
     assert len(places) > 8000
@@ -139,7 +139,7 @@ def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
 
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
 def test_flipped_bits_of_root_pages_and_a_sample_of_the_others_are_found(path: Path, part: int) -> None:
-    """The whole store over a flipped bit is refused, or says what it said before, finishing a flush if need be."""
+    """After a bit flip, the store is refused or has unchanged contents. Opening may finish a flush to achieve that."""
     flipped = Flipped(path / DATA_FILE)
     pages = sorted(pages_in_use(flipped))
     bits = [(place, bit) for page in (0, 1) for place in places_in(flipped, page) for bit in bits_in(place)]
@@ -159,7 +159,7 @@ def test_flipped_bits_of_root_pages_and_a_sample_of_the_others_are_found(path: P
 
 
 def test_a_node_that_starts_over_a_flipped_root_page_goes_back_behind_no_flush(path: Path) -> None:
-    """Opening alone, without ``verify``: the node refuses, or stands where it stood. (Rows are checked when read.)"""
+    """Without ``verify``, opening either fails or finds the last flush. Rows are checked later, when they are read."""
     flipped = Flipped(path / DATA_FILE)
     store = open_store(path)
     through: Slot = store.durable_through

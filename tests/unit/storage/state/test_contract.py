@@ -1,4 +1,4 @@
-"""What every state store promises, in memory or in LMDB."""
+"""The in-memory and LMDB state stores meet the same ``StateStore`` contract."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def store(disk: Disk) -> StateStore:
 
 
 def test_a_new_store_is_empty_and_stands_before_the_log(store: StateStore) -> None:
-    """Nothing is in it and slot 1 is the first to apply."""
+    """A new store has no rows or records, and the first slot to apply is slot 1."""
     assert contents(store) == ({}, {}, 0)
     assert store.get(b"a") is None
     assert store.get(b"") is None
@@ -48,7 +48,7 @@ def test_a_new_store_is_empty_and_stands_before_the_log(store: StateStore) -> No
 
 
 def test_what_is_put_is_read_before_during_and_after_a_flush(store: StateStore) -> None:
-    """A flush moves a value through three places and no reader can tell."""
+    """A read returns the same value from the write buffer, the flushing generation and the file."""
     store.write({b"a": b"1"})
     store.put_record(b"r", b"x")
     for step in (lambda: store.begin_flush(Slot(1)), store.flush, store.end_flush):
@@ -58,7 +58,7 @@ def test_what_is_put_is_read_before_during_and_after_a_flush(store: StateStore) 
 
 
 def test_a_newer_generation_hides_an_older_one(store: StateStore) -> None:
-    """Changes made while a flush is under way are what reads see."""
+    """Changes made during a flush take precedence over the flushing generation and the stored rows."""
     for number in range(6):
         store.write({b"%d" % number: b"stored"})
     flush(store, 1)
@@ -79,7 +79,7 @@ def test_a_newer_generation_hides_an_older_one(store: StateStore) -> None:
 
 
 def test_an_empty_value_is_a_value(store: StateStore) -> None:
-    """Present and empty is not absent."""
+    """A key with an empty value is different from an absent key, before and after a flush."""
     store.write({b"a": b""})
     assert store.get(b"a") == b""
     flush(store, 1)
@@ -95,7 +95,7 @@ def test_an_empty_value_is_a_value(store: StateStore) -> None:
 def test_a_scan_is_half_open_and_in_order(
     store: StateStore, start: bytes, stop: bytes | None, is_reverse: bool
 ) -> None:
-    """``start`` is in, ``stop`` is not, wherever the keys are."""
+    """A scan includes ``start`` and excludes ``stop``, for both flushed and buffered keys."""
     keys = [b"a", b"b", b"b\x00", b"bz", b"c", b"d", b"\xff\xff"]
     for number, key in enumerate(keys):
         store.write({key: b"v"})
@@ -108,7 +108,7 @@ def test_a_scan_is_half_open_and_in_order(
 
 @pytest.mark.parametrize("is_reverse", [False, True])
 def test_a_long_scan_sees_every_key_once(store: StateStore, is_reverse: bool) -> None:
-    """Windows of a scan neither repeat nor leave out what lies at their edges."""
+    """A scan neither repeats nor skips a key at the boundary between two of its read windows."""
     expected = {}
     for number in range(3000):
         key = b"%05d" % (number * 7 % 3000)
@@ -124,7 +124,7 @@ def test_a_long_scan_sees_every_key_once(store: StateStore, is_reverse: bool) ->
 
 
 def test_a_range_of_deleted_rows_ends_a_scan_no_earlier(store: StateStore) -> None:
-    """Windows in which everything is deleted are passed over."""
+    """A scan continues past read windows that contain only deleted rows."""
     fill(store, 2000, 1)
     for number in range(1, 1999):
         store.write({b"row/%08d" % number: None})
@@ -134,7 +134,7 @@ def test_a_range_of_deleted_rows_ends_a_scan_no_earlier(store: StateStore) -> No
 
 
 def test_a_scan_may_stay_open_over_changes_and_flushes(store: StateStore) -> None:
-    """What was there before the scan and is not touched is seen once, in order, whatever happens meanwhile."""
+    """A scan returns each unchanged row once and in order, despite writes and flushes while it is open."""
     fill(store, 1000, 1)
     seen = []
     for number, (key, _value) in enumerate(store.scan(b"", None)):
@@ -147,7 +147,7 @@ def test_a_scan_may_stay_open_over_changes_and_flushes(store: StateStore) -> Non
 
 
 def test_records_and_data_do_not_meet(store: StateStore) -> None:
-    """The same key in both maps is two things."""
+    """Rows and metadata records have separate key spaces."""
     store.write({b"a": b"data"})
     store.put_record(b"a", b"record")
     flush(store, 1)
@@ -157,14 +157,14 @@ def test_records_and_data_do_not_meet(store: StateStore) -> None:
 
 
 def test_records_are_scanned_by_prefix(store: StateStore) -> None:
-    """Only what begins with the prefix, in order."""
+    """``scan_records`` returns only the keys with the prefix, in order."""
     for key in (b"a", b"s/2", b"s/1", b"s", b"t"):
         store.put_record(key, b"v")
     assert [key for key, _value in store.scan_records(b"s/")] == [b"s/1", b"s/2"]
 
 
 def test_one_flush_at_a_time(store: StateStore) -> None:
-    """A second generation is not set aside while one is under way, and nothing is lost by asking."""
+    """``begin_flush`` returns False until the previous flush has ended, and succeeds afterwards."""
     store.write({b"a": b"1"})
     assert store.begin_flush(Slot(1))
     store.write({b"a": b"2"})
@@ -180,7 +180,10 @@ def test_one_flush_at_a_time(store: StateStore) -> None:
 
 
 def test_flushing_nothing_is_no_harm(store: StateStore) -> None:
-    """With nothing set aside, ``flush`` and ``end_flush`` do nothing; with nothing changed, the position moves."""
+    """Without ``begin_flush``, ``flush`` and ``end_flush`` do nothing.
+
+    A flush without changes advances the position.
+    """
     store.flush()
     store.end_flush()
     assert store.durable_through == 0
@@ -189,7 +192,7 @@ def test_flushing_nothing_is_no_harm(store: StateStore) -> None:
 
 
 def test_a_crash_goes_back_to_the_last_flush(disk: Disk) -> None:
-    """Data, records and position stand together at it."""
+    """After a crash, the rows, records and position are all those of the last completed flush."""
     fill(disk.store, 50, 1)
     before = contents(disk.store)
     disk.store.write({b"row/00000001": b"changed"})
@@ -202,7 +205,7 @@ def test_a_crash_goes_back_to_the_last_flush(disk: Disk) -> None:
 
 
 def test_a_flush_survives_a_crash_before_it_is_let_go(disk: Disk) -> None:
-    """Durable is what ``flush`` returned from."""
+    """The changes are durable when ``flush`` returns, even if ``end_flush`` is never called."""
     disk.store.write({b"a": b"1"})
     disk.store.begin_flush(Slot(3))
     disk.store.flush()
@@ -210,7 +213,7 @@ def test_a_flush_survives_a_crash_before_it_is_let_go(disk: Disk) -> None:
 
 
 def test_late_records_are_durable_with_the_flush_that_they_were_given_to(disk: Disk) -> None:
-    """Or, if one was under way, with the next one."""
+    """Records passed to ``begin_flush`` become durable with that flush, or with the next if one is in progress."""
     for slot, late in ((1, [(b"one", b"1"), (b"both", b"1")]), (2, [(b"two", b"2"), (b"one", None), (b"both", b"2")])):
         disk.store.put_record(b"meta", b"%d" % slot)
         assert disk.store.begin_flush(Slot(slot), iter(late))
@@ -226,7 +229,7 @@ def test_late_records_are_durable_with_the_flush_that_they_were_given_to(disk: D
 
 
 def test_a_snapshot_is_of_the_last_completed_flush(store: StateStore) -> None:
-    """Neither changes nor later flushes get into it."""
+    """A snapshot contains neither unflushed changes nor later flushes."""
     fill(store, 300, 4)
     store.write({b"later": b"x"})
     snapshot = store.open_snapshot()
@@ -241,7 +244,7 @@ def test_a_snapshot_is_of_the_last_completed_flush(store: StateStore) -> None:
 
 
 def test_a_snapshot_is_the_same_bytes_wherever_it_is_read(store: StateStore) -> None:
-    """Any position gives the bytes that a reading from the beginning gives there."""
+    """A read at any offset returns the same bytes as a sequential read of the snapshot."""
     fill(store, 2000, 4, value_bytes=400)
     snapshot = store.open_snapshot()
     whole = b"".join(data for _position, data in chunks(snapshot, 100_000))
@@ -257,7 +260,7 @@ def test_a_snapshot_is_the_same_bytes_wherever_it_is_read(store: StateStore) -> 
 
 
 def test_a_read_far_ahead_goes_there_in_parts(store: StateStore) -> None:
-    """Or to the end, if there is nothing; no single one keeps the disk for as long as the whole state takes."""
+    """A read far ahead, or past the end, advances over several calls, so that no call has to read the whole state."""
     fill(store, 2000, 4, value_bytes=1000)
     snapshot = store.open_snapshot()
     whole = b"".join(data for _position, data in chunks(snapshot, 100_000))
@@ -268,12 +271,12 @@ def test_a_read_far_ahead_goes_there_in_parts(store: StateStore) -> None:
         while found == (b"", False):
             found, reads = snapshot.read(position, 70_000), reads + 1
         assert found == (whole[position:], True)
-        assert reads > 3 or isinstance(store, MemoryStateStore)  # which has it all at hand
+        assert reads > 3 or isinstance(store, MemoryStateStore)  # which can seek directly
         snapshot.close()
 
 
 def test_a_snapshot_carries_a_state_to_another_store(disk: Disk, other: Disk) -> None:
-    """The receiver stands where the sender stood, at once and after a crash."""
+    """The receiver has the sender's contents and position, both right after the install and after a crash."""
     fill(disk.store, 1000, 9)
     fill(other.store, 20, 1)
     other.store.write({b"not flushed": b"x"})
@@ -289,7 +292,7 @@ def test_a_snapshot_carries_a_state_to_another_store(disk: Disk, other: Disk) ->
 
 
 def test_an_empty_state_is_carried_too(disk: Disk, other: Disk) -> None:
-    """A state with nothing in it is a state."""
+    """Installing a snapshot of an empty state removes the receiver's rows and sets its position."""
     fill(other.store, 20, 1)
     flush(disk.store, 7)
     snapshot = disk.store.open_snapshot()
@@ -300,7 +303,7 @@ def test_an_empty_state_is_carried_too(disk: Disk, other: Disk) -> None:
 
 
 def test_pieces_that_are_here_already_do_no_harm(disk: Disk, other: Disk) -> None:
-    """A chunk may come twice, or begin before what is here ends."""
+    """The receiver tolerates a duplicate chunk, and a chunk that overlaps the bytes it already has."""
     fill(disk.store, 1000, 9)
     snapshot = disk.store.open_snapshot()
     other.store.begin_install(snapshot.name)
@@ -315,7 +318,7 @@ def test_pieces_that_are_here_already_do_no_harm(disk: Disk, other: Disk) -> Non
 
 
 def test_a_chunk_that_leaves_a_gap_is_not_kept(disk: Disk, other: Disk) -> None:
-    """It is as if it had not come: the missing one is still wanted."""
+    """The receiver ignores a chunk that arrives early, and continues when the missing chunk arrives."""
     fill(disk.store, 1000, 9)
     snapshot = disk.store.open_snapshot()
     all_chunks = list(chunks(snapshot, 20_000))
@@ -331,7 +334,7 @@ def test_a_chunk_that_leaves_a_gap_is_not_kept(disk: Disk, other: Disk) -> None:
 
 @pytest.mark.parametrize("is_cut", [False, True])
 def test_a_snapshot_that_is_not_whole_changes_nothing(disk: Disk, other: Disk, is_cut: bool) -> None:
-    """A flipped bit or a missing end is found, what was there goes on, and the next attempt begins anew."""
+    """The receiver detects a corrupt or truncated snapshot and keeps its state. The next transfer starts from zero."""
     fill(disk.store, 1000, 9)
     fill(other.store, 20, 1)
     before = contents(other.store)
@@ -352,7 +355,7 @@ def test_a_snapshot_that_is_not_whole_changes_nothing(disk: Disk, other: Disk, i
 
 
 def test_a_snapshot_of_another_slot_is_refused(disk: Disk, other: Disk) -> None:
-    """The slot the log will be cut at must be the one the state stands at."""
+    """The snapshot's slot must match the expected slot, because the node compacts its log through that slot."""
     fill(disk.store, 10, 9)
     snapshot = disk.store.open_snapshot()
     transfer(snapshot, other.store)
@@ -363,7 +366,7 @@ def test_a_snapshot_of_another_slot_is_refused(disk: Disk, other: Disk) -> None:
 
 
 def test_another_snapshot_begins_from_nothing(disk: Disk, other: Disk) -> None:
-    """Half of one snapshot is no part of another."""
+    """Starting to receive another snapshot discards the partly received one."""
     fill(disk.store, 500, 9)
     first = disk.store.open_snapshot()
     other.store.begin_install(first.name)
@@ -380,7 +383,7 @@ def test_another_snapshot_begins_from_nothing(disk: Disk, other: Disk) -> None:
 
 
 def test_a_flush_that_was_set_aside_ends_with_an_install(disk: Disk, other: Disk) -> None:
-    """The generation belongs to the old state; nothing of it reaches the new one."""
+    """An install discards the flushing generation, so no change to the old state reaches the new one."""
     fill(disk.store, 10, 9)
     other.store.write({b"old": b"x"})
     other.store.begin_flush(Slot(1))
@@ -395,7 +398,7 @@ def test_a_flush_that_was_set_aside_ends_with_an_install(disk: Disk, other: Disk
 
 
 def test_a_scan_left_open_over_an_install_ends_without_harm(disk: Disk, other: Disk) -> None:
-    """It goes on in the state that is there."""
+    """A scan that was opened before an install can still be iterated to its end afterwards."""
     fill(disk.store, 1000, 9)
     fill(other.store, 1000, 1)
     scan = other.store.scan(b"", None)
@@ -408,7 +411,7 @@ def test_a_scan_left_open_over_an_install_ends_without_harm(disk: Disk, other: D
 
 
 def test_a_state_without_rows_takes_the_place_of_one_with_rows(disk: Disk, other: Disk) -> None:
-    """A witness goes on where it stands: it has these records, and nothing of what was there."""
+    """Installing a witness's snapshot removes all rows, and leaves only the given records and position."""
     fill(other.store, 10, 9)
     records = {b"meta": b"m" * 50, b"bare": b"1"}
     name, data = disk.store.bare_state(Slot(70), records)

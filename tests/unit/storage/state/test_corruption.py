@@ -29,7 +29,7 @@ from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, f
 
 PAGE_BYTES = 4096
 BIG = b"big/" * 3000
-"""A value with pages of its own."""
+"""A value that is large enough to need overflow pages."""
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def path(tmp_path: Path) -> Path:
 
 
 def filled(path: Path) -> LmdbStateStore:
-    """A state of some leaves, with a big row and records."""
+    """Return an open store with several leaf pages, a large row and some records."""
     store = LmdbStateStore.open(path, map_step_bytes=STEP_BYTES)
     store.write({b"big": BIG})
     fill(store, 3 * SCRUB_ROWS, 1)
@@ -47,14 +47,14 @@ def filled(path: Path) -> LmdbStateStore:
 
 @pytest.fixture
 def store(path: Path) -> Iterator[LmdbStateStore]:
-    """It is open."""
+    """Provide an open store with the contents from ``filled``."""
     store = filled(path)
     yield store
     store.close()
 
 
 def change(path: Path, old: bytes, new: bytes) -> None:
-    """Replace bytes of the file wherever they stand in it."""
+    """Replace every occurrence of ``old`` in the state file with ``new``."""
     assert len(old) == len(new)
     with (path / "data.mdb").open("r+b") as file:
         data = file.read()
@@ -71,7 +71,7 @@ def flip_row(path: Path, number: int) -> bytes:
 
 
 def scrubbed(store: LmdbStateStore) -> tuple[list[Damaged], int]:
-    """What a whole round of the scrub finds, and in how many chunks."""
+    """Run a full pass of the scrub, and return the errors that it found and its number of steps."""
     place, found, count = b"", [], 0
     while True:
         place, damaged = store.scrub(place)
@@ -85,7 +85,7 @@ def scrubbed(store: LmdbStateStore) -> tuple[list[Damaged], int]:
 
 
 def test_a_row_is_sound_in_its_own_place_only() -> None:
-    """Another tree, key or border between key and value is another row."""
+    """A row's checksum covers its tree, its key, and the boundary between key and value."""
     stored = seal(DATA, b"key", b"value")
     assert is_sound(DATA, b"key", stored)
     assert not is_sound(RECORDS, b"key", stored)
@@ -97,7 +97,7 @@ def test_a_row_is_sound_in_its_own_place_only() -> None:
 
 
 def test_any_flipped_bit_of_a_row_is_found() -> None:
-    """In the key, in the value and in the checksum itself."""
+    """The checksum detects a bit flip in the key, the value or the checksum itself."""
     key, stored = b"order/17", seal(DATA, b"order/17", b"three needles")
     whole = key + stored
     for bit in range(8 * len(whole)):
@@ -110,7 +110,10 @@ def test_any_flipped_bit_of_a_row_is_found() -> None:
 
 
 def test_reading_a_damaged_row_says_so_and_what_to_do(store: LmdbStateStore, path: Path) -> None:
-    """One message for every way of reading: the file, the key, and that the log is to be kept."""
+    """``get``, scans and snapshots raise the same error.
+
+    It names the file and the key, and tells the operator to remove only the state.
+    """
     key = flip_row(path, 700)
     message = rf"state/data\.mdb is corrupt: the row b'{key.decode()}' of data.*remove .*state and nothing else.*never"
     assert store.get(b"row/00000701") is not None
@@ -127,7 +130,7 @@ def test_reading_a_damaged_row_says_so_and_what_to_do(store: LmdbStateStore, pat
 
 
 def test_a_damaged_record_of_the_applier_is_found_too(store: LmdbStateStore, path: Path) -> None:
-    """Sessions decide what is done once."""
+    """Metadata records have checksums too, because command deduplication depends on the session records."""
     store.put_record(b"session/x", b"a session of some length")
     flush(store, 2)
     change(path, b"a session of some", b"a session of same")
@@ -137,7 +140,7 @@ def test_a_damaged_record_of_the_applier_is_found_too(store: LmdbStateStore, pat
 
 
 def test_a_change_that_is_not_flushed_hides_the_damage_below_it(store: LmdbStateStore, path: Path) -> None:
-    """What is read is right, and the flush heals the row."""
+    """A read returns the buffered value, and the next flush overwrites the corrupt row."""
     key = flip_row(path, 5)
     store.write({key: b"new"})
     assert store.get(key) == b"new"
@@ -146,7 +149,7 @@ def test_a_change_that_is_not_flushed_hides_the_damage_below_it(store: LmdbState
 
 
 def test_what_was_received_is_sealed_as_it_was_sent(store: LmdbStateStore, tmp_path: Path) -> None:
-    """A transferred state is as well protected as one that was flushed."""
+    """Rows that were installed from a snapshot have checksums, as flushed rows do."""
     other = LmdbStateStore.open(tmp_path / "other", map_step_bytes=STEP_BYTES)
     snapshot = store.open_snapshot()
     transfer(snapshot, other)
@@ -163,7 +166,7 @@ def test_what_was_received_is_sealed_as_it_was_sent(store: LmdbStateStore, tmp_p
 
 
 def test_the_scrub_reads_everything_in_bounded_chunks(store: LmdbStateStore) -> None:
-    """A round over a sound state ends, and finds nothing; so does one over an empty state."""
+    """A scrub pass over an intact state takes several steps and finds nothing, also after all rows are deleted."""
     damaged, count = scrubbed(store)
     assert damaged == []
     assert count >= 4
@@ -175,7 +178,7 @@ def test_the_scrub_reads_everything_in_bounded_chunks(store: LmdbStateStore) -> 
 
 @pytest.mark.parametrize("number", [0, SCRUB_ROWS - 1, SCRUB_ROWS, 2 * SCRUB_ROWS, 3 * SCRUB_ROWS - 1])
 def test_the_scrub_finds_a_damaged_row_wherever_it_is(store: LmdbStateStore, path: Path, number: int) -> None:
-    """At the ends of chunks too, and it goes on behind it."""
+    """The scrub finds a corrupt row at the boundary of a step too, and continues after a corrupt row."""
     keys = [flip_row(path, number), flip_row(path, 100)]
     damaged, _count = scrubbed(store)
     assert sorted(str(error) for error in damaged) == sorted(
@@ -184,7 +187,7 @@ def test_the_scrub_finds_a_damaged_row_wherever_it_is(store: LmdbStateStore, pat
 
 
 def test_the_scrub_finds_damage_inside_a_big_row_and_in_a_record(store: LmdbStateStore, path: Path) -> None:
-    """Pages of their own, and the other tree."""
+    """The scrub also checks overflow pages and the tree of metadata records."""
     change(path, BIG[:5000], BIG[:4999] + b"?")
     change(path, b"session/000500", b"session/000501")
     damaged, _count = scrubbed(store)
@@ -194,7 +197,7 @@ def test_the_scrub_finds_damage_inside_a_big_row_and_in_a_record(store: LmdbStat
 
 
 def test_the_scrub_finds_rows_that_went_missing(store: LmdbStateStore, path: Path) -> None:
-    """A leaf that says it has fewer rows than it has reads as if they had been deleted; its pages tell."""
+    """A leaf with too low a row count reads as if a row had been deleted. The scrub's page check detects that."""
     data = (path / "data.mdb").read_bytes()
     leaf = next(
         page
@@ -212,7 +215,7 @@ def test_the_scrub_finds_rows_that_went_missing(store: LmdbStateStore, path: Pat
 
 
 def test_damage_that_the_scrub_finds_ends_the_node(store: LmdbStateStore, path: Path) -> None:
-    """A state that nobody has asked for yet is damaged all the same, and its node must not go on from it."""
+    """The node must exit when the scrub finds corruption, even if no command has read the corrupt row."""
     flip_row(path, 2 * SCRUB_ROWS)
     unused: Any = None  # a scrub needs no other part of the node
     empty_log: Any = SimpleNamespace(chosen_through=0, undecided_values=[])
@@ -243,11 +246,11 @@ def test_damage_that_the_scrub_finds_ends_the_node(store: LmdbStateStore, path: 
     assert raised.value.exit_code == 5
 
 
-# --- looking from outside ---
+# --- read-only access ---
 
 
 def test_verify_names_damaged_rows_but_not_all_of_very_many(path: Path) -> None:
-    """A person reads the list."""
+    """``verify`` lists a limited number of corrupt rows and counts the rest, to keep its output readable."""
     filled(path).close()
     assert verify_state(path)[1] == []
     key = flip_row(path, 700)
@@ -259,7 +262,7 @@ def test_verify_names_damaged_rows_but_not_all_of_very_many(path: Path) -> None:
 
 
 def test_verify_walks_both_trees_and_the_list_of_free_pages(path: Path) -> None:
-    """What LMDB would use again must not be in use, or the next flush would write over the state."""
+    """``verify`` checks the free list too, because a flush would overwrite a live page that is listed as free."""
     store = filled(path)
     flush(store, 2)
     row_count = len(dict(store.scan(b"", None))) + len(dict(store.scan_records(b"")))
@@ -270,7 +273,7 @@ def test_verify_walks_both_trees_and_the_list_of_free_pages(path: Path) -> None:
 
 
 def test_a_state_that_is_gone_is_not_called_damaged(store: LmdbStateStore, path: Path) -> None:
-    """Whoever moved the whole directory away is told to bring it back, and to remove nothing."""
+    """If the directory was moved away, the error tells the operator to move it back, not to remove anything."""
     path.rename(path.with_name("away"))
     with pytest.raises(StorageError, match="Bring it back") as raised:
         store.scrub(b"")
@@ -279,7 +282,10 @@ def test_a_state_that_is_gone_is_not_called_damaged(store: LmdbStateStore, path:
 
 @pytest.mark.parametrize("damage", [(10, b"\0\0"), (12, b"\xff\xff"), (16, b"\xff\xff")], ids=["kind", "end", "place"])
 def test_a_damaged_page_on_the_way_to_a_record_is_no_error_of_lmdb(path: Path, damage: tuple[int, bytes]) -> None:
-    """Whoever asks a state how its cluster began, or for its settings, has other things to say where it is damaged."""
+    """Read-only access to a record never raises a raw LMDB error for a corrupt page.
+
+    ``read_genesis`` returns ``b""``, and other reads may raise ``StorageError``, which their callers handle.
+    """
     store = LmdbStateStore.open(path, map_step_bytes=STEP_BYTES)
     for number in range(500):
         store.put_record(b"session/%08d" % number, b"v" * 60)

@@ -39,7 +39,7 @@ def command(folder: Path, count: int, *more: str | Path) -> list[str]:
 
 
 def traced(state: Path, words: list[str], injection: list[str]) -> tuple[subprocess.CompletedProcess[str], list[str]]:
-    """Run a writer with the storage calls on its state's files traced; its output, and the lines of the trace."""
+    """Run a writer under strace, and return its result and the trace of its storage calls on the state's files."""
     trace = state.with_suffix(".trace")
     strace = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", str(trace), "-e", f"trace={','.join(CALLS)}", *injection]
     for file in FILES:
@@ -72,7 +72,7 @@ def _hurt(state: Path, words: list[str], injection: str) -> None:
     injected = [line for line in lines if "INJECTED" in line]
     assert len(injected) == 1, injection
     if "error=ENOSPC" in injection and "fallocate" in injected[0]:
-        # Taking blocks ahead of use found none: it asks for fewer.
+        # When preallocation fails for lack of space, the store asks for fewer blocks.
         assert done.returncode == 0, done.stderr
     else:
         expected = Lacking if "error=ENOSPC" in injection else StorageError
@@ -98,11 +98,14 @@ def _can_inject() -> None:
 def test_a_storage_call_that_fails_ends_the_process_and_the_state_is_whole(
     quick_path: Path, fault: str, part: int
 ) -> None:
-    """From making the state on: exit code 5, or 3 for a full disk so that a supervisor restarts the node. What is
-    found is one flush, at least the last one acknowledged."""
+    """The process exits with code 5, or with code 3 for a full disk so that a supervisor restarts the node.
+
+    The failing calls include those that create the state. Afterwards, the state matches one complete flush, which is no
+    older than the last acknowledged one.
+    """
 
     def prepare(state: Path) -> None:
-        """There is no state yet."""
+        """Do nothing, so that the writer has to create the state."""
 
     hurt_every_call(quick_path, prepare, lambda state: command(state, FLUSHES), fault, part)
 
@@ -111,7 +114,7 @@ def test_a_storage_call_that_fails_ends_the_process_and_the_state_is_whole(
 def test_a_storage_call_that_fails_during_an_install_leaves_the_old_state_or_the_new_one(
     quick_path: Path, part: int
 ) -> None:
-    """Making it, receiving into it, finishing it, and the flushes after it."""
+    """The failing calls cover creating the incoming file, receiving chunks, finishing the install and later flushes."""
     source, old = quick_path / "source", quick_path / "old"
     for folder, count in ((source, SOURCE_FLUSHES), (old, 3)):
         subprocess.run(command(folder, count), cwd=ROOT, stdout=subprocess.DEVNULL, check=True)

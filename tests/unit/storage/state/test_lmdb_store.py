@@ -42,7 +42,7 @@ def open_store(path: Path) -> LmdbStateStore:
 
 @contextmanager
 def full_disk(file: Path, left_bytes: int = 0) -> Iterator[None]:
-    """No file of this process may grow beyond the size that ``file`` has."""
+    """Simulate a full disk by limiting this process's files to the size of ``file`` plus ``left_bytes``."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (file.stat().st_size + left_bytes, hard))
     try:
@@ -55,7 +55,7 @@ def full_disk(file: Path, left_bytes: int = 0) -> Iterator[None]:
 
 
 def test_the_folder_is_private_and_holds_one_file(path: Path) -> None:
-    """Nobody else reads the state, and nothing of making it is left."""
+    """Only the owner can read the state, and creating it leaves no temporary files."""
     open_store(path).close()
     assert path.stat().st_mode & 0o777 == 0o700
     assert sorted(file.name for file in path.iterdir()) == ["data.mdb", "lock.mdb"]
@@ -63,7 +63,7 @@ def test_the_folder_is_private_and_holds_one_file(path: Path) -> None:
 
 
 def test_making_it_may_be_interrupted(path: Path) -> None:
-    """Until the file has its name there is no state, so making it begins again."""
+    """The state exists only once its file is renamed out of ``fresh/``, so an interrupted creation starts over."""
     open_store(path).close()
     (path / "fresh").mkdir()
     (path / "data.mdb").rename(path / "fresh" / "data.mdb")
@@ -74,7 +74,7 @@ def test_making_it_may_be_interrupted(path: Path) -> None:
 
 
 def test_a_truncated_file_is_damage(path: Path) -> None:
-    """LMDB would kill the process when it reads beyond the end."""
+    """Opening must detect a truncated file, because LMDB would die of SIGBUS when it reads beyond the end."""
     store = open_store(path)
     fill(store, 3000, 1)
     store.close()
@@ -87,7 +87,7 @@ def test_a_truncated_file_is_damage(path: Path) -> None:
 
 @pytest.mark.parametrize("page", [0, 1])
 def test_a_zeroed_root_page_is_damage(path: Path, page: int) -> None:
-    """It is never taken for an empty state."""
+    """A state with a zeroed root page is reported as corrupt, and is not treated as empty."""
     open_store(path).close()
     with (path / "data.mdb").open("r+b") as file:
         file.seek(page * 4096)
@@ -97,7 +97,7 @@ def test_a_zeroed_root_page_is_damage(path: Path, page: int) -> None:
 
 
 def test_a_flipped_position_is_damage(path: Path) -> None:
-    """Where the state stands has a checksum."""
+    """The position record's checksum detects a bit flip in any of its bytes."""
     store = open_store(path)
     flush(store, 77)
     stored = store._environment.record(b"position")
@@ -114,7 +114,7 @@ def test_a_flipped_position_is_damage(path: Path) -> None:
 
 
 def test_an_older_root_page_that_says_it_is_the_newest_is_damage(path: Path) -> None:
-    """It would go back one flush; the numbers of the two root pages are neighbours."""
+    """The root pages must have consecutive transaction numbers, or a bit flip could undo the last flush."""
     store = open_store(path)
     flush(store, 1)
     flush(store, 2)
@@ -129,7 +129,10 @@ def test_an_older_root_page_that_says_it_is_the_newest_is_damage(path: Path) -> 
 
 
 def test_a_newest_root_page_that_says_it_is_the_oldest_is_finished(path: Path) -> None:
-    """A flush without its number in the root page is whole: going back behind it could go below the log's floor."""
+    """Opening finishes a complete flush whose root page has the wrong transaction number.
+
+    Falling back to the previous flush could put the state below the log's compaction point.
+    """
     store = open_store(path)
     for through in range(1, 5):
         fill(store, 50, through)
@@ -153,7 +156,7 @@ def test_a_newest_root_page_that_says_it_is_the_oldest_is_finished(path: Path) -
 
 
 def test_a_folder_that_can_not_be_made_is_named(tmp_path: Path) -> None:
-    """The message says which one and what to check."""
+    """The error names the directory and tells the operator what to check."""
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match=r"file/state can't be opened.*check its owner"):
         LmdbStateStore.open(tmp_path / "file" / "state")
@@ -163,7 +166,7 @@ def test_a_folder_that_can_not_be_made_is_named(tmp_path: Path) -> None:
 
 
 def test_the_map_grows_while_reads_go_on(path: Path) -> None:
-    """A flusher thread makes the map larger many times beside a reader, and no read fails or is wrong."""
+    """Reads stay correct while a flush on another thread enlarges the memory map."""
     store = open_store(path)
     fill(store, 2000, 1)
     failures: list[BaseException] = []
@@ -199,7 +202,7 @@ def test_the_map_grows_while_reads_go_on(path: Path) -> None:
 
 @pytest.mark.parametrize("is_reverse", [False, True])
 def test_a_scan_reads_no_more_large_values_than_it_shows(path: Path, is_reverse: bool) -> None:
-    """A command that counts small rows must not need the memory of all the large ones beside them."""
+    """A scan of small rows must not load the large values next to its range into memory."""
     store = open_store(path)
     store.write({b"b/%02d" % number: b"" for number in range(40)})
     for number in range(12):
@@ -217,7 +220,7 @@ def test_a_scan_reads_no_more_large_values_than_it_shows(path: Path, is_reverse:
 
 
 def test_a_scan_does_not_read_what_was_replaced_since(path: Path) -> None:
-    """Rows that were large, and are small or gone, cost what they are; a flush later they would anyway."""
+    """A scan does not load the large stored value of a row that the write buffer has replaced or deleted."""
     store = open_store(path)
     store.write({b"%02d" % number: bytes(2**20) for number in range(12)})
     flush(store, 1)
@@ -235,7 +238,7 @@ def test_a_scan_does_not_read_what_was_replaced_since(path: Path) -> None:
 def test_the_next_row_of_a_queue_is_as_near_as_the_first_was(
     path: Path, is_reverse: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many were taken since the last flush, and however large the state before the queue is."""
+    """Popping a row from a queue reads few stored rows on average, however many were deleted since the last flush."""
     store = open_store(path)
     fill(store, 3000, 1)
     store.write({b"row/%08d/new" % number: b"" for number in range(1000)})
@@ -255,7 +258,10 @@ def test_the_next_row_of_a_queue_is_as_near_as_the_first_was(
 
 
 def test_a_flush_makes_no_second_copy_of_what_it_writes(path: Path) -> None:
-    """Beside the one that LMDB makes in its pages: what is applied and not flushed is most of a replica's memory."""
+    """A flush does not copy all its values in Python, because unflushed changes are most of a replica's memory.
+
+    LMDB's own copy in its pages is not measured.
+    """
     store = open_store(path)
     store.write({b"%02d" % number: bytes(2**20) for number in range(20)})
     tracemalloc.start()
@@ -268,7 +274,7 @@ def test_a_flush_makes_no_second_copy_of_what_it_writes(path: Path) -> None:
 
 
 def test_a_hot_key_is_written_once_a_flush(path: Path) -> None:
-    """Ten thousand changes of one key leave the file as large as one."""
+    """Ten thousand writes to one key between two flushes do not grow the file."""
     store = open_store(path)
     fill(store, 100, 1)
     size = store.file_bytes
@@ -280,7 +286,7 @@ def test_a_hot_key_is_written_once_a_flush(path: Path) -> None:
 
 
 def test_flushing_the_same_rows_again_and_again_does_not_grow_the_file(path: Path) -> None:
-    """Pages that a flush let go of are used by a later one."""
+    """A later flush reuses the pages that an earlier flush freed."""
     store = open_store(path)
     fill(store, 2000, 1)
     sizes = []
@@ -292,7 +298,10 @@ def test_flushing_the_same_rows_again_and_again_does_not_grow_the_file(path: Pat
 
 
 def test_a_failed_flush_is_the_last_one(path: Path) -> None:
-    """Nothing is written after it, reads go on, and the file stands at the flush before."""
+    """After a failed flush, the store refuses further writes but still serves reads.
+
+    The file keeps the contents of the previous flush.
+    """
     store = open_store(path)
     fill(store, 100, 1)
     before = contents(store)
@@ -314,7 +323,7 @@ def test_a_failed_flush_is_the_last_one(path: Path) -> None:
 
 
 def test_a_full_disk_is_found_before_anything_is_written(path: Path) -> None:
-    """The same flush succeeds when there is space, and meanwhile everything is read as if it had."""
+    """A flush that does not fit can be retried once there is space, and its changes stay readable meanwhile."""
     store = open_store(path)
     fill(store, 1000, 1)
     before = contents(store)
@@ -343,7 +352,10 @@ def test_a_full_disk_is_found_before_anything_is_written(path: Path) -> None:
 
 
 def test_late_records_are_made_by_who_flushes(path: Path) -> None:
-    """Not in the turn that sets them aside; and once, though there may be no room for them at first."""
+    """``begin_flush`` does not iterate the late records.
+
+    They are iterated only once, so that a retry can reuse them.
+    """
     made: list[int] = []
 
     def late() -> Iterator[tuple[bytes, bytes | None]]:
@@ -364,7 +376,7 @@ def test_late_records_are_made_by_who_flushes(path: Path) -> None:
 
 
 def test_flushes_go_on_while_a_snapshot_is_read(path: Path, tmp_path: Path) -> None:
-    """Between any two chunks the sender may flush; the snapshot stays what it was."""
+    """A snapshot stays unchanged although the sender flushes between its chunks."""
     sender, receiver = open_store(path), open_store(tmp_path / "receiver")
     fill(sender, 3000, 1, value_bytes=500)
     expected = contents(sender)
@@ -381,7 +393,10 @@ def test_flushes_go_on_while_a_snapshot_is_read(path: Path, tmp_path: Path) -> N
 
 
 def test_a_large_frame_is_made_once_for_each_of_two_readers(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A value of 16 MiB is some twenty pieces, and each of them took as long as the whole of it."""
+    """The snapshot caches frames, so that two interleaved readers do not rebuild a large frame for each chunk.
+
+    A value of 16 MiB takes about twenty chunks, and each would otherwise cost as much as the whole value.
+    """
     store = open_store(path)
     for number in range(3):
         store.write({b"%d" % number: bytes([number]) * 2**20})
@@ -405,7 +420,7 @@ def test_a_large_frame_is_made_once_for_each_of_two_readers(path: Path, monkeypa
 
 
 def test_a_map_that_a_snapshot_holds_and_that_is_used_up_is_waited_for(path: Path) -> None:
-    """The flush says that there is no space, and succeeds when the snapshot is closed."""
+    """An open snapshot keeps the map from growing, so the flush raises ``StorageFull`` until the snapshot is closed."""
     store = open_store(path)
     fill(store, 1000, 1)
     transaction = store._environment.begin_snapshot("a snapshot with no headroom", 0)
@@ -429,7 +444,7 @@ def test_a_map_that_a_snapshot_holds_and_that_is_used_up_is_waited_for(path: Pat
 
 
 def test_the_same_flush_has_the_same_name_after_a_restart(path: Path) -> None:
-    """So that a transfer goes on from a sender that was restarted."""
+    """A snapshot has the same name and bytes after a restart, so that a transfer can resume from a restarted sender."""
     store = open_store(path)
     fill(store, 100, 1)
     snapshot = store.open_snapshot()
@@ -444,7 +459,7 @@ def test_the_same_flush_has_the_same_name_after_a_restart(path: Path) -> None:
 
 
 def test_a_closed_snapshot_says_so(path: Path) -> None:
-    """Reading it is an error that names the way on, and closing it again is none."""
+    """Reading a closed snapshot raises an error that says to open another one. Closing it again is harmless."""
     store = open_store(path)
     fill(store, 100, 1)
     snapshot = store.open_snapshot()
@@ -455,7 +470,7 @@ def test_a_closed_snapshot_says_so(path: Path) -> None:
 
 
 def test_a_crash_at_any_moment_of_an_install_leaves_the_old_state_or_the_new_one(path: Path, tmp_path: Path) -> None:
-    """The receiver's files are copied after every step and opened: whole, and able to finish the transfer."""
+    """A copy of the receiver's files after any step has the old or the new state, and can finish the transfer."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 6000, 9, value_bytes=2000)
     fill(receiver, 50, 1)
@@ -498,7 +513,7 @@ def test_a_crash_at_any_moment_of_an_install_leaves_the_old_state_or_the_new_one
 
 
 def test_what_a_transfer_left_behind_is_cleaned_up(path: Path, tmp_path: Path) -> None:
-    """At the next start: what is damaged, and what is no newer than the state that is there."""
+    """Opening deletes a partly received snapshot only if it is corrupt or no newer than the state."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 4000, 9, value_bytes=2000)
     snapshot = sender.open_snapshot()
@@ -524,7 +539,7 @@ def test_what_a_transfer_left_behind_is_cleaned_up(path: Path, tmp_path: Path) -
 
 
 def test_what_was_durably_received_of_another_snapshot_is_dropped(path: Path, tmp_path: Path) -> None:
-    """Rows of a flush that the new snapshot knows nothing of must not be left in it."""
+    """The receiver discards the stored rows of an earlier transfer, because the new snapshot may not contain them."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 4000, 9, value_bytes=2000)
     first = sender.open_snapshot()
@@ -546,7 +561,7 @@ def test_what_was_durably_received_of_another_snapshot_is_dropped(path: Path, tm
 
 
 def test_a_full_disk_during_an_install_is_waited_for(path: Path, tmp_path: Path) -> None:
-    """The chunk that found no space is given again, and nothing is missing."""
+    """A chunk that failed with ``StorageFull`` can be retried, and the installed state is complete."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 6000, 9, value_bytes=2000)
     snapshot = sender.open_snapshot()
@@ -568,7 +583,7 @@ def test_a_full_disk_during_an_install_is_waited_for(path: Path, tmp_path: Path)
 
 
 def test_a_disk_that_is_full_when_a_state_comes_is_waited_for(path: Path, tmp_path: Path) -> None:
-    """Wherever in its beginning the space ends, it begins when there is some."""
+    """``begin_install`` can be retried after ``StorageFull``, whichever of its writes ran out of space."""
     store, empty = open_store(path), tmp_path / "empty"
     empty.touch()
     refusals = 0
@@ -585,7 +600,7 @@ def test_a_disk_that_is_full_when_a_state_comes_is_waited_for(path: Path, tmp_pa
 
 
 def test_a_flipped_bit_in_any_part_of_a_snapshot_is_found(path: Path, tmp_path: Path) -> None:
-    """Lengths, digests and bodies of every frame."""
+    """The receiver detects a bit flip in a frame's length, digest or body."""
     sender = open_store(path)
     fill(sender, 30, 9)
     snapshot = sender.open_snapshot()
@@ -610,7 +625,7 @@ def test_a_flipped_bit_in_any_part_of_a_snapshot_is_found(path: Path, tmp_path: 
 
 
 def test_a_killed_process_leaves_a_whole_flush(path: Path) -> None:
-    """Ten kills at any moment: what was acknowledged is there, and data, records and position agree."""
+    """After each of ten kills, the state has all acknowledged flushes, and its rows, records and position agree."""
     chance = random.Random(7)
     command = [sys.executable, "-m", "tests.unit.storage.state_writer", str(path), "-", "100000"]
     for _kill in range(10):
@@ -635,7 +650,7 @@ with open_snapshot_read_only(Path(sys.argv[1])) as found:
 
 @contextmanager
 def reader_beside(path: Path) -> Iterator[subprocess.Popen[str]]:
-    """A process that has a snapshot of the state open, and reads it when it is told to."""
+    """Start a process that holds a snapshot of the state open, and reads it after a line arrives on its stdin."""
     command = [sys.executable, "-c", READ_BESIDE, str(path)]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
@@ -644,7 +659,10 @@ def reader_beside(path: Path) -> Iterator[subprocess.Popen[str]]:
 
 
 def test_a_open_snapshot_read_only_its_owner_has_the_same_bytes(path: Path) -> None:
-    """Another process reads what was flushed last, while the owner goes on; this one can't, and is told so."""
+    """Another process reads the same snapshot bytes as the owner, while the owner keeps flushing.
+
+    Read-only access from the owner's own process is refused.
+    """
     store = open_store(path)
     fill(store, 3000, 1)
     own = store.open_snapshot()
@@ -658,7 +676,7 @@ def test_a_open_snapshot_read_only_its_owner_has_the_same_bytes(path: Path) -> N
 
 
 def test_what_a_killed_reader_held_is_used_again(path: Path) -> None:
-    """While the node goes on: nobody restarts it because a backup was killed."""
+    """The store reuses the pages that a killed reader, such as a backup, had pinned. It needs no restart for that."""
     store = open_store(path)
     fill(store, 500, 1)
     with reader_beside(path) as child:
@@ -674,7 +692,7 @@ def test_what_a_killed_reader_held_is_used_again(path: Path) -> None:
 
 @pytest.mark.parametrize("flushes", [0, 1, 5])
 def test_a_state_is_installed_while_somebody_looks_at_the_old_one(path: Path, tmp_path: Path, flushes: int) -> None:
-    """The new file has another last transaction than the table of readers that is open elsewhere."""
+    """An install succeeds while another process holds the old reader table, which has another transaction number."""
     sender, store = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 100, 50)
     for through in range(1, flushes + 1):
@@ -694,7 +712,7 @@ def test_a_state_is_installed_while_somebody_looks_at_the_old_one(path: Path, tm
 
 
 def test_a_state_is_made_anew_while_somebody_looks_at_the_old_one(path: Path) -> None:
-    """Whoever removed the file alone left the table of readers there."""
+    """The store creates a new state when only ``data.mdb`` was deleted and a reader still holds ``lock.mdb`` open."""
     store = open_store(path)
     for through in range(1, 6):
         flush(store, through)
@@ -708,7 +726,7 @@ def test_a_state_is_made_anew_while_somebody_looks_at_the_old_one(path: Path) ->
 
 
 def test_a_full_disk_is_waited_for_while_somebody_looks(tmp_path: Path) -> None:
-    """Free pages that another process keeps from being used are no room."""
+    """Free pages that another process's reader pins do not count as available space."""
     with small_disk(tmp_path / "disk", "12m") as disk:
         store = open_store(disk / "state")
         for slot in range(1, 10):
@@ -725,7 +743,7 @@ def test_a_full_disk_is_waited_for_while_somebody_looks(tmp_path: Path) -> None:
 
 
 def test_a_transfer_takes_a_bounded_amount_of_memory(tmp_path: Path) -> None:
-    """Sender and receiver together, in one process, with a state several times as large as the bound."""
+    """Sender and receiver together stay within the memory bound for a state that is several times larger."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.unit.storage.state_transfer", "--rows", "120000", "--folder", str(tmp_path)],
         capture_output=True,
@@ -740,7 +758,7 @@ def test_a_transfer_takes_a_bounded_amount_of_memory(tmp_path: Path) -> None:
 
 
 def test_what_was_deleted_is_free_for_what_comes(path: Path) -> None:
-    """The file says how much of it has room; a closed one, which can't be read, says nothing."""
+    """``free_bytes`` grows after rows are deleted, and is 0 for a closed store."""
     store = open_store(path)
     fill(store, 5000, 1)
     size, free = store.file_bytes, store.free_bytes
@@ -755,7 +773,11 @@ def test_what_was_deleted_is_free_for_what_comes(path: Path) -> None:
 def test_nobody_begins_to_look_while_a_state_is_put_in_place(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """He would stand in a table of readers that goes, and the owner would write over what he reads."""
+    """A new reader waits while the data file is being replaced.
+
+    Otherwise it would register in a reader table that is about to be deleted, and the owner could overwrite the pages
+    that it reads.
+    """
     for folder in (path, tmp_path / "new"):
         store = open_store(folder)
         fill(store, 10, 1)
@@ -784,7 +806,7 @@ def test_nobody_begins_to_look_while_a_state_is_put_in_place(
 
 
 def test_who_was_stopped_as_he_began_to_look_keeps_no_node_waiting(path: Path, tmp_path: Path) -> None:
-    """It goes on after half a second."""
+    """If a stalled reader holds the directory lock, the install proceeds without the lock after half a second."""
     store, sender = open_store(path), open_store(tmp_path / "sender")
     fill(sender, 10, 5)
     with locked_directory(path, is_shared=True):

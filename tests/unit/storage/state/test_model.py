@@ -33,7 +33,7 @@ Pairs = dict[bytes, bytes]
 
 
 class StateModel(RuleBasedStateMachine):
-    """``now`` is what reads must say, ``durable`` what a crash goes back to."""
+    """A model of a state store. ``now`` holds what reads must return, and ``durable`` what survives a crash."""
 
     kind = ""
 
@@ -150,7 +150,7 @@ class StateModel(RuleBasedStateMachine):
     @precondition(lambda self: self.snapshot is not None)
     @rule(chunk_bytes=st.integers(1, 5000), is_to_itself=st.booleans())
     def install(self, chunk_bytes: int, is_to_itself: bool) -> None:
-        """Into another store, or into this very one, which then goes back to where the snapshot was taken."""
+        """Install the open snapshot into a new store, or into this store, which reverts it to the snapshot."""
         assert self.snapshot is not None
         if is_to_itself:
             target = self.store
@@ -172,7 +172,7 @@ class StateModel(RuleBasedStateMachine):
 
 @pytest.mark.parametrize("kind", sorted(DISKS))
 def test_a_state_store_is_a_dictionary_that_remembers_its_flushes(kind: str) -> None:
-    """No sequence of calls tells the store from the model."""
+    """The store matches the model for every generated sequence of calls."""
     machine = type("Model", (StateModel,), {"kind": kind})
     run_state_machine_as_test(machine, settings=settings(max_examples=60, stateful_step_count=40, deadline=None))
 
@@ -189,7 +189,7 @@ QUEUE_STEPS = st.one_of(
 @settings(max_examples=80, deadline=None)
 @given(steps=st.lists(QUEUE_STEPS, max_size=40))
 def test_a_queue_that_is_emptied_from_both_ends_is_a_dictionary(kind: str, steps: list[tuple[Any, Any, Any]]) -> None:
-    """Long stretches of deleted rows, with rows put into them again, and each part of a flush at any moment."""
+    """Scans match the model across long runs of deleted rows, reinserted rows, and flush phases at any point."""
     with tempfile.TemporaryDirectory() as folder:
         disk = DISKS[kind](Path(folder) / "state")
         store = disk.store

@@ -18,7 +18,7 @@ BEGIN = Begin(STREAM_VERSION, NAME, Slot(9))
 
 
 def rows(tree: int, *pairs: tuple[bytes, bytes]) -> Rows:
-    """Rows as they are stored."""
+    """Return a ``Rows`` frame body whose values carry their checksums, as stored rows do."""
     return Rows(tree, [(key, seal(min(tree, 1), key[:511], value)) for key, value in pairs])
 
 
@@ -34,7 +34,7 @@ GOLDEN = (
 
 
 def stream(*bodies: Body) -> bytes:
-    """Frames with the right digests."""
+    """Encode ``bodies`` as a stream of frames with a valid digest chain."""
     digest = NAME
     frames = []
     for body in bodies:
@@ -44,7 +44,7 @@ def stream(*bodies: Body) -> bytes:
 
 
 def install(path: Path, data: bytes) -> LmdbStateStore:
-    """A new store into which ``data`` was received."""
+    """Return a new store that has received ``data`` but has not finished the install."""
     store = LmdbStateStore.open(path, map_step_bytes=STEP_BYTES)
     store.begin_install(NAME)
     store.install_chunk(0, data)
@@ -52,7 +52,7 @@ def install(path: Path, data: bytes) -> LmdbStateStore:
 
 
 def test_a_stream_in_the_right_order_is_a_state(tmp_path: Path) -> None:
-    """What the other tests of this file take something away from."""
+    """The valid stream installs. The invalid streams in the next test are variations of it."""
     store = install(tmp_path / "state", stream(BEGIN, DATA, RECORDS, END))
     store.finish_install(Slot(9))
     assert contents(store) == ({b"a": b"1", b"b": b"2"}, {b"meta": b"m"}, 9)
@@ -84,7 +84,7 @@ def test_a_stream_in_the_right_order_is_a_state(tmp_path: Path) -> None:
     ],
 )
 def test_a_stream_that_is_no_state_is_refused(tmp_path: Path, bodies: tuple[Body, ...]) -> None:
-    """A mistake of the sender is found as damage is, and the store goes on with what it had."""
+    """The receiver treats an invalid stream as corrupt, keeps its state, and can then install a valid stream."""
     store = install(tmp_path / "state", stream(*bodies))
     with pytest.raises(Damaged):
         store.finish_install(Slot(9))
@@ -97,7 +97,10 @@ def test_a_stream_that_is_no_state_is_refused(tmp_path: Path, bodies: tuple[Body
 
 
 def test_a_damaged_length_is_told_from_the_header_alone() -> None:
-    """Otherwise a receiver would gather gigabytes before it finds that no frame is that long."""
+    """The header's checksum detects a corrupt length.
+
+    Otherwise the receiver could buffer gigabytes before it noticed.
+    """
     frame = bytearray(stream(BEGIN)[:24])
     assert decode_frame(frame, 0, NAME) is None
     for bit in range(64):
@@ -108,7 +111,7 @@ def test_a_damaged_length_is_told_from_the_header_alone() -> None:
 
 
 def test_a_frame_is_good_only_in_its_place() -> None:
-    """After any other frame it is damage."""
+    """A frame's digest depends on the previous digest, so the frame is invalid after any other frame."""
     frame, digest = encode_frame(DATA, NAME)
     assert decode_frame(bytearray(frame), 0, NAME) == (DATA, len(frame), digest)
     with pytest.raises(Damaged):
@@ -116,5 +119,5 @@ def test_a_frame_is_good_only_in_its_place() -> None:
 
 
 def test_the_format_of_the_stream_stays() -> None:
-    """Nodes of two versions read each other's snapshots."""
+    """The encoding must not change, because nodes of different releases read each other's snapshots."""
     assert stream(BEGIN, DATA, RECORDS, END).hex() == GOLDEN

@@ -10,7 +10,7 @@ from replog.storage.state.write_buffer import EmptyRanges, Generation
 
 
 class Key(bytes):
-    """Can't be compared a few times."""
+    """A key whose next ``failures`` comparisons raise ``RecursionError``."""
 
     failures = 0
 
@@ -23,7 +23,7 @@ class Key(bytes):
 
 @pytest.mark.parametrize("old_count", [0, 5, 2000])
 def test_an_error_in_the_middle_leaves_the_order_as_it_was(old_count: int) -> None:
-    """A command that is out of stack may catch that, and the next one scans the same changes."""
+    """A command may catch a ``RecursionError`` raised during sorting, and the next scan must still see sorted keys."""
     generation = Generation()
     for is_new in (False, True):
         for number in range(4 if is_new else old_count):
@@ -40,7 +40,7 @@ def test_an_error_in_the_middle_leaves_the_order_as_it_was(old_count: int) -> No
 @settings(max_examples=300, deadline=None)
 @given(steps=st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.integers(1, 9))))
 def test_a_scan_begins_behind_what_is_known_to_be_empty(steps: list[tuple[bool, int, int]]) -> None:
-    """From either end, and never behind a row, however stretches join and rows part them."""
+    """A scan in either direction skips known empty ranges but never a row, however the ranges merge and split."""
     emptied, empty = EmptyRanges(), set[int]()
     for is_put, first, count in steps:
         if is_put:
@@ -58,7 +58,7 @@ def test_a_scan_begins_behind_what_is_known_to_be_empty(steps: list[tuple[bool, 
 
 
 def test_rows_put_into_an_emptied_range_forget_it_in_the_end() -> None:
-    """It saves the time to pass over deleted rows; a table that is filled again must not cost more than that."""
+    """``EmptyRanges`` clears itself when inserts fragment it, so that it never costs more time than it saves."""
     emptied = EmptyRanges()
     emptied.add(b"", None)
     lengths = []

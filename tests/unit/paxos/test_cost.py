@@ -6,7 +6,7 @@ from .cost import Trio
 
 
 def test_a_batch_goes_from_its_submissions_to_its_release_on_all_three() -> None:
-    """One slot a batch, released everywhere once the next one has told the followers."""
+    """Each batch takes one slot. Followers release it at the latest when the next batch announces that it is chosen."""
     trio = Trio()
     for _ in range(10):
         trio.order()

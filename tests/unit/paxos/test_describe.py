@@ -80,17 +80,17 @@ TOLD: list[tuple[Message, str]] = [
 
 @pytest.mark.parametrize(("message", "words"), TOLD, ids=lambda value: type(value).__name__)
 def test_every_message_is_one_readable_line(message: Message, words: str) -> None:
-    """Who, to whom, what, with the numbers that matter."""
+    """A description names the sender, the receiver, the message type and its key fields."""
     assert describe_message(N1, N2, message) == f"n1 -> n2 {words}"
 
 
 def test_no_message_is_forgotten() -> None:
-    """The table above has every member of the union."""
+    """``TOLD`` has an example of every type in the ``Message`` union."""
     assert {type(message) for message, _ in TOLD} == set(get_args(Message))
 
 
 def test_writes_and_notices_are_told_too() -> None:
-    """What goes to disk and what happened read like the messages."""
+    """Log writes and notices have one-line descriptions in the same style as messages."""
     write = LogWrite(B, (record(7, B),), Slot(6))
     assert describe_write(N1, write) == "n1 writes promise 3.n1, slots 7@3.n1, chosen through 6"
     assert describe_notice(N1, Notice(NoticeKind.BECAME_LEADER, {"ballot": "3.n1"})) == "n1 became_leader ballot=3.n1"

@@ -1,4 +1,4 @@
-"""Quorums."""
+"""Quorums, and the validation and encoding of a membership."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_strangers_and_learners_do_not_make_a_quorum() -> None:
     [(0, (1,), ()), (1, (), ()), (1, (2, 1), ()), (1, (1, 1), ()), (1, (1, 2), (2,)), (1, (1,), (3, 2))],
 )
 def test_an_impossible_membership_is_refused(version: int, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-    """Empty, unordered, doubled or contradictory memberships can't be made."""
+    """The constructor rejects version 0, no voters, unsorted or duplicate ids, and a voter that is also a learner."""
     with pytest.raises(ValueError, match=r"membership|members|voter"):
         Membership(version, tuple(map(NodeId, voters)), tuple(map(NodeId, learners)))
 
@@ -46,7 +46,8 @@ def test_only_a_membership_is_decoded_as_one() -> None:
     assert decode_membership(NO_OP) is None
     assert decode_membership(encode_value(Batch(7, [b"x"]))) is None
     assert decode_membership(b"") is None
-    bent = encode_value(membership).replace(b"\x92\x01\x02", b"\x92\x02\x01")  # it begins as one, and can't be made
+    # the tag is valid, but the voters are unsorted
+    bent = encode_value(membership).replace(b"\x92\x01\x02", b"\x92\x02\x01")
     assert bent != encode_value(membership)
     assert decode_membership(bent) is None
 
@@ -58,7 +59,10 @@ def test_values_survive_their_bytes() -> None:
 
 
 def test_what_is_said_of_members_is_said_of_members() -> None:
-    """Once each, ascending, within bounds; of whom nothing is said, an empty description is all there is."""
+    """Descriptions must be of members, unique, sorted by id and within the size limits.
+
+    A member without a description gets an empty one.
+    """
     one, two = Member(NodeId(1), "a:1"), Member(NodeId(2), "b:2", b"i" * 16)
     membership = Membership(2, (NodeId(1), NodeId(2)), (NodeId(3),), NodeId(4), (one, two))
     assert [membership.described_as(NodeId(node)) for node in (1, 2, 3)] == [one, two, Member(NodeId(3))]
@@ -71,14 +75,14 @@ def test_what_is_said_of_members_is_said_of_members() -> None:
 
 
 def test_what_is_told_anew_stands_in_the_place_of_what_was_known() -> None:
-    """An address alone leaves the incarnation; whoever is no member any more is not described."""
+    """A new address keeps the known incarnation. The description of a removed member is dropped."""
     known = (Member(NodeId(1), "a:1", b"i"), Member(NodeId(2), "b:2"))
     told = (Member(NodeId(1), "c:3"), Member(NodeId(3)))
     assert merge_member_info(known, told, {NodeId(1), NodeId(3)}) == (Member(NodeId(1), "c:3", b"i"),)
 
 
 def test_removed_are_the_ids_that_are_used_up() -> None:
-    """The newest of them; a list of all would grow for ever, and an id may be any number."""
+    """``removed`` returns only the highest removed ids, because ids can be large and a full list has no bound."""
     membership = Membership(4, (NodeId(2), NodeId(5)), (NodeId(7),), NodeId(9))
     assert membership.removed(16) == (1, 3, 4, 6, 8)
     assert membership.removed(2) == (6, 8)

@@ -18,7 +18,7 @@ CLASSES = [replog.ClientOptions, *(type(value) for value in (
     replog.ReplicaConfig(data_dir="x", members={"n1": "127.0.0.1:7101"}).node,
 ))]  # fmt: skip
 WRONG = ("1", b"1", [], {}, object(), 1j, type)
-"""Of no kind that an option has."""
+"""No option accepts any of these values."""
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,10 @@ WRONG = ("1", b"1", [], {}, object(), 1j, type)
     ids=lambda value: getattr(value, "name", None) or getattr(value, "__name__", ""),
 )
 def test_a_value_of_another_kind_is_named(kind: type, field: attrs.Attribute[Any]) -> None:
-    """TypeError, and the field first; a truth is no number, and nothing stands for "none" but where it may."""
+    """The ``TypeError`` starts with the field's name.
+
+    A bool does not count as a number. ``None`` is rejected unless it is the field's default.
+    """
     for value in WRONG:
         with pytest.raises(TypeError, match=f"^{field.name} must be "):
             kind(**{field.name: value})
@@ -43,7 +46,7 @@ def test_a_value_of_another_kind_is_named(kind: type, field: attrs.Attribute[Any
 @pytest.mark.parametrize("value", [float("inf"), float("nan"), 1e300, 10**12])
 @pytest.mark.parametrize("kind", CLASSES[1:], ids=lambda kind: kind.__name__)
 def test_a_time_that_nothing_can_wait_for_is_refused(kind: type, value: float) -> None:
-    """A node would end with it the first time that it waited."""
+    """Such a duration would crash the node the first time that it waited for it."""
     for field in attrs.fields(kind):
         if field.type == "float":
             with pytest.raises(ValueError, match=f"^{field.name} is above "):
@@ -51,7 +54,7 @@ def test_a_time_that_nothing_can_wait_for_is_refused(kind: type, value: float) -
 
 
 def test_a_field_of_a_kind_that_nobody_checks_is_noticed_at_once() -> None:
-    """Whoever adds one says what its values are."""
+    """Defining a field whose type has no check fails, so the developer who adds the field must add the check."""
     with pytest.raises(AssertionError, match="name has no kind that is checked: str"):
 
         @attrs.frozen(field_transformer=with_type_checks)

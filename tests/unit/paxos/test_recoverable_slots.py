@@ -22,7 +22,7 @@ SLOTS = 8
 
 @attrs.define
 class Acceptor:
-    """As much of one as matters here."""
+    """The part of an acceptor's state that these tests need."""
 
     promise: Ballot = BALLOT_ZERO
     accepted: dict[int, AcceptedSlot] = attrs.field(factory=dict)
@@ -30,7 +30,7 @@ class Acceptor:
 
 
 class Past:
-    """A log that several leaders wrote to, each reaching whom it could (P1 to P6, in the smallest form)."""
+    """A random history in which several leaders each reach some of the voters. It is a minimal model of P1 to P6."""
 
     def __init__(self, random: random.Random, voters: int) -> None:
         self.random = random
@@ -81,7 +81,7 @@ class Past:
                 assert self.chosen.setdefault(slot, value) == value, "this past is none that Paxos allows"
 
     def tell(self, acceptor: Acceptor, ballot: Ballot, through: int) -> None:
-        """P6: only what it accepted at this ballot."""
+        """Advance the acceptor's ``chosen_through``, but only over slots that it accepted at ``ballot`` (P6)."""
         while acceptor.chosen_through < through:
             record = acceptor.accepted.get(acceptor.chosen_through + 1)
             if record is None or record.ballot != ballot:
@@ -110,14 +110,17 @@ class Past:
 
 
 def patterns(past: Past) -> Iterator[tuple[NodeId, ...]]:
-    """Everybody who may be left without being a quorum."""
+    """Yield every non-empty set of survivors that is smaller than a quorum."""
     for count in range(1, past.membership.quorum_count):
         yield from combinations(past.membership.voters, count)
 
 
 @pytest.mark.parametrize("voters", [3, 4, 5])
 def test_what_is_called_sure_is_there_and_what_is_lost_is_named(voters: int) -> None:
-    """Whoever is left of however many, in hundreds of pasts; and each kind of answer is met."""
+    """Slots reported as chosen have the chosen values, and a result that lacks a chosen value is not complete.
+
+    The test tries every set of survivors below a quorum in 400 random histories, and checks that each outcome occurs.
+    """
     met: Counter[str] = Counter()
     for seed in range(400):
         past = Past(random.Random(seed), voters)
@@ -148,7 +151,7 @@ def test_what_is_called_sure_is_there_and_what_is_lost_is_named(voters: int) -> 
 
 
 def test_a_node_that_cant_trust_its_log_counts_as_lost() -> None:
-    """What it has is of use; that it has nothing says nothing."""
+    """Recovery uses the records of an untrusted log, but a record's absence from that log proves nothing."""
     membership = Membership(1, tuple(map(NodeId, (1, 2, 3, 4))))
     value = encode_value(Batch(0, [b"a"]))
     record = AcceptedSlot(Slot(1), Ballot(1, NodeId(1)), crc32c(value), value)
@@ -171,7 +174,11 @@ def subsets(nodes: Iterable[NodeId]) -> Iterator[frozenset[NodeId]]:
 def changed(
     before: Membership, after: Membership, accepted_by: Collection[NodeId], went_on: Collection[NodeId]
 ) -> list[SurvivingLog]:
-    """Slot 1 is known to all, slot 2 changes the members, and some of the new voters have chosen slot 3 since."""
+    """Return the voters' logs after a membership change in slot 2.
+
+    Every node knows that slot 1 is chosen. The nodes in ``accepted_by`` have accepted the change. The nodes in
+    ``went_on`` know that it is chosen, and have accepted a command in slot 3.
+    """
     change, command = encode_value(after), encode_value(Batch(0, [b"acknowledged"]))
     stop = AcceptedSlot(Slot(2), Ballot(1, NodeId(1)), crc32c(change), change)
     last = AcceptedSlot(Slot(3), Ballot(ERA_ROUNDS + 1, after.voters[0]), crc32c(command), command)
@@ -188,8 +195,11 @@ def changed(
 
 @pytest.mark.parametrize("voters", ["12 123", "123 12345", "123 124", "1234 123", "12 34", "1 12"])
 def test_a_change_of_members_that_only_some_have_accepted(voters: str) -> None:
-    """Whoever accepted it, whoever has gone on since, and whoever is left: what is acknowledged is there, or it is said
-    that something may be lost; and nobody is told to go on by itself without it."""
+    """Recovery either finds the acknowledged command or reports that data may be lost.
+
+    Survivors that lack the command never count as a quorum that could continue without recovery. The test tries every
+    combination of nodes that accepted the change, continued after it, and survived.
+    """
     old, new = (tuple(NodeId(int(digit)) for digit in one) for one in voters.split())
     before = Membership(1, old)
     after = Membership(2, new, (), NodeId(6))
@@ -217,7 +227,7 @@ def test_a_change_of_members_that_only_some_have_accepted(voters: str) -> None:
     ids=["it has the slots", "a state came in their place", "all have passed the floor since", "they have passed it"],
 )
 def test_a_witness_that_lacks_slots_of_no_log_is_no_help(floor: int, installed_through: int, goes_on: bool) -> None:
-    """W2: two of three are left, and may stand still for ever; what they have is all there."""
+    """W2: a full replica and a witness are a quorum only if the witness can catch up. No data is lost either way."""
     one, two, three = map(NodeId, (1, 2, 3))
     membership = Membership(1, (one, two, three), described=(Member(three, is_witness=True),))
     state = SurvivingLog(

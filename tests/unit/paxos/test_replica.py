@@ -40,7 +40,7 @@ from .build import N1, N2, N3, N4, THREE, accept, ballot, checksum, record, reco
 
 
 def checked(options: PaxosOptions | None) -> PaxosOptions:
-    """Every input is followed by a look at all that the core keeps."""
+    """Return the options with the core's invariant checks enabled after every input."""
     return attrs.evolve(options or PaxosOptions(), are_invariants_checked=True)
 
 
@@ -71,7 +71,7 @@ class Trio:
         }
 
     def take(self, node: NodeId) -> None:
-        """One ``take_effects``, obeyed at once, writes included unless the disk is stalled."""
+        """Carry out the node's effects until none remain. Writes finish immediately unless its disk is stalled."""
         replica = self.replicas[node]
         while True:
             effects = replica.take_effects()
@@ -133,7 +133,7 @@ class FarTrio(Trio):
 
 
 class SlowTrio(Trio):
-    """A Trio whose links keep order and are busy with each piece of a promise for ``piece_s``."""
+    """A Trio with ordered connections, on which each piece of a ``Promise`` takes ``piece_s`` to transmit."""
 
     def __init__(self, piece_s: float, starts: dict[NodeId, Recovered], options: PaxosOptions) -> None:
         super().__init__(starts, options)
@@ -155,7 +155,11 @@ class SlowTrio(Trio):
 
 
 def test_a_candidate_waits_for_promises_of_which_more_arrives() -> None:
-    """Each piece comes within an election timeout, and all of them take five; giving up would send them all again."""
+    """A candidate keeps waiting while the pieces of a promise arrive.
+
+    Each piece arrives within an election timeout, but all of them together take five timeouts. A new ballot would make
+    the voters send every piece again.
+    """
     held = recovered(promise=ballot(1), accepted=tuple(record(slot, ballot(1)) for slot in range(1, 31)))
     trio = SlowTrio(0.05, dict.fromkeys(THREE.voters, held), PaxosOptions(piece_slots_max=1))
     trio.run(4.0)
@@ -165,18 +169,18 @@ def test_a_candidate_waits_for_promises_of_which_more_arrives() -> None:
 
 @pytest.mark.parametrize(("round_trip_s", "rounds"), [(0.09, 3), (0.11, 3), (0.19, 3), (0.28, 4)])
 def test_a_leader_is_stable_over_round_trips_of_all_election_rounds_but_one(round_trip_s: float, rounds: int) -> None:
-    """An answer counts in the round in which it comes, so a round trip may take more than one heartbeat interval."""
+    """A reply counts in the round in which it arrives, so a round trip may take more than one heartbeat interval."""
     trio = FarTrio(round_trip_s / 2, PaxosOptions(election_rounds=rounds, resend_interval_s=0.5))
     trio.run(5.0)
     leader = trio.leader()
     trio.notices.clear()
     trio.run(15.0)
-    assert {kind for _, kind in trio.notices} <= {NoticeKind.PEER_SILENT}, trio.notices  # for a round, now and then
+    assert {kind for _, kind in trio.notices} <= {NoticeKind.PEER_SILENT}, trio.notices  # a peer may miss a round
     assert {replica.leader for replica in trio.replicas.values()} == {leader}
 
 
 def test_a_node_that_has_stepped_down_does_not_name_itself() -> None:
-    """Clients would take it for a leader again; it knows of none until it hears one."""
+    """A former leader names no leader until it hears one. Otherwise clients would take it for the leader again."""
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()
@@ -192,7 +196,7 @@ def test_a_node_that_has_stepped_down_does_not_name_itself() -> None:
 
 
 def test_three_replicas_elect_one_leader_and_keep_it() -> None:
-    """The leader is stable: nothing happens, so nothing changes."""
+    """Without failures, exactly one election succeeds in 30 seconds."""
     trio = Trio()
     trio.run(30.0)
     assert [kind for _, kind in trio.notices].count(NoticeKind.BECAME_LEADER) == 1
@@ -200,7 +204,7 @@ def test_three_replicas_elect_one_leader_and_keep_it() -> None:
 
 
 def test_a_submission_is_released_everywhere_in_the_same_slot() -> None:
-    """One order's walk through the core."""
+    """All replicas release the same values in the same slots: the barrier, then the submission."""
     trio = Trio()
     trio.run(1.0)
     replica = trio.replicas[trio.leader()]
@@ -213,7 +217,7 @@ def test_a_submission_is_released_everywhere_in_the_same_slot() -> None:
 
 
 def test_a_follower_refuses_submissions_and_reads() -> None:
-    """Only the leader orders; the refusal says that nothing was done."""
+    """A follower answers ``NOT_LEADER``, which tells the caller that nothing was done."""
     trio = Trio()
     trio.run(1.0)
     follower = next(replica for replica in trio.replicas.values() if not replica.is_leading)
@@ -222,7 +226,7 @@ def test_a_follower_refuses_submissions_and_reads() -> None:
 
 
 def test_a_crashed_leader_is_replaced_within_three_rounds_of_a_closed_link() -> None:
-    """A closed link is suspicion at once; a submission in flight survives."""
+    """Followers suspect the leader as soon as its connection closes. A submission in flight survives the failover."""
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()
@@ -241,7 +245,7 @@ def test_a_crashed_leader_is_replaced_within_three_rounds_of_a_closed_link() -> 
 
 
 def test_leadership_is_handed_over_on_request() -> None:
-    """The named successor leads a moment later; reads that waited are told."""
+    """The requested node leads within 20 ms of the transfer."""
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()
@@ -252,7 +256,10 @@ def test_leadership_is_handed_over_on_request() -> None:
 
 
 def test_a_hand_over_that_can_not_work_is_refused_with_its_reason() -> None:
-    """Unknown, unreachable or superfluous targets, and nodes that do not lead; only the unreachable may come back."""
+    """A transfer is refused on a follower, and for a target that leads, is no voter, is full or is unreachable.
+
+    Only the refusals for a full or unreachable target are temporary (``may_pass``).
+    """
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()
@@ -277,7 +284,7 @@ def test_a_hand_over_that_can_not_work_is_refused_with_its_reason() -> None:
 
 
 def test_a_leader_whose_disk_hangs_hands_over() -> None:
-    """No acknowledgement waits for a dead disk longer than disk_stall_s and an election."""
+    """A leader with a stalled disk is replaced, so clients wait only for ``disk_stall_s`` and an election."""
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()
@@ -289,7 +296,7 @@ def test_a_leader_whose_disk_hangs_hands_over() -> None:
 
 
 def test_a_leader_whose_disk_hangs_stays_where_the_others_were_as_slow() -> None:
-    """They write nothing at the moment, and would be no faster if they led."""
+    """The followers are idle, but their last writes were slow too, so a transfer would not help."""
     trio = Trio()
     trio.run(2.0)
     leader = trio.leader()
@@ -297,7 +304,7 @@ def test_a_leader_whose_disk_hangs_stays_where_the_others_were_as_slow() -> None
         replica._pending_writes.last_took_s = 0.6
     trio.stalled.update(THREE.voters)
     trio.replicas[leader].submit(b"a")
-    trio.down = set(THREE.voters) - {leader}  # so that nothing is written there
+    trio.down = set(THREE.voters) - {leader}  # keep the followers from starting a write
     trio.run(0.01)
     trio.down = set()
     trio.run(3.0)
@@ -305,7 +312,7 @@ def test_a_leader_whose_disk_hangs_stays_where_the_others_were_as_slow() -> None
 
 
 def test_a_leader_whose_disk_is_full_hands_over_and_refuses() -> None:
-    """New commands are refused with their own reason; another node leads."""
+    """A leader with a full disk refuses new commands with ``STORAGE_FULL``, and another node takes over."""
     trio = Trio()
     trio.run(1.0)
     old = trio.leader()
@@ -317,7 +324,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_refuses() -> None:
 
 
 def test_a_read_waits_for_a_quorum_and_for_the_barrier() -> None:
-    """The answer's slot is at least the leader's own barrier."""
+    """The read index is at least the slot of the leader's barrier."""
     trio = Trio()
     trio.run(1.0)
     leader = trio.leader()
@@ -340,7 +347,7 @@ def test_reads_are_refused_when_leadership_is_lost() -> None:
 
 
 def test_a_node_that_was_away_learns_what_it_missed() -> None:
-    """Catch-up in pieces, from a peer's log."""
+    """A node that was down catches up from a peer's log, four slots at a time."""
     trio = Trio(options=PaxosOptions(piece_slots_max=4))
     trio.run(1.0)
     leader = trio.leader()
@@ -405,7 +412,7 @@ LATE_MS = 1_764_000_000_000
 
 
 def first_stamp(replica: Replica) -> int:
-    """The log time of the first batch that a lone voter makes once it leads; its clock says 1970."""
+    """Return the log time of the first batch that a single voter proposes. Its wall clock stays at 0 (1970)."""
     stamps: list[int] = []
     for step in range(1, 40):
         replica.tick(step * 0.05, 0)
@@ -420,20 +427,20 @@ def first_stamp(replica: Replica) -> int:
 
 
 def test_a_new_leader_begins_above_what_it_adopts() -> None:
-    """P11: the last leader's stamp stands in an acceptance that is not known chosen."""
+    """P11: the previous leader's timestamp is only in an accepted value that is not known to be chosen."""
     late = record(1, ballot(1), encode_value(Batch(LATE_MS, [b"y"])))
     start = recovered(promise=ballot(1), accepted=(late,), membership=Membership(1, (N1,)))
     assert first_stamp(alone(start)) > LATE_MS
 
 
 def test_a_new_leader_begins_above_what_it_has_not_applied() -> None:
-    """P11: the log's newest stamp is read when the node starts, however much is to be applied yet."""
+    """P11: the node gets the log's newest timestamp at startup, even if that slot is not applied yet."""
     start = recovered(chosen_through=1, membership=Membership(1, (N1,)))
     assert first_stamp(alone(msgspec.structs.replace(start, log_time_ms=LATE_MS))) > LATE_MS
 
 
 def test_a_new_leader_begins_above_its_state() -> None:
-    """P11: the log below the state may be gone."""
+    """P11: the timestamp comes from the applied state, because the log may be compacted up to that slot."""
     replica = alone(recovered(chosen_through=1, compacted_through=1, membership=Membership(1, (N1,))))
     replica.on_applied(Slot(1), Slot(0), b"", LATE_MS)
     assert first_stamp(replica) > LATE_MS
@@ -461,7 +468,7 @@ def test_a_new_leader_begins_above_what_it_has_learned() -> None:
 
 
 def test_a_position_waits_for_the_next_write_to_go_with() -> None:
-    """A leader learns that a slot is chosen in a turn that writes nothing; its disk hears of it with the next slot."""
+    """The leader writes a new ``chosen_through`` together with the next slot, and not in a write of its own."""
     trio = Trio()
     trio.run(1.0)
     leader = trio.leader()
@@ -474,7 +481,7 @@ def test_a_position_waits_for_the_next_write_to_go_with() -> None:
 
 
 def test_an_answer_that_rests_on_an_earlier_write_waits_for_it() -> None:
-    """P1: a repeated Prepare is not answered while the promise is still on its way to the disk."""
+    """P1: a repeated Prepare is not answered until the write of the promise is durable."""
     replica = alone(recovered())
     replica.on_message(N2, Prepare(ballot(1, 2), Slot(1)))
     first = replica.take_effects()
@@ -487,7 +494,7 @@ def test_an_answer_that_rests_on_an_earlier_write_waits_for_it() -> None:
 
 
 def test_slots_below_the_floor_are_answered_with_the_floor() -> None:
-    """A peer that asks for compacted slots is told, and may fetch the state."""
+    """A peer that requests compacted slots gets ``BelowFloor``, and can then fetch a snapshot."""
     replica = alone(recovered(chosen_through=9, compacted_through=4))
     replica.on_message(N2, LearnRequest(Slot(3), Slot(9)))
     replica.on_message(N2, LearnRequest(Slot(5), Slot(99)))
@@ -501,7 +508,7 @@ def test_slots_below_the_floor_are_answered_with_the_floor() -> None:
 
 
 def test_a_state_in_place_moves_floor_and_log_on() -> None:
-    """After an installed state the node stands at its slot and goes on from there."""
+    """After a snapshot install, ``chosen_through`` and the compaction point are at the snapshot's slot."""
     replica = alone(recovered(promise=ballot(2), accepted=(record(1, ballot(1)),)))
     replica.on_message(N2, BelowFloor(Slot(40), Slot(60)))
     effects = replica.take_effects()
@@ -514,7 +521,7 @@ def test_a_state_in_place_moves_floor_and_log_on() -> None:
 
 
 def test_a_damaged_slot_is_asked_for_and_an_abstaining_node_says_so() -> None:
-    """P10 through the door."""
+    """P10: the replica requests a corrupt chosen slot from a peer, and reports in its replies that it abstains."""
     replica = alone(recovered(chosen_through=9, damaged_reason="the promise record is damaged"))
     assert not replica.is_voting
     replica.on_slot_damaged(Slot(4))
@@ -540,7 +547,7 @@ def test_a_higher_membership_in_the_log_is_adopted() -> None:
 
 
 def test_a_quorum_with_another_digest_stops_the_odd_one() -> None:
-    """A state machine that is not deterministic is caught at its slot."""
+    """A node reports divergence, with the slot, when a quorum has another digest for that slot."""
     replica = alone(recovered(chosen_through=16))
     replica.on_applied(Slot(16), Slot(16), b"mine")
     for node in (N2, N3):
@@ -553,7 +560,7 @@ def test_a_quorum_with_another_digest_stops_the_odd_one() -> None:
 
 
 def test_one_contradiction_does_not_stop_a_node() -> None:
-    """The odd one is told by a quorum, not by one voice."""
+    """One peer with another digest does not prove divergence. Only a quorum does."""
     replica = alone(recovered(chosen_through=16))
     replica.on_applied(Slot(16), Slot(16), b"mine")
     for node, digest in ((N2, b"theirs"), (N3, b"mine")):
@@ -565,7 +572,7 @@ def test_one_contradiction_does_not_stop_a_node() -> None:
 
 
 def test_a_refused_candidate_is_patient() -> None:
-    """Nacks of a quorum end a candidacy; a late TransferLeadership for another ballot begins none."""
+    """Nacks from a quorum depose the leader. A late TransferLeadership for another ballot starts no campaign."""
     trio = Trio()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
@@ -578,7 +585,7 @@ def test_a_refused_candidate_is_patient() -> None:
 
 
 def below_the_floor() -> tuple[Replica, list[AcceptedSlot]]:
-    """A node at slot 10 that fetches a state at slot 50, and the lessons 11..74 that come late."""
+    """Return a replica at slot 10 that has received a snapshot at slot 50, and records 11 to 74 for a late Learn."""
     replica = alone(recovered(promise=ballot(1), chosen_through=10))
     replica.on_message(N2, BelowFloor(Slot(40), Slot(60)))
     replica.take_effects()
@@ -589,7 +596,7 @@ def below_the_floor() -> tuple[Replica, list[AcceptedSlot]]:
 
 @pytest.mark.parametrize("is_written_first", [False, True])
 def test_lessons_above_an_installed_state_are_kept(*, is_written_first: bool) -> None:
-    """P5, P7: the log says that they are chosen, so a deposed leader's Accept is not written over one of them."""
+    """P5, P7: learned slots above the snapshot stay chosen, so a deposed leader's Accept cannot overwrite them."""
     replica, lessons = below_the_floor()
     replica.on_message(N2, Learn(Slot(74), tuple(lessons)))
     effects = replica.take_effects()
@@ -610,7 +617,7 @@ def test_lessons_above_an_installed_state_are_kept(*, is_written_first: bool) ->
 
 
 def test_a_floor_may_be_reported_before_the_state_that_it_belongs_to() -> None:
-    """One writer reports both, and compaction goes on beside an install."""
+    """Compaction runs concurrently with a snapshot install, so the replica may hear of the compaction first."""
     replica, _lessons = below_the_floor()
     replica.on_compacted(Slot(50))
     assert replica.compacted_through == 10
@@ -619,7 +626,7 @@ def test_a_floor_may_be_reported_before_the_state_that_it_belongs_to() -> None:
 
 
 def test_a_state_that_is_skipped_drops_nothing() -> None:
-    """Nothing was installed, so nothing is gone from the log; what is missing is asked for anew."""
+    """A skipped snapshot leaves the log positions unchanged, and the replica requests the missing data again."""
     replica, _lessons = below_the_floor()
     replica.on_state_skipped()
     assert (replica.chosen_through, replica.compacted_through) == (10, 0)
@@ -627,7 +634,10 @@ def test_a_state_that_is_skipped_drops_nothing() -> None:
 
 
 def test_a_member_that_goes_leaves_nothing_behind() -> None:
-    """Whatever any role knew of it; a member that comes begins with nothing known, and one that went is only taught."""
+    """The replica drops its state for a removed member, and adds a peer record for a new one.
+
+    The removed node can still request slots, as a guest, until its connection closes.
+    """
     replica = alone(recovered())
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(0)))
     replica.on_message(N2, BelowFloor(Slot(3), Slot(9)))
@@ -648,7 +658,10 @@ def test_a_member_that_goes_leaves_nothing_behind() -> None:
 
 
 def test_a_leader_that_was_replaced_unnoticed_proposes_nothing_where_others_have_chosen() -> None:
-    """P5, P8: it is taught its next slot; what waits for one is refused with the end of its round."""
+    """P5, P8: a leader that learns its next slot from a peer proposes nothing there.
+
+    It steps down at the end of the heartbeat round, and drops the waiting submission.
+    """
     trio = Trio()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
@@ -669,7 +682,7 @@ def test_a_leader_that_was_replaced_unnoticed_proposes_nothing_where_others_have
 
 
 def test_nothing_is_in_flight_over_a_closed_link() -> None:
-    """A leader keeps what a lost peer has not answered, and sends it when there is a link again."""
+    """The leader sends no Accept to a disconnected peer. It sends the open proposal when the peer reconnects."""
     trio = Trio()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
@@ -708,7 +721,7 @@ BROKEN: dict[str, Callable[[Replica], object]] = {
 
 @pytest.mark.parametrize("broken", BROKEN.values(), ids=BROKEN)
 def test_what_does_not_fit_together_is_found_between_two_inputs(broken: Callable[[Replica], object]) -> None:
-    """The core compares what it keeps with itself; nothing of that is wrong before."""
+    """``check_invariants`` passes on a healthy leader, and fails after each corruption in ``BROKEN``."""
     trio = Trio()
     trio.run(1.0)
     replica = trio.replicas[trio.leader()]
@@ -719,7 +732,10 @@ def test_what_does_not_fit_together_is_found_between_two_inputs(broken: Callable
 
 
 def test_a_candidate_that_has_its_quorum_is_given_time_to_learn() -> None:
-    """P4: what it lacks takes a round trip more; an election timeout for both would be too short for far members."""
+    """P4: a candidate with a quorum of promises gets another election timeout to catch up.
+
+    Catching up takes one more round trip. One timeout for both steps would be too short for distant members.
+    """
     replica = alone(recovered())
     replica.on_message(N2, TransferLeadership(BALLOT_ZERO))
     replica.on_written(replica.take_effects().ticket)
@@ -735,8 +751,11 @@ def test_a_candidate_that_has_its_quorum_is_given_time_to_learn() -> None:
 
 
 def test_a_leader_that_was_outrun_begins_anew_above_what_is_chosen() -> None:
-    """The disks of n1 and n2 were set back, and n3 teaches their leader slots that it has not proposed yet. What it
-    would put there could never be chosen, and nobody who waits for it would hear anything."""
+    """A leader that learns slots which it has not proposed steps down, and new commands go above those slots.
+
+    The disks of n1 and n2 were rolled back, so only n3 knows slots 3 to 9. A proposal in those slots could never be
+    chosen, and its client would never get a reply.
+    """
     promised = recovered(promise=ballot(1, 3), chosen_through=2)
     trio = Trio({N1: promised, N2: promised, N3: recovered(promise=ballot(1, 3), chosen_through=9)})
     for node, through in ((N1, 2), (N2, 2), (N3, 9)):

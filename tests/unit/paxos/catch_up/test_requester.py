@@ -20,7 +20,7 @@ SLOW = PaxosOptions(resend_interval_s=1.0)
 
 
 def test_what_is_missing_is_asked_of_one_peer_that_has_it() -> None:
-    """Catch-up asks one able peer, then waits, then asks another."""
+    """The node asks one peer that has the slots, waits for the resend interval, and then asks another."""
     role = Learning(options=SLOW)
     role.say(N2, 8, 0)
     role.say(N3, 8, 0)
@@ -30,7 +30,10 @@ def test_what_is_missing_is_asked_of_one_peer_that_has_it() -> None:
 
 
 def test_a_newcomer_replays_a_short_log_and_fetches_the_state_of_a_long_one() -> None:
-    """Though the whole log is there: a state is as large as what it holds, a log as long as the cluster is old."""
+    """An empty node that is far behind fetches a snapshot, even if a peer has the whole log.
+
+    A snapshot's size depends on the state, while the log grows with the cluster's age.
+    """
     short, long = Learning(options=SLOW), Learning(options=SLOW)
     short.say(N2, EMPTY_LOG_LAG_SLOTS_MAX, 0)
     long.say(N2, EMPTY_LOG_LAG_SLOTS_MAX + 1, 0)
@@ -49,7 +52,7 @@ def test_a_slot_accepted_at_the_followed_ballot_is_asked_for_only_after_a_while(
 
 
 def test_an_empty_lesson_sends_the_question_elsewhere_and_then_pauses() -> None:
-    """A peer that can't read its log is not asked in a tight loop."""
+    """After an empty Learn the node pauses, so a peer that cannot read its log is not asked in a tight loop."""
     role = Learning(options=SLOW)
     role.say(N2, 8, 0)
     for _ in range(5):
@@ -59,7 +62,7 @@ def test_an_empty_lesson_sends_the_question_elsewhere_and_then_pauses() -> None:
 
 
 def test_memory_for_lessons_is_bounded() -> None:
-    """Nothing more is asked while a full piece waits for the disk."""
+    """The node requests no more slots while a full piece of learned slots is waiting to be written."""
     role = Learning(options=PaxosOptions(piece_slots_max=2))
     role.say(N2, 8, 0)
     role.ask(0.0)
@@ -72,7 +75,7 @@ def test_memory_for_lessons_is_bounded() -> None:
 
 
 def test_damage_in_the_chosen_part_is_repaired_from_a_peer() -> None:
-    """P10: a damaged chosen record is asked for by its slot, of who still has it, and stored again."""
+    """P10: the node requests a corrupt chosen slot from a peer that has not compacted it, and stores it again."""
     role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)))
     role.local_state.on_applied(Slot(9))
     role.say(N2, 9, 5)
@@ -85,7 +88,7 @@ def test_damage_in_the_chosen_part_is_repaired_from_a_peer() -> None:
 
 
 def test_damaged_slots_that_are_close_are_repaired_by_one_question() -> None:
-    """A bad block of the disk holds hundreds of them: at two a second a node is without them for minutes."""
+    """One bad disk block can corrupt hundreds of slots. Repairing two slots a second would take minutes."""
     damaged = tuple(Slot(slot) for slot in (*range(2, 400, 2), 1_500))
     role = Learning(recovered(chosen_through=2_000, damaged_chosen=damaged), SLOW)
     role.local_state.on_applied(Slot(2_000))
@@ -98,7 +101,7 @@ def test_damaged_slots_that_are_close_are_repaired_by_one_question() -> None:
 
 
 def test_what_nobody_has_is_looked_for_now_and_then() -> None:
-    """And not in each turn: it may be the whole log."""
+    """The node searches for a repairable slot only periodically, because the whole log may be corrupt."""
     role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(9))
     role.say(N2, 9, 5)
@@ -109,7 +112,7 @@ def test_what_nobody_has_is_looked_for_now_and_then() -> None:
 
 
 def test_a_repair_does_not_keep_a_node_from_catching_up() -> None:
-    """One question at a time: while a repair finds no answer, every other question is about what comes next."""
+    """Only one request is in flight. While a repair gets no answer, every second request is for new slots."""
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(7))
     role.say(N2, 9, 0)
@@ -119,7 +122,7 @@ def test_a_repair_does_not_keep_a_node_from_catching_up() -> None:
 
 
 def test_damage_that_no_log_can_repair_is_replaced_by_a_state() -> None:
-    """A slot damaged at every peer that still has it is fetched as part of a state that has applied it."""
+    """If no peer can supply a corrupt slot, the node installs a snapshot that covers that slot."""
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.say(N2, 7, 0)
     role.ask(0.0)
@@ -136,7 +139,10 @@ def test_damage_that_no_log_can_repair_is_replaced_by_a_state() -> None:
 
 
 def test_a_damaged_slot_that_is_applied_here_is_no_reason_for_a_state() -> None:
-    """The state has it already: whoever may have the slot is asked now and then, whoever is silent, too."""
+    """The node fetches no snapshot for a corrupt slot that it has already applied.
+
+    It keeps asking a peer that stays silent, but not a peer that has answered without the slot.
+    """
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(7))
     role.say(N2, 7, 0)
@@ -150,7 +156,7 @@ def test_a_damaged_slot_that_is_applied_here_is_no_reason_for_a_state() -> None:
 
 
 def test_below_every_floor_a_state_is_fetched_piece_by_piece() -> None:
-    """Positions are the core's: the next piece is asked for when the last one is stored."""
+    """The core tracks the byte position, and requests the next chunk after the previous one is stored."""
     role = Learning()
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -175,7 +181,7 @@ def test_a_sender_that_lost_the_image_begins_another() -> None:
 
 
 def test_a_state_that_leads_backwards_is_not_taken() -> None:
-    """A snapshot that stands below what is known chosen here is of no use."""
+    """The node rejects a snapshot whose slot is below its own ``chosen_through``."""
     role = Learning(recovered(chosen_through=45))
     role.say(N2, 60, 50)
     role.ask(0.0)
@@ -183,7 +189,7 @@ def test_a_state_that_leads_backwards_is_not_taken() -> None:
 
 
 def test_a_floor_met_while_asking_leads_to_the_state() -> None:
-    """BelowFloor corrects what was known of a peer."""
+    """``BelowFloor`` updates the peer's known compaction point, so the next request is for a snapshot."""
     role = Learning()
     role.say(N2, 60, 0)
     role.ask(0.0)
@@ -192,7 +198,7 @@ def test_a_floor_met_while_asking_leads_to_the_state() -> None:
 
 
 def test_a_transfer_that_gets_no_answer_moves_to_another_peer() -> None:
-    """Every wait on a peer ends."""
+    """After repeated timeouts, the node requests the snapshot from another peer."""
     role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=2))
     role.say(N2, 60, 40)
     role.say(N3, 60, 40)
@@ -202,7 +208,10 @@ def test_a_transfer_that_gets_no_answer_moves_to_another_peer() -> None:
 
 
 def test_a_piece_that_takes_long_is_waited_for_longer_each_time() -> None:
-    """Over a slow link each repetition is one more piece on its way, so there are few, and none once it is known."""
+    """The timeout for a chunk grows after each retry, and then follows the measured response time.
+
+    On a slow connection, every retry puts another copy of the chunk in flight.
+    """
     role = Learning(options=SLOW)
     role.say(N2, 60, 40)
     for now_s in range(6):
@@ -221,7 +230,10 @@ def test_a_piece_that_takes_long_is_waited_for_longer_each_time() -> None:
 
 
 def test_a_late_answer_does_not_begin_the_state_anew() -> None:
-    """The first question was asked twice, and the sender's state went on in between; what is lost is seen next."""
+    """A late answer to a repeated first request does not restart the transfer, although it is of a newer snapshot.
+
+    A further first chunk cannot be such an answer, so it does restart the transfer.
+    """
     role = Learning(options=SLOW)
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -233,7 +245,10 @@ def test_a_late_answer_does_not_begin_the_state_anew() -> None:
 
 
 def test_an_answer_that_was_dropped_is_not_waited_for_because_something_else_arrives() -> None:
-    """A leader's values come round after round; that what was asked before them is lost shows in its answers."""
+    """While data arrives from the peer, the node repeats a request only once it is known to be dropped.
+
+    A leader sends values in every round. Only its heartbeat replies show that an earlier request was lost.
+    """
     role = Learning(options=SLOW)
     role.say(N2, 60, 40)
     peer = role.peers[N2]
@@ -247,7 +262,10 @@ def test_an_answer_that_was_dropped_is_not_waited_for_because_something_else_arr
 
 
 def test_the_state_is_fetched_of_who_applies() -> None:
-    """Who knows as much chosen and applies nothing may be kept from it by a full disk, and from giving its state."""
+    """Of two peers with the same ``chosen_through``, the node asks the one that has applied more.
+
+    The other may have a full disk, which would also keep it from serving a snapshot.
+    """
     role = Learning(options=SLOW)
     for node, applied_through in [(N2, 60), (N3, 16)]:
         role.say(node, 60, 40)
@@ -257,7 +275,10 @@ def test_the_state_is_fetched_of_who_applies() -> None:
 
 
 def test_a_transfer_that_was_given_up_goes_on_where_it_was() -> None:
-    """What has come is kept, if the same peer is asked again; another one is given as much time as that one was."""
+    """A timed-out transfer resumes at its position if the same peer is asked again.
+
+    Another peer starts at position 0, and gets the timeout that the first peer had reached.
+    """
     role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -276,7 +297,10 @@ def test_a_transfer_that_was_given_up_goes_on_where_it_was() -> None:
 
 
 def test_a_witness_asks_often_where_it_may_go_on() -> None:
-    """It gets no answer as long as nobody knows (W1), and is as good as away until then: no wait grows without end."""
+    """A witness's retry interval stays bounded, because it counts as down until it gets an answer.
+
+    A peer does not answer until it knows a slot at which the witness may resume (W1).
+    """
     witness = Membership(1, (N1, N2, N3), described=(Member(N1, is_witness=True),))
     role = Learning(recovered(membership=witness), PaxosOptions(resend_interval_s=1.0, election_rounds=2))
     role.say(N2, 60, 40)
@@ -289,7 +313,7 @@ def test_a_witness_asks_often_where_it_may_go_on() -> None:
 
 
 def test_a_dead_peer_with_the_slots_does_not_keep_a_node_from_fetching_the_state() -> None:
-    """The only peer that has the slots is gone: after one wait the state of another is fetched."""
+    """The only peer that has the slots does not answer. After one timeout, the node asks another for a snapshot."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 0)
     role.say(N3, 60, 40)
@@ -302,7 +326,7 @@ def test_a_dead_peer_with_the_slots_does_not_keep_a_node_from_fetching_the_state
 
 
 def test_a_peer_whose_link_is_closed_is_not_asked() -> None:
-    """What a closed link's peer once said is of no use until it is back."""
+    """The node ignores a disconnected peer's reported position until the peer reconnects."""
     role = Learning()
     role.say(N2, 60, 0)
     role.peers[N2].close_link()
@@ -312,7 +336,7 @@ def test_a_peer_whose_link_is_closed_is_not_asked() -> None:
 
 
 def test_a_question_ends_with_the_link_it_was_asked_over() -> None:
-    """The next one goes elsewhere at once."""
+    """When the asked peer's connection closes, the next request goes to another peer."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 0)
     role.ask(0.0)
@@ -324,7 +348,10 @@ def test_a_question_ends_with_the_link_it_was_asked_over() -> None:
 
 
 def test_a_transfer_is_asked_for_again_when_its_link_has_closed() -> None:
-    """At once, from where it was; a peer whose link closes again and again gives way to another."""
+    """When the sender's connection closes, the node requests a snapshot again without waiting for a timeout.
+
+    With ``election_rounds=1``, the request goes to another peer. Another peer's closed connection has no effect.
+    """
     role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -341,7 +368,7 @@ def test_a_transfer_is_asked_for_again_when_its_link_has_closed() -> None:
 
 
 def test_a_sender_that_dies_while_its_piece_is_stored_is_not_waited_for_as_long_as_that_took() -> None:
-    """The next question is asked over a link that is gone: it gets no answer, however slow the sender was."""
+    """A request over a closed connection gets no answer, so the sender's past slowness does not extend the wait."""
     role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -356,7 +383,7 @@ def test_a_sender_that_dies_while_its_piece_is_stored_is_not_waited_for_as_long_
 
 
 def test_a_piece_that_was_damaged_on_its_way_is_not_stored() -> None:
-    """P10: it is counted and asked for again, from the same position."""
+    """P10: a chunk with a wrong checksum is counted and requested again from the same position."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -369,7 +396,7 @@ def test_a_piece_that_was_damaged_on_its_way_is_not_stored() -> None:
 
 
 def test_a_piece_stored_after_its_transfer_has_ended_asks_for_nothing() -> None:
-    """The state's disk answers when it can; by then another state may be fetched, or none."""
+    """A chunk's write can finish late, when another transfer is running or none is."""
     role = Learning()
     role.say(N2, 60, 40)
     role.ask(0.0)
@@ -382,7 +409,7 @@ def test_a_piece_stored_after_its_transfer_has_ended_asks_for_nothing() -> None:
 
 
 def test_a_peer_that_answers_another_question_is_asked_last() -> None:
-    """What it teaches is not what is missing here, so somebody else is asked at once."""
+    """A peer that sends other slots than the missing ones is passed over in the next request."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 0)
     role.ask(0.0)
@@ -393,12 +420,15 @@ def test_a_peer_that_answers_another_question_is_asked_last() -> None:
 
 
 def test_a_state_below_the_log_is_fetched_from_a_peer() -> None:
-    """The slots in between are gone here, and a peer that still has them would fill the log but not the state."""
+    """A node whose state is behind its own compaction point needs a snapshot.
+
+    The slots in between are compacted here. Learning them from a peer would fill the log but not advance the state.
+    """
     role = Learning(recovered(chosen_through=60, compacted_through=40, damaged_chosen=(Slot(40),)))
     role.say(N2, 60, 0)
     assert role.catch_up.is_behind()
     assert role.ask(1.0) == [FetchSnapshot(b"", 0)]
-    assert role.take_piece(N2, 0, slot=30) == []  # it would still be below the log
+    assert role.take_piece(N2, 0, slot=30) == []  # this snapshot is below the compaction point too
     role.ask(2.0)
     assert role.take_piece(N2, 0, slot=55) == [(b"i", 0)]
     role.install(55)
@@ -407,7 +437,7 @@ def test_a_state_below_the_log_is_fetched_from_a_peer() -> None:
 
 
 def listening() -> Learning:
-    """It has no vote, and has heard n2, which leads, and n3, which follows."""
+    """Return a non-voter that has heartbeat replies from the leader n2 and the follower n3."""
     role = Learning(recovered(membership=Membership(2, (N2, N3), (N1,))), options=SLOW)
     for node in (N2, N3):
         role.peers[node].reply = HeartbeatReply(
@@ -417,7 +447,10 @@ def listening() -> Learning:
 
 
 def test_who_has_no_vote_waits_for_the_next_slot_at_a_follower() -> None:
-    """M14: not at the leader, once for each slot, and what is to be told anyway is asked for only after a while."""
+    """M14: a non-voter sends one long poll for the next slot, to a follower and not to the leader.
+
+    If the poll does not deliver a chosen slot, the node sends an ordinary request after the resend interval.
+    """
     role = listening()
     for _ in range(3):
         role.catch_up.listen()
@@ -429,7 +462,7 @@ def test_who_has_no_vote_waits_for_the_next_slot_at_a_follower() -> None:
 
 
 def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
-    """M14: from memory, one piece at a time, and nothing that it did not ask for."""
+    """M14: a long poll is answered from memory, with at most one piece and only with the requested slots."""
     local_state, peers = members(Membership(2, (N1,), (N2, N3)))
     turn, records = Outbox(N1), [record(slot, ballot(1)) for slot in range(1, 6)]
     responder = CatchUpResponder(PaxosOptions(piece_slots_max=2), turn, local_state)
@@ -449,7 +482,7 @@ def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
 
 
 def test_who_waits_for_its_disk_listens_to_nothing_more() -> None:
-    """What is taught faster than a slow disk takes it would fill the memory."""
+    """A non-voter stops polling while a full piece awaits its write. Otherwise a slow disk would fill its memory."""
     role = listening()
     role.local_state.on_received(Slot(role.catch_up._options.piece_slots_max))
     role.catch_up.listen()

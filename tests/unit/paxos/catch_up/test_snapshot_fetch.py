@@ -17,7 +17,7 @@ def chunk(snapshot: bytes, position: int) -> SnapshotChunk:
 
 @pytest.fixture
 def transfer() -> Transfer:
-    """Its first question was asked twice, and has one answer; the second one wants what follows."""
+    """Return a transfer that sent its first request twice, got one answer, and has requested the second chunk."""
     transfer = Transfer(Peer(N2), 0.25)
     transfer.want_next(0.0)
     transfer.on_no_answer()
@@ -28,12 +28,12 @@ def transfer() -> Transfer:
 
 
 def test_the_late_answer_to_a_repeated_question_begins_nothing_anew(transfer: Transfer) -> None:
-    """The sender has opened another snapshot for it; whoever took that would begin anew with each late answer."""
+    """The sender may open another snapshot for a repeated request. Accepting that would restart the transfer."""
     assert not transfer.is_next(chunk(b"other", 0))
     assert transfer.is_next(chunk(b"first", 4))
 
 
 def test_after_a_silence_a_state_that_was_begun_anew_is_taken(transfer: Transfer) -> None:
-    """The sender has let go of the old one meanwhile: to wait for that would be without end."""
+    """After a timeout, the sender may have closed the old snapshot. Waiting for that one would never end."""
     transfer.on_no_answer()
     assert transfer.is_next(chunk(b"other", 0))

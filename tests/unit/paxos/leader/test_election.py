@@ -49,7 +49,7 @@ def reply(
 
 
 def round_with(role: Election, replies: dict[NodeId, dict[str, object]], *, leading: Ballot | None = None) -> None:
-    """One whole round: everybody in ``replies`` answers, then it is judged."""
+    """Run one heartbeat round in which the nodes in ``replies`` answer, and evaluate it."""
     role.begin_round(leading or BALLOT_ZERO, Slot(0), 0.0)
     for node, says in replies.items():
         role.on_reply(role._peers[node], reply(role, **says))  # type: ignore[arg-type]
@@ -76,7 +76,7 @@ def test_a_round_asks_every_other_member() -> None:
 
 
 def test_silence_is_waited_out_before_taking_over() -> None:
-    """Only after election_rounds without a happy leader, and with a quorum reached."""
+    """A node that reaches a quorum campaigns only after ``election_rounds`` rounds without a live leader."""
     role = election()
     for _ in range(2):
         round_with(role, {N3: {}})
@@ -86,7 +86,7 @@ def test_silence_is_waited_out_before_taking_over() -> None:
 
 
 def test_without_a_quorum_nobody_takes_over() -> None:
-    """Pitfall 21: reaching a quorum is the condition, whatever the silence."""
+    """Pitfall 21: a node that reaches no quorum never campaigns, however long the leader is silent."""
     role = election(FIVE)
     for _ in range(9):
         round_with(role, {N3: {}})
@@ -94,7 +94,7 @@ def test_without_a_quorum_nobody_takes_over() -> None:
 
 
 def test_a_happy_neighbour_keeps_a_node_from_taking_over() -> None:
-    """Chain: the leader is out of sight, but a neighbour follows it happily."""
+    """In a chain, a node that cannot reach the leader does not campaign while a neighbour has a live leader."""
     role = election()
     for _ in range(9):
         round_with(role, {N2: {"happy": True, "promise": ballot(4, 3)}})
@@ -103,7 +103,10 @@ def test_a_happy_neighbour_keeps_a_node_from_taking_over() -> None:
 
 
 def test_a_new_leader_is_not_judged_by_what_was_said_before_it() -> None:
-    """Its followers would count one round more without a happy leader, and one of them might take over."""
+    """Replies from before a node became leader do not count against it.
+
+    Otherwise its followers would count one more round without a live leader, and one of them might campaign.
+    """
     role = election()
     role.begin_round(BALLOT_ZERO, Slot(0), 0.0)
     role.on_reply(role._peers[N2], reply(role, promise=ballot(1, 2)))
@@ -124,7 +127,7 @@ def test_a_leader_that_says_it_is_unhappy_is_replaced() -> None:
 
 
 def test_a_leader_needs_a_quorum_that_follows_it() -> None:
-    """Pitfall 22: answers from nodes that follow another ballot, or do not vote, do not make a leader happy."""
+    """Pitfall 22: replies from nodes that promised another ballot, or do not vote, are no part of a leader's quorum."""
     role = election(FIVE)
     mine = ballot(6)
     round_with(role, {N2: {"promise": mine}, N3: {"promise": mine}}, leading=mine)
@@ -140,7 +143,7 @@ def test_a_leader_needs_a_quorum_that_follows_it() -> None:
 
 
 def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
-    """Pitfall 23: after two rounds the leader takes a ballot above the stray promise; it stays the leader."""
+    """Pitfall 23: a leader that sees one voter's higher promise for two rounds raises its ballot and keeps leading."""
     role = election()
     mine = ballot(6)
     for _ in range(2):
@@ -151,7 +154,10 @@ def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
 
 
 def test_a_leader_does_not_rise_against_one_it_does_not_hear() -> None:
-    """Pitfall 21: a voter above its ballot that is led there follows somebody else; two such leaders would duel."""
+    """Pitfall 21: a leader does not raise its ballot over a voter that hears a leader at a higher ballot.
+
+    Otherwise the two leaders would keep outbidding each other.
+    """
     role = election()
     mine = ballot(6)
     for _ in range(9):
@@ -160,7 +166,7 @@ def test_a_leader_does_not_rise_against_one_it_does_not_hear() -> None:
 
 
 def test_a_node_says_that_it_is_led_while_it_hears_the_leader_it_promised() -> None:
-    """For this round and the next; a promise to another ballot ends it."""
+    """``is_led`` holds in the round in which the leader was heard and in the next. Promising another ballot ends it."""
     role = election()
     assert not role.is_led
     round_with(role, {})
@@ -176,7 +182,7 @@ def test_a_node_says_that_it_is_led_while_it_hears_the_leader_it_promised() -> N
 
 
 def test_a_closed_link_to_the_leader_starts_a_round_at_once() -> None:
-    """Suspicion does not wait for silence, and the round ends when everybody left has answered."""
+    """A closed connection to the leader starts a round immediately, which ends once the other peers have replied."""
     role = election()
     round_with(role, {N2: {"leading": True, "happy": True, "promise": ballot(1, 2)}, N3: {}})
     assert (role.leader, role.is_happy) == (N2, True)
@@ -191,7 +197,7 @@ def test_a_closed_link_to_the_leader_starts_a_round_at_once() -> None:
 
 
 def test_a_closed_link_to_a_follower_means_nothing() -> None:
-    """Only the leader's link is a reason to suspect."""
+    """Only a closed connection to the leader makes a node suspect the leader."""
     role = election()
     round_with(role, {N2: {"leading": True, "happy": True, "promise": ballot(1, 2)}, N3: {}})
     close_link(role, N3, 5.0)
@@ -213,7 +219,7 @@ def test_the_longest_log_goes_first() -> None:
 
 
 def test_a_clock_that_is_astray_goes_last() -> None:
-    """However long its log: it waits for one that can lead and whose clock is right, if there is one."""
+    """A node with a skewed clock defers to a candidate with a correct clock, even if its own log is longer."""
     role = election()
     role.astray = frozenset({N1})
     for _ in range(3):
@@ -228,7 +234,10 @@ def test_a_clock_that_is_astray_goes_last() -> None:
 
 
 def test_a_slow_disk_keeps_nobody_from_taking_over_but_where_only_a_fast_one_would_help() -> None:
-    """A leader that is full gives way to whoever has room; one that waits for its own disk to nobody who would, too."""
+    """A voter with a slow disk can be the successor, unless the caller asks for a fast one.
+
+    A full leader transfers to any voter with free space. A leader with a stalled disk needs a voter with a fast one.
+    """
     role = election()
     round_with(role, {N2: {"accepted": 3}, N3: {"accepted": 9}}, leading=ballot(1, 1))
     role._peers[N3].reply = replace(role._peers[N3].reply, is_slow=True)  # type: ignore[type-var]
@@ -236,7 +245,7 @@ def test_a_slow_disk_keeps_nobody_from_taking_over_but_where_only_a_fast_one_wou
 
 
 def test_the_successor_is_one_whose_clock_is_right() -> None:
-    """If there is one: else whoever has the longest log."""
+    """The leader prefers a successor with a correct clock. If there is none, it picks the longest log."""
     role = election()
     round_with(role, {N2: {"accepted": 3}, N3: {"accepted": 9}}, leading=ballot(1, 1))
     assert role.best_successor() == N3
@@ -247,7 +256,7 @@ def test_the_successor_is_one_whose_clock_is_right() -> None:
 
 
 def test_a_node_far_behind_learns_first() -> None:
-    """P4: it could not lead before it had caught up, so it does not unsettle the others."""
+    """P4: a node that is far behind does not campaign, because it could not lead until it had caught up."""
     role = election()
     for _ in range(3):
         round_with(role, {N3: {"chosen": 10_000}})
@@ -255,7 +264,7 @@ def test_a_node_far_behind_learns_first() -> None:
 
 
 def test_a_promise_to_another_gives_it_time() -> None:
-    """A candidate heard of is not raced."""
+    """A node that has just promised another candidate's ballot does not campaign against it."""
     role = election()
     for _ in range(3):
         round_with(role, {N3: {}})
@@ -265,7 +274,7 @@ def test_a_promise_to_another_gives_it_time() -> None:
 
 
 def test_the_successor_is_the_longest_log_that_can_lead() -> None:
-    """Hand-over passes by nodes that do not vote or whose disk is full."""
+    """A leadership transfer skips nodes that do not vote, have a full disk or are disconnected."""
     role = election(FIVE)
     round_with(
         role,
@@ -283,7 +292,7 @@ def test_the_successor_is_the_longest_log_that_can_lead() -> None:
 
 
 def test_an_answer_counts_in_the_round_in_which_it_comes() -> None:
-    """A round trip may be longer than a round: while answers keep coming, leader and follower are happy."""
+    """A round trip may be longer than a round. The leader counts as live as long as replies keep arriving."""
     leader, follower = election(), election()
     mine, late = ballot(6), 2
     for _ in range(late):
@@ -300,7 +309,10 @@ def test_an_answer_counts_in_the_round_in_which_it_comes() -> None:
 
 
 def test_an_answer_to_an_old_question_does_not_count() -> None:
-    """Older than an election timeout, no newer than one that has come, or to a question that was never asked."""
+    """A reply is ignored if its heartbeat is older than an election timeout or was never sent.
+
+    It is also ignored if it is not newer than the last reply, or if the connection has closed.
+    """
     role = election(options=PaxosOptions(election_rounds=3))
     answers = []
     for number in range(6):
@@ -317,7 +329,7 @@ def test_an_answer_to_an_old_question_does_not_count() -> None:
 
 
 def test_under_suspicion_only_answers_to_later_questions_count() -> None:
-    """A neighbour that said before the link closed that the leader is well does not know better."""
+    """A reply to a heartbeat from before the leader's connection closed is ignored, because its view is outdated."""
     role = election()
     round_with(role, {N2: {"leading": True, "happy": True, "promise": ballot(1, 2)}})
     before = reply(role, happy=True)
@@ -330,7 +342,7 @@ def test_under_suspicion_only_answers_to_later_questions_count() -> None:
 
 
 def test_a_node_that_leads_names_no_leader() -> None:
-    """So that once it has stepped down it does not send clients to itself."""
+    """Otherwise the node would redirect clients to itself after it has stepped down."""
     role = election()
     role.on_leader_heard(N2)
     role.on_leading()
@@ -340,7 +352,7 @@ def test_a_node_that_leads_names_no_leader() -> None:
 
 
 def test_who_was_held_up_reads_before_it_judges() -> None:
-    """A round that ends far too late is put off by a moment, once: the answers of meanwhile wait in the sockets."""
+    """A node that was paused extends its round briefly, once, to read the replies waiting in its sockets."""
     role = election()
     role.begin_round(BALLOT_ZERO, Slot(0), 0.0)
     assert not role.extend_round_if_paused(0.11)
@@ -353,14 +365,14 @@ def test_who_was_held_up_reads_before_it_judges() -> None:
 
 
 def told_silent(role: Election) -> list[tuple[NodeId, int]]:
-    """Of whom the round's end told silence, and for how many rounds."""
+    """End a round, and return the peers reported as silent, each with its number of silent rounds."""
     role._outbox.notices.clear()
     role.count_silence()
     return [(notice.facts["peer"], notice.facts["rounds"]) for notice in role._outbox.notices]
 
 
 def test_who_neither_asks_nor_answers_for_a_whole_round_is_told_silent() -> None:
-    """The round in which it was heard last is not one; then they are counted, each peer's by itself."""
+    """Silent rounds are counted per peer. The round in which the peer was last heard does not count."""
     role = election()
     assert told_silent(role) == []
     assert told_silent(role) == [(N2, 1), (N3, 1)]
@@ -370,7 +382,7 @@ def test_who_neither_asks_nor_answers_for_a_whole_round_is_told_silent() -> None
 
 
 def test_any_answer_ends_a_silence_even_one_that_counts_no_more() -> None:
-    """It is late, but it came over the link."""
+    """A reply that is too late for the election still proves that the connection works."""
     role = election()
     for _ in range(5):
         told_silent(role)
@@ -381,7 +393,7 @@ def test_any_answer_ends_a_silence_even_one_that_counts_no_more() -> None:
 
 
 def test_the_quick_rounds_of_suspicion_count_for_a_quarter() -> None:
-    """Else a dead leader would cost every other link within a third of the time."""
+    """Otherwise the short rounds after a leader's death would make the other connections time out too early."""
     role = election()
     role.leader = N2
     close_link(role, N2, 0.0)
@@ -391,7 +403,7 @@ def test_the_quick_rounds_of_suspicion_count_for_a_quarter() -> None:
 
 
 def test_of_a_closed_link_no_silence_is_told_and_a_new_one_begins_anew() -> None:
-    """What is gone can't be silent."""
+    """Closing a connection resets the peer's silence counter, and the peer is not reported as silent."""
     role = election()
     for _ in range(5):
         told_silent(role)

@@ -23,7 +23,7 @@ def failure_detector() -> tuple[FailureDetector, Peers]:
 
 
 def follower() -> Election:
-    """It has heard n2 lead."""
+    """Return the election role of a node that follows n2."""
     role = Election(PaxosOptions(), Outbox(N1), *members(THREE), random.Random(1), 0.0)
     role.on_leader_heard(N2)
     role.is_happy = True
@@ -31,12 +31,12 @@ def follower() -> Election:
 
 
 def answer(promise: Ballot, *, is_voting: bool = True) -> HeartbeatReply:
-    """Of a voter that follows nobody."""
+    """Return the heartbeat reply of a node that has no live leader."""
     return HeartbeatReply(1, promise, False, False, is_voting, BEFORE_LOG, BEFORE_LOG, BEFORE_LOG, BEFORE_LOG)
 
 
 def pass_rounds(role: Election, rounds: int, *, promise: Ballot = LED, accepts: bool = False) -> bool:
-    """Rounds in which nobody answers; whether this node would still stay calm at the end."""
+    """Run rounds without replies, and return whether the node is still within its election timeout."""
     for _ in range(rounds):
         role.begin_round(BALLOT_ZERO, BEFORE_LOG, 0.0)
         role.judge(promise, Slot(role.round if accepts else 0), is_leading=False)
@@ -44,7 +44,7 @@ def pass_rounds(role: Election, rounds: int, *, promise: Ballot = LED, accepts: 
 
 
 def test_a_leader_in_the_middle_of_a_long_message_is_not_silent() -> None:
-    """Its heartbeats and answers wait behind that; TCP may pause for a second, and then the leader is missed."""
+    """The leader's heartbeats queue behind a large message, and TCP may pause. So a follower waits about a second."""
     role = follower()
     role.failure_detector.on_arriving(N2)
     assert pass_rounds(role, 9)
@@ -54,14 +54,14 @@ def test_a_leader_in_the_middle_of_a_long_message_is_not_silent() -> None:
 
 
 def test_a_leader_whose_values_keep_coming_is_not_silent() -> None:
-    """Each is short, and the answers wait behind all of them."""
+    """A stream of small Accepts keeps the leader live, because its heartbeat replies may be queued behind them."""
     role = follower()
     assert pass_rounds(role, 50, accepts=True)
     assert not pass_rounds(role, 4)
 
 
 def test_bytes_alone_are_no_leader_for_ever() -> None:
-    """Who only sends and never says a word is replaced after a minute."""
+    """Arriving bytes without a complete message keep a leader live for only 600 rounds, which is a minute."""
     role = follower()
     calm = 0
     while calm < 1000:
@@ -73,7 +73,10 @@ def test_bytes_alone_are_no_leader_for_ever() -> None:
 
 
 def test_a_leader_whose_answers_are_late_is_believed_by_its_questions() -> None:
-    """They name its ballot while a quorum follows it; this node's own questions wait behind what clients send there."""
+    """A leader's heartbeats name its ballot while a quorum follows it, and that keeps it live without replies.
+
+    This node's own heartbeats may be queued behind client traffic at the leader.
+    """
     role = follower()
     for _ in range(50):
         role.begin_round(BALLOT_ZERO, BEFORE_LOG, 0.0)
@@ -82,12 +85,15 @@ def test_a_leader_whose_answers_are_late_is_believed_by_its_questions() -> None:
         assert role.is_happy
     assert pass_rounds(role, 2)
     assert not pass_rounds(role, 2)
-    role.failure_detector.on_asked(role._peers[N3], LED, role.round)  # it only follows n2
+    role.failure_detector.on_asked(role._peers[N3], LED, role.round)  # n3 follows this ballot but does not lead it
     assert not role.failure_detector.has_supported_leader(LED, role.round)
 
 
 def test_a_candidate_waits_longer_each_time_for_slow_disks() -> None:
-    """A new ballot is one more write on each; once a quorum has promised they are as fast as ever."""
+    """The wait for promises doubles after each failed ballot, because a new ballot costs every voter a write.
+
+    The factor is at most 16, and a quorum of promises resets it.
+    """
     role = Election(PaxosOptions(), Outbox(N1), *members(THREE), random.Random(1), 0.0)
     waited = []
     for _ in range(8):
@@ -99,7 +105,10 @@ def test_a_candidate_waits_longer_each_time_for_slow_disks() -> None:
 
 
 def test_a_follower_says_whom_it_hears() -> None:
-    """So a leader knows it whose own questions wait behind its values; of a silent one nothing is said."""
+    """A follower's heartbeats name the ballot of its leader, until that leader is silent.
+
+    The leader needs this when its own heartbeats are queued behind its values.
+    """
     role = follower()
     role.failure_detector.on_arriving(N2)
     pass_rounds(role, 5)
@@ -109,7 +118,7 @@ def test_a_follower_says_whom_it_hears() -> None:
 
 
 def test_a_leader_is_followed_by_those_that_say_so_when_they_ask() -> None:
-    """Nobody answers it, since its questions wait; in the next round they have to say so again."""
+    """A heartbeat that names the leader's ballot counts like a reply, but only for that round."""
     role = Election(PaxosOptions(), Outbox(N1), *members(THREE), random.Random(1), 0.0)
     mine = ballot(4)
     role.begin_round(mine, BEFORE_LOG, 0.0)
@@ -123,8 +132,11 @@ def test_a_leader_is_followed_by_those_that_say_so_when_they_ask() -> None:
 
 
 def test_whom_a_long_message_hides_is_shown_as_heard() -> None:
-    """Else ``replog status`` would speak of a quorum or a link that is gone while a large command or a state is on its
-    way: whoever asks is there, though this node's questions wait behind that."""
+    """A peer counts as heard if its heartbeat or part of a large message arrives, even without a reply.
+
+    Otherwise ``replog status`` would report a lost quorum or connection while a large command or a snapshot delays this
+    node's heartbeats.
+    """
     role, peers = failure_detector()
     peer = peers[N2]
     assert not peer.is_heard(since=0)
@@ -138,7 +150,7 @@ def test_whom_a_long_message_hides_is_shown_as_heard() -> None:
 
 
 def test_a_candidate_waits_for_a_quorum_that_is_answering() -> None:
-    """Promises bring values, which take their time; one of four is nothing to wait for."""
+    """Promises carry values and can be slow. A candidate waits only if complete and arriving ones make a quorum."""
     role, peers = failure_detector()
     mine = ballot(5)
     role.on_arriving(N2)
@@ -151,8 +163,11 @@ def test_a_candidate_waits_for_a_quorum_that_is_answering() -> None:
 
 
 def test_a_candidate_waits_for_the_disks_of_those_that_answer() -> None:
-    """Its own and theirs may take longer than an election; a new ballot would be one more write on each. Not for ever:
-    others may reach voters that it does not."""
+    """A candidate keeps waiting, for a bounded time, while a quorum answers heartbeats and could still promise.
+
+    The fsyncs may take longer than an election timeout, and a new ballot would add a write on every voter. The wait is
+    bounded because another candidate may reach voters that this one cannot.
+    """
     role, peers = failure_detector()
     mine = ballot(5)
     for node, promise, is_voting in [(N2, mine, True), (N3, ballot(4, 3), False), (N4, ballot(6, 4), True)]:
@@ -163,25 +178,28 @@ def test_a_candidate_waits_for_the_disks_of_those_that_answer() -> None:
     while role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True):
         waited += 1
     assert waited == 2 * PaxosOptions().leader_patience_rounds
-    assert not role.is_awaited(mine, BEFORE_LOG, 3, is_candidate=True)  # nobody has answered since
+    assert not role.is_awaited(mine, BEFORE_LOG, 3, is_candidate=True)  # the replies from round 1 are stale now
 
 
 def test_what_was_sent_is_dropped_only_after_a_later_question_and_a_while() -> None:
-    """A link keeps order: an answer shows that everything before its question came. The vote may wait for a disk."""
+    """A message counts as dropped only after replies to two later heartbeats, a resend interval apart.
+
+    A connection is ordered, so the first reply proves that the message arrived. The vote may still wait for an fsync.
+    """
     role, peers = failure_detector()
     peer = peers[N2]
     role.on_answered(peer, 7, 9)
     assert (peer.taken_before, peer.dropped_before) == (7, 0)
-    role.on_answered(peer, 10, 10)  # asked before it was known that the rest had come
+    role.on_answered(peer, 10, 10)  # too soon after the previous reply
     assert peer.dropped_before == 0
     role.on_answered(peer, 11, 11)
     assert (peer.taken_before, peer.dropped_before) == (11, 7)
-    role.on_answered(peer, 99, 12)  # of a life before this one
+    role.on_answered(peer, 99, 12)  # a reply to an earlier process of this node
     assert peer.taken_before == 11
 
 
 def test_inside_a_long_message_silence_counts_for_a_quarter() -> None:
-    """A link that is closed there has to begin the message anew."""
+    """Silence counts a quarter as much during a large message, because reconnecting would restart the message."""
     role, peers = failure_detector()
     role.on_arriving(N2)
     for _ in range(8):

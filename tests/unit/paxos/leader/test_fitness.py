@@ -12,7 +12,7 @@ from tests.unit.paxos.build import N1, ballot, local_state, record
 
 
 class Bench:
-    """A node's fitness, with what it has applied and knows chosen."""
+    """A node's ``Fitness``, with the applied and chosen positions that it reads."""
 
     def __init__(self) -> None:
         self.turn, self.local_state = Outbox(N1), local_state()
@@ -30,7 +30,10 @@ class Bench:
 
 
 def test_a_node_that_applies_nothing_for_long_says_so_and_is_not_able() -> None:
-    """Slots wait, and none was applied for the declared number of rounds; it is told once, and ends by itself."""
+    """A node is unfit after ``apply_stall_rounds`` rounds without applying a waiting slot.
+
+    It reports the stall once, and is fit again when it makes progress.
+    """
     bench = Bench()
     bench.apply(4)
     bench.end_rounds(9, chosen_through=5)
@@ -44,7 +47,7 @@ def test_a_node_that_applies_nothing_for_long_says_so_and_is_not_able() -> None:
 
 
 def test_slow_is_not_stalled() -> None:
-    """One slot in two rounds is enough, however far behind the state is."""
+    """A node that applies one slot every two rounds stays fit, however far behind it is."""
     bench = Bench()
     for number in range(20):
         bench.apply(number // 2)
@@ -53,7 +56,7 @@ def test_slow_is_not_stalled() -> None:
 
 
 def test_a_node_that_has_nothing_to_apply_is_able() -> None:
-    """However long that lasts; and so is one that nobody tells what is applied."""
+    """An idle node stays fit. So does a node whose driver has never reported an applied position."""
     bench = Bench()
     bench.end_rounds(9, chosen_through=5)
     assert bench.role.is_able
@@ -63,7 +66,7 @@ def test_a_node_that_has_nothing_to_apply_is_able() -> None:
 
 
 def test_a_hanging_disk_is_a_problem_until_it_moves() -> None:
-    """A level, looked at in every turn."""
+    """The disk check is level-triggered: the node is fit again as soon as no write is overdue."""
     role = Bench().role
     role.watch_disk(5.0)
     assert not role.is_able
@@ -73,7 +76,7 @@ def test_a_hanging_disk_is_a_problem_until_it_moves() -> None:
 
 
 def test_a_disk_is_judged_by_its_last_write() -> None:
-    """How long ago that was says nothing, one fast write does; a slow one is no reason not to lead."""
+    """``disk_slowness`` depends only on the last write's duration, not on its age. A slow disk leaves the node fit."""
     bench = Bench()
     for took_s, slowness in [(2.0, 5), (0.6, 2), (0.01, 1)]:
         bench.turn.store(record(1, ballot(1)))
@@ -91,14 +94,14 @@ def test_a_disk_hangs_when_the_others_could_say_whether_theirs_do() -> None:
     assert not role.is_disk_hanging
     role.end_round()
     assert role.is_disk_hanging
-    assert not role.is_disk_stuck  # it may be slow
+    assert not role.is_disk_stuck  # the disk may only be slow
     for _ in range(20):
         role.end_round()
     assert role.is_disk_stuck
 
 
 def test_only_a_leader_that_waits_for_its_disk_is_served_by_a_faster_one_alone() -> None:
-    """One that is full gives way to any that has room."""
+    """A leader whose disk is also full does not require a successor with a faster disk."""
     role = Bench().role
     role.watch_disk(5.0)
     assert role.waits_for_disk_alone

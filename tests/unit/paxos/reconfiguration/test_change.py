@@ -40,7 +40,7 @@ def second_era(round_: int, node: int) -> Ballot:
 
 
 class Among(Trio):
-    """A Trio in which what is sent to anybody else is lost."""
+    """A Trio that drops messages addressed to nodes outside it."""
 
     def deliver(self) -> None:
         while self.under_way:
@@ -54,7 +54,7 @@ class Among(Trio):
 
 
 def led() -> tuple[Among, Replica]:
-    """A cluster that has a leader, and everybody has heard everybody."""
+    """Return a cluster that has run for a second, and its leader."""
     trio = Among()
     trio.run(1.0)
     return trio, trio.replicas[trio.leader()]
@@ -64,7 +64,7 @@ def led() -> tuple[Among, Replica]:
 
 
 def test_ballots_of_a_later_era_are_above_all_before() -> None:
-    """M3; and the first era's are written as they always were."""
+    """M3: ballots are ordered by epoch first. A ballot of the first epoch is printed without a version prefix."""
     assert ballot(7, 2) < floor_of_era(1) < second_era(1, 1) < floor_of_era(2)
     assert (str(ballot(7, 2)), str(second_era(17, 1)), second_era(3, 1).era) == ("7.n2", "v2/17.n1", 1)
     assert floor_of_era(1).next_for(N3) == second_era(1, 3)
@@ -76,14 +76,14 @@ def test_ballots_of_a_later_era_are_above_all_before() -> None:
 
 
 def test_a_membership_before_the_first_change_has_the_bytes_it_always_had() -> None:
-    """A log that never changed its members is read by every release."""
+    """The initial membership has a fixed encoding, so every release can read a log without membership changes."""
     assert encode_value(THREE) == b"\x94\x02\x01\x93\x01\x02\x03\x90"
     assert decode_value(encode_value(THREE)) == THREE
     assert decode_value(encode_value(NEXT)) == NEXT
 
 
 def test_an_id_is_never_used_again() -> None:
-    """M8: what was never used begins above every member there ever was."""
+    """M8: the lowest unused id must be above every member's id."""
     assert (THREE.unused_from, NEXT.unused_from) == (N4, N5)
     with pytest.raises(ValueError, match="must be above the highest member"):
         Membership(2, (N1, N5), (), N4)
@@ -98,7 +98,7 @@ def test_the_newer_of_two_is_in_force() -> None:
 
 
 def test_an_era_that_is_over_is_refused_also_without_a_vote() -> None:
-    """M6: whoever was removed says so, and has no vote."""
+    """M6: a removed node answers a past epoch's ballot with Nack, and does not vote in the current epoch."""
     turn = Outbox(N1)
     one = acceptor(turn, recovered(membership=NEXT))
     for message in (Prepare(ballot(9, 2), Slot(1)), accept(1, ballot(9, 2)), Confirm(ballot(9, 2), 1)):
@@ -109,7 +109,7 @@ def test_an_era_that_is_over_is_refused_also_without_a_vote() -> None:
 
 
 def test_an_era_that_is_not_learned_gets_no_vote() -> None:
-    """M6: whoever votes there is not known yet; nothing is promised either, so nothing has to be forgotten."""
+    """M6: an acceptor ignores a ballot of an epoch that it has not learned, because it does not know the voters."""
     turn = Outbox(N1)
     one = acceptor(turn)
     for message in (Prepare(second_era(1, 2), Slot(1)), accept(1, second_era(1, 2)), Confirm(second_era(1, 2), 1)):
@@ -119,7 +119,7 @@ def test_an_era_that_is_not_learned_gets_no_vote() -> None:
 
 
 def test_a_restart_knows_the_floor_of_its_era() -> None:
-    """M3: it is derived from the membership, and not written by itself."""
+    """M3: a restart derives the epoch's lowest promise from the membership, so that promise needs no write."""
     assert alone(recovered(membership=NEXT)).promise == floor_of_era(1)
 
 
@@ -134,21 +134,24 @@ def reported(*records: tuple[int, Ballot, bytes]) -> Promises:
 
 
 def test_nothing_is_adopted_above_a_change_that_stands() -> None:
-    """M4: of what is above it nothing can be chosen."""
+    """M4: no value above a change that stands can have been chosen."""
     change = encode_value(NEXT)
     plan = reported((1, ballot(1), b"old"), (2, ballot(3), change), (3, ballot(2), b"above")).plan(THREE, above=Slot(0))
     assert ([one and one.value for one in plan.values], plan.has_stop) == ([b"old", change], True)
 
 
 def test_a_change_below_a_value_of_a_higher_ballot_is_void() -> None:
-    """M4: had it been chosen, that ballot would have proposed nothing above it; its value may be chosen."""
+    """M4: if the change had been chosen, the higher ballot would have proposed nothing above it.
+
+    The higher ballot's value may be chosen, so the candidate keeps it and drops the change.
+    """
     change = encode_value(NEXT)
     plan = reported((1, ballot(2), change), (2, ballot(3), b"may be chosen")).plan(THREE, above=Slot(0))
     assert ([one and one.value for one in plan.values], plan.has_stop) == ([None, b"may be chosen"], False)
 
 
 def test_a_membership_that_would_have_no_effect_stops_nothing() -> None:
-    """CAS: a barrier, or a change that comes second."""
+    """CAS: a barrier, or a change that lost a race, has the current version and does not end the epoch."""
     plan = reported((1, ballot(1), encode_value(THREE)), (2, ballot(1), b"x")).plan(THREE, above=Slot(0))
     assert (len(plan.values), plan.has_stop) == (2, False)
     plan = reported((1, ballot(1), encode_value(NEXT)), (2, ballot(1), b"x")).plan(NEXT, above=Slot(0))
@@ -159,7 +162,7 @@ def test_a_membership_that_would_have_no_effect_stops_nothing() -> None:
 
 
 def test_each_refusal_has_its_sentence() -> None:
-    """M10: before anything is proposed."""
+    """M10: the leader refuses an invalid change with a specific reason before it proposes anything."""
     trio, leader = led()
     follower = next(replica for replica in trio.replicas.values() if replica is not leader)
     voters = THREE.voters
@@ -187,7 +190,7 @@ def test_each_refusal_has_its_sentence() -> None:
 
 
 def test_a_change_tells_where_members_are_and_which_directory_counts() -> None:
-    """Addresses may change, incarnations never (M7); telling them is a change of its own."""
+    """A membership change records addresses and incarnations. An address can change, but an incarnation cannot (M7)."""
     trio, leader = led()
     assert leader.change_members(THREE.voters, (N4,), None, [Member(N1, "a:1"), Member(N4, "b:2", b"first")]) is None
     trio.run(1.0)
@@ -210,7 +213,7 @@ def test_a_change_tells_where_members_are_and_which_directory_counts() -> None:
 
 
 def test_a_learner_that_abstains_is_not_promoted() -> None:
-    """M10: it would have a vote and not use it, and alone among voters it would stop the cluster for good."""
+    """M10: an abstaining node would never vote. As the only voter, it would stop the cluster permanently."""
     trio, leader = led()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, first), (second,)) is None
@@ -227,7 +230,10 @@ def test_a_learner_that_abstains_is_not_promoted() -> None:
 
 
 def test_a_learner_that_needs_a_state_first_is_not_promoted() -> None:
-    """M8: few slots are chosen, so it is near their end; but without those that are gone it can't follow the change."""
+    """M8: a learner that is behind the leader's compaction point is not promoted, even if it lags by few slots.
+
+    It would need a snapshot before it could learn the change.
+    """
     trio, leader = led()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, first), (second,)) is None
@@ -245,7 +251,7 @@ def test_a_learner_that_needs_a_state_first_is_not_promoted() -> None:
 
 
 def test_new_voters_that_are_not_reached_are_no_quorum() -> None:
-    """M10: by what they last said of themselves."""
+    """M10: the leader refuses a change unless heartbeat replies show a reachable quorum of the new voters."""
     trio, leader = led()
     first, _second = trio.others(leader.node)
     trio.down.add(first)
@@ -257,7 +263,7 @@ def test_new_voters_that_are_not_reached_are_no_quorum() -> None:
 
 
 def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
-    """M10: it would accept nothing before it has caught up, and with the others gone nobody could."""
+    """M10: a voter that is far behind accepts nothing until it catches up, so the new voters could choose nothing."""
     trio, leader = led()
     first, _second = trio.others(leader.node)
     reply = leader._peers[first].reply
@@ -269,11 +275,11 @@ def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
     assert "a quorum needs" in refusal.reason
 
 
-# --- the stop ---
+# --- the stop sign ---
 
 
 def test_nothing_is_proposed_above_an_open_change_and_what_waits_is_kept() -> None:
-    """M1, M5: submissions queue while it is open, and have their slot behind it, at the first ballot of the new era."""
+    """M1, M5: submissions queue while a change is open. The leader proposes them in the new epoch's first ballot."""
     trio, leader = led()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, second)) is None
@@ -296,7 +302,10 @@ def test_nothing_is_proposed_above_an_open_change_and_what_waits_is_kept() -> No
 
 
 def test_a_batch_that_is_held_at_the_stop_calls_for_no_turn() -> None:
-    """Else the leader takes turn after turn, as fast as it can, until its next ballot leads."""
+    """A held batch sets no expired deadline during a change.
+
+    Otherwise the leader would busy-loop until it is re-elected.
+    """
     _trio, leader = led()
     first, second = (node for node in THREE.voters if node != leader.node)
     leader._waiting.held_until_s = leader._now_s - 1.0
@@ -306,7 +315,10 @@ def test_a_batch_that_is_held_at_the_stop_calls_for_no_turn() -> None:
 
 
 def stopped(*, stays: bool) -> tuple[Among, Replica, list[NodeId]]:
-    """Its own write is not durable yet, the others have voted: its change is chosen, and not released here."""
+    """Return a cluster whose leader has a pending read, and a change that the followers' votes have chosen.
+
+    The leader's own write is not durable yet, so it has not released the change.
+    """
     trio, leader = led()
     first, second = trio.others(leader.node)
     assert leader.read(7) is None
@@ -319,7 +331,7 @@ def stopped(*, stays: bool) -> tuple[Among, Replica, list[NodeId]]:
 
 
 def test_reads_are_refused_before_the_stop_is_told() -> None:
-    """M5, M13: others go on without this leader as soon as they hear of it, so none is answered on its word."""
+    """M5, M13: the leader refuses all reads once its change is chosen, because the new voters may continue."""
     _trio, leader, others = stopped(stays=True)
     assert (leader.is_leading, leader.read(8)) == (True, Refusal.NOT_LEADER)
     for other in others:
@@ -329,7 +341,7 @@ def test_reads_are_refused_before_the_stop_is_told() -> None:
 
 
 def test_a_leader_that_found_a_change_has_no_read_confirmed() -> None:
-    """M13: the new voters may have gone on already, and the old ones would not know."""
+    """M13: the new voters may already have continued without the old voters knowing."""
     replica = alone(recovered(promise=ballot(1, 2), accepted=(record(1, ballot(1, 2), encode_value(NEXT)),)))
     replica.on_message(N2, TransferLeadership(replica.promise))
     replica.on_written(replica.take_effects().ticket)
@@ -343,7 +355,7 @@ def test_a_leader_that_found_a_change_has_no_read_confirmed() -> None:
 
 
 def test_a_leader_that_hears_of_another_change_was_deposed() -> None:
-    """M2: it drops its proposals, refuses what waits, and begins nothing of its own accord."""
+    """M2: a leader that learns another leader's change steps down and does not campaign."""
     _trio, leader = led()
     first, second = (node for node in THREE.voters if node != leader.node)
     slot = Slot(leader.chosen_through + 1)
@@ -361,7 +373,10 @@ def test_a_leader_that_hears_of_another_change_was_deposed() -> None:
 
 
 def test_a_question_that_comes_before_its_era_is_answered_when_that_begins() -> None:
-    """M6: a candidate asks again only after a while, and would have given up by then; nothing is promised before."""
+    """M6: a node answers an early Prepare as soon as it learns that epoch, and promises nothing before.
+
+    The candidate would give up before it resent the Prepare.
+    """
     replica = alone(recovered())
     at_s = second_era(1, 2)
     replica.on_message(N2, Prepare(at_s, Slot(2)))
@@ -378,11 +393,11 @@ def test_a_question_that_comes_before_its_era_is_answered_when_that_begins() -> 
     assert [o.message.ballot for o in effects.send_after_write if isinstance(o.message, Promise)] == [at_s]
 
 
-# --- strangers ---
+# --- non-members ---
 
 
 def test_a_stranger_of_a_later_era_is_asked_for_what_was_missed() -> None:
-    """M6: a node whose every acquaintance was replaced comes back all the same."""
+    """M6: a node catches up from a non-member of a later epoch, so it can return after all its peers were replaced."""
     replica = alone(recovered())
     replica.on_message(N5, Heartbeat(1, second_era(1, 5), Slot(1)))
     assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
@@ -393,14 +408,14 @@ def test_a_stranger_of_a_later_era_is_asked_for_what_was_missed() -> None:
 
 
 def test_a_candidate_that_is_a_stranger_is_asked_too() -> None:
-    """M6: it may need this very node for its quorum, and never lead before that has learned what it missed."""
+    """M6: the candidate may need this node for its quorum, and so cannot lead until this node has caught up."""
     replica = alone(recovered())
     replica.on_message(N5, Prepare(second_era(1, 5), Slot(2)))
     assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
 
 
 def test_a_stranger_of_the_same_era_is_not_heard() -> None:
-    """Before the first change there is nobody to teach and nobody to learn from but members."""
+    """Before the first membership change, a node ignores a non-member of the same epoch."""
     replica = alone(recovered())
     replica.take_effects()
     for message in (
@@ -415,7 +430,7 @@ def test_a_stranger_of_the_same_era_is_not_heard() -> None:
 
 
 def test_whoever_was_removed_is_taught_and_has_no_voice() -> None:
-    """M6, M7: answers to its heartbeats say how far the log is; its ballots are refused."""
+    """M6, M7: a removed node gets heartbeat replies, which carry the log position. Its ballots get a Nack."""
     replica = alone(recovered(membership=Membership(2, (N1, N3, N4), (), N5)))
     replica.take_effects()
     replica.on_message(N2, Heartbeat(3, ballot(0, 0), Slot(0)))
@@ -426,15 +441,18 @@ def test_whoever_was_removed_is_taught_and_has_no_voice() -> None:
 
 
 def told_to_end(trio: Among, leader: Replica, node: NodeId) -> bool:
-    """Whether ``node`` hears that it may, when it asks the leader how it is."""
+    """Return whether the leader answers a heartbeat from ``node`` with ``Removed``."""
     trio.under_way.clear()
     leader.on_message(node, Heartbeat(1, BALLOT_ZERO, Slot(0)))
     return Removed() in [outbound.message for outbound in leader.take_effects().send if outbound.target == node]
 
 
 def test_a_removed_node_may_end_once_the_new_voters_have_voted() -> None:
-    """M9: a vote in the new era says that the change is durable there; before it the removed one may be the last to
-    know of it. An id that was never used is no removed node's."""
+    """M9: the leader sends ``Removed`` only after a quorum has voted in the new epoch.
+
+    Such a vote proves that the voter has stored the change. Until then, the removed node may be the only one that knows
+    of it. An id that was never used gets no ``Removed``.
+    """
     trio, leader = led()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, first)) is None
@@ -450,7 +468,7 @@ def test_a_removed_node_may_end_once_the_new_voters_have_voted() -> None:
 
 
 def test_a_node_ends_when_its_own_log_says_that_it_was_removed() -> None:
-    """M7: one message, or somebody's mistake, ends no member."""
+    """M7: a ``Removed`` message alone, which may be a mistake, does not stop a member."""
     for membership, is_ending in ((THREE, False), (Membership(2, (N2, N3), (), N4), True)):
         replica = alone(recovered(membership=membership))
         replica.take_effects()

@@ -27,7 +27,7 @@ def with_the_stores_checksums(write: LogWrite) -> LogWrite:
 
 
 def test_a_chosen_membership_outlives_a_restart_of_the_whole_cluster() -> None:
-    """The leader finds it accepted and has it chosen; every disk remembers it, and a founder has lost its vote."""
+    """The leader adopts an accepted change and gets it chosen. After a restart, all have it and n3 is a learner."""
     found = recovered(promise=ballot(1), accepted=(record(1, ballot(1), encode_value(LATER)),))
     trio = Trio(dict.fromkeys(THREE.voters, found))
     trio.run(1.0)
@@ -42,7 +42,7 @@ def test_a_chosen_membership_outlives_a_restart_of_the_whole_cluster() -> None:
 
 
 def test_it_is_written_at_once() -> None:
-    """Nothing else waits to be written; the log may drop the slot before something does."""
+    """A chosen membership gets its own write, because the log may compact the slot before another write happens."""
     replica = alone(recovered())
     replica.on_message(N2, accept(1, ballot(1, 2), encode_value(LATER)))
     replica.on_written(replica.take_effects().ticket)
@@ -53,7 +53,7 @@ def test_it_is_written_at_once() -> None:
 
 
 def test_a_taught_membership_is_in_the_write_that_says_it_is_chosen() -> None:
-    """The same transaction says how far the log is chosen, and a crash may come right after it; the newest counts."""
+    """The newest learned membership is written with ``chosen_through``, because a crash may follow that write."""
     replica = alone(recovered())
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(3)))
     assert [o.message for o in replica.take_effects().send if isinstance(o.message, LearnRequest)]
@@ -68,7 +68,7 @@ def test_a_taught_membership_is_in_the_write_that_says_it_is_chosen() -> None:
 
 
 def test_the_membership_in_force_is_not_written_again() -> None:
-    """Every new leader proposes it first, and every start has read it."""
+    """A barrier repeats the current membership, which the node already read at startup, so it is not stored again."""
     trio = Trio()
     trio.run(1.0)
     assert all(write.membership is None for node in THREE.voters for write in writes_of(trio, node))

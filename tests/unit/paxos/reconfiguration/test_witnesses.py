@@ -28,7 +28,7 @@ LEARNING = Membership(2, (N1, N2), (N3,), N4, (Member(N3, is_witness=True),))
 def known(
     node: NodeId, *, own: int, floor: int = 0, membership: Membership = WITNESSED, **held: int
 ) -> tuple[LocalState, Peers]:
-    """What a node knows that has come to slot ``own``, where the others last said to have come to ``held``."""
+    """Return the local state and peers of a node at slot ``own``. ``held`` has each peer's last reported slot."""
     begun = recovered(membership=membership, chosen_through=own, compacted_through=floor)
     peers = Peers(node, membership)
     for name, through in held.items():
@@ -39,7 +39,7 @@ def known(
 
 
 def asked(local_state: LocalState, peers: Peers, *, barrier: int) -> Preflight:
-    """What a leader looks at whose barrier stands there."""
+    """Return the membership checks of a leader whose barrier is in slot ``barrier``."""
     options, outbox = PaxosOptions(), Outbox(N1)
     proposer = Proposer(options, outbox, local_state, peers, Batcher(options), checksum)
     proposer.barrier_slot = Slot(barrier)
@@ -47,32 +47,39 @@ def asked(local_state: LocalState, peers: Peers, *, barrier: int) -> Preflight:
 
 
 def test_a_witness_keeps_what_a_state_lacks() -> None:
-    """W1: whoever is down holds its log back; whoever was never heard of, too."""
+    """W1: a witness keeps the slots that any full voter lacks. It keeps all slots if it has not heard from one."""
     assert spared_through(*known(N3, own=90, n1=95, n2=40)) == 40
     assert spared_through(*known(N3, own=90, n1=95)) == 0
     assert spared_through(*known(N3, own=90, n1=95, n2=94)) == 90
 
 
 def test_a_log_keeps_what_neither_all_states_nor_all_witnesses_have() -> None:
-    """W2: either will do."""
+    """W2: a full replica may compact a slot once all full voters have it, or all witnesses do."""
     assert spared_through(*known(N1, own=90, n2=40, n3=60)) == 60
     assert spared_through(*known(N1, own=90, n2=70, n3=60)) == 70
     assert spared_through(*known(N1, own=90, n2=40)) == 40
 
 
 def test_without_witnesses_a_state_takes_the_place_of_the_log() -> None:
-    """Whoever is away fetches one."""
+    """Without witnesses, no peer holds back compaction, because a lagging node can fetch a snapshot."""
     assert spared_through(*known(N1, own=90, membership=Membership(1, (N1, N2, N3)))) == 90
 
 
 def test_a_log_is_kept_for_a_witness_before_it_votes() -> None:
-    """W2: else it would get its vote below a floor, and let go of what n2 lacks to go on there."""
+    """W2 covers a non-voting witness too.
+
+    Otherwise it could be promoted while behind the compaction point, and skip slots that n2 lacks in order to resume.
+    """
     assert spared_through(*known(N1, own=90, membership=LEARNING, n2=40, n3=70)) == 70
     assert spared_through(*known(N1, own=90, membership=LEARNING, n2=90, n3=70)) == 90
 
 
 def test_a_witness_votes_once_it_has_come_to_where_logs_are_kept_for_it() -> None:
-    """What was dropped before it joined it has to have passed; the leader's barrier stands above its joining."""
+    """A witness is promoted only after it reaches the leader's barrier.
+
+    The barrier follows the change that added the witness, so the witness is then past the slots compacted before it
+    joined.
+    """
     begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=70)
     preflight = asked(begun, peers, barrier=85)
     found = preflight._check_retention(frozenset({N1, N2, N3}), LEARNING.described)
@@ -83,7 +90,7 @@ def test_a_witness_votes_once_it_has_come_to_where_logs_are_kept_for_it() -> Non
 
 
 def test_a_witness_goes_on_at_a_floor_that_all_states_have_passed() -> None:
-    """W2 says so of a floor that it made; one that came with a peer's state says nothing."""
+    """By W2, a node's own compaction proves that all full voters have the slots. A snapshot install does not."""
     assert floor_for(*known(N1, own=90, floor=50, n3=20), N3, Slot(0)) == 50
     assert floor_for(*known(N1, own=90, floor=50, n3=20), N3, Slot(50)) == 0
     assert floor_for(*known(N1, own=90, floor=50, n2=50, n3=20), N3, Slot(50)) == 50
@@ -96,13 +103,13 @@ def test_a_witness_without_a_vote_begins_anywhere() -> None:
 
 
 def test_whoever_is_no_member_lets_go_of_nothing() -> None:
-    """M9: a witness that was replaced is needed for its log, until all states have come so far."""
+    """M9: a removed witness stops compacting, because a lagging full voter may still need its log."""
     replaced = Membership(2, (N1, N2, N4), (), N5, (Member(N4, is_witness=True),))
     assert spared_through(*known(N3, own=90, membership=replaced, n1=90, n2=40, n4=90)) == 0
 
 
 def test_a_witness_that_begins_above_what_a_state_lacks_does_not_vote() -> None:
-    """n2 is away. If n4 took the place of the witness n3, what n2 lacks would be in the state of n1 alone."""
+    """n2 is down. If n4 replaced the witness n3, the slots that n2 lacks would survive only in n1's state."""
     described = (Member(N3, is_witness=True), Member(N4, is_witness=True))
     learning = Membership(2, (N1, N2, N3), (N4,), N5, described)
     begun, peers = known(N1, own=90, membership=learning, n2=40, n3=90, n4=90)
@@ -116,7 +123,7 @@ def test_a_witness_that_begins_above_what_a_state_lacks_does_not_vote() -> None:
     assert preflight._check_retention(frozenset({N1, N2, N4}), described) is None
 
 
-# --- who may be one ---
+# --- which nodes may be witnesses ---
 
 
 def refusal(trio: Among, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...], *witnesses: NodeId) -> NoChange:
@@ -127,13 +134,13 @@ def refusal(trio: Among, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...
 
 
 def test_who_keeps_a_state_is_no_witness() -> None:
-    """What it has would be of no use, and others may count on it."""
+    """A full replica cannot become a witness, because other nodes may rely on its copy of the state."""
     trio, leader = led()
     assert refusal(trio, leader.membership.voters, (N4,), N2).code is NoChangeCode.KEEPS_STATE
 
 
 def test_more_than_half_of_the_voters_keep_the_state() -> None:
-    """Else a quorum could have one copy of it."""
+    """Otherwise a quorum could have only one copy of the state."""
     trio, leader = led()
     voters = leader.membership.voters
     assert leader.change_members(voters, (N4, N5), None, [Member(node, is_witness=True) for node in (N4, N5)]) is None
@@ -147,7 +154,7 @@ def test_more_than_half_of_the_voters_keep_the_state() -> None:
 
 
 def test_a_witness_stays_one() -> None:
-    """A later word about its address does not say that it has a state."""
+    """A later change of a witness's address does not make it a full replica."""
     trio, leader = led()
     voters = leader.membership.voters
     assert leader.change_members(voters, (N4,), None, [Member(N4, "a:1", is_witness=True)]) is None
@@ -159,22 +166,25 @@ def test_a_witness_stays_one() -> None:
 
 
 def test_a_membership_has_a_voter_with_a_state() -> None:
-    """Nobody could lead it."""
+    """A membership whose voters are all witnesses is invalid, because no node could lead."""
     with pytest.raises(ValueError, match="keeps the state"):
         Membership(1, (N1,), described=(Member(N1, is_witness=True),))
 
 
 def test_a_member_of_an_older_log_is_no_witness() -> None:
-    """Its record has no such field."""
+    """A member record without the ``is_witness`` field decodes as a full replica."""
     stored = msgspec.msgpack.encode([1, "a:1", b"x"])
     assert msgspec.msgpack.decode(stored, type=Member) == Member(N1, "a:1", b"x")
 
 
-# --- who may lead, and who may go ---
+# --- leadership and removal ---
 
 
 def test_whoever_was_removed_is_needed_until_every_state_has_followed() -> None:
-    """M9: a quorum of a leader and a witness has followed the change, and what the other one lacks may be elsewhere."""
+    """M9: with a witness, a removed node is needed until every full voter has stored the membership.
+
+    A quorum of the leader and the witness is not enough, because the removed node may hold slots that n2 lacks.
+    """
     trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.down.add(N2)
     trio.run(2.0)
@@ -188,7 +198,7 @@ def test_whoever_was_removed_is_needed_until_every_state_has_followed() -> None:
 
 
 def test_who_may_be_wiped_may_be_wiped_under_the_next_leader() -> None:
-    """What all states have followed they have followed, though one of them is away by now."""
+    """Once all full voters have stored a change, the next leader knows that too, even if one of them is down."""
     trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
@@ -202,7 +212,7 @@ def test_who_may_be_wiped_may_be_wiped_under_the_next_leader() -> None:
 
 
 def test_a_witness_never_leads() -> None:
-    """It has no state to serve from, however long the others are away."""
+    """A witness has no state to serve requests from, so it neither wins an election nor accepts a transfer."""
     trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.down.add(N1)
     trio.run(2.0)

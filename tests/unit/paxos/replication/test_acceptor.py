@@ -29,7 +29,7 @@ def turn() -> Outbox:
 
 
 def test_a_promise_is_written_and_answered_only_after_the_write(turn: Outbox) -> None:
-    """P1: nothing about a new promise leaves with the messages that may go before the write."""
+    """P1: the Promise is queued behind the write, and no message is sent before it."""
     acceptor(turn).on_prepare(N2, Prepare(ballot(1, 2), Slot(1)))
     assert turn.promise == ballot(1, 2)
     assert sent(turn) == []
@@ -59,7 +59,7 @@ def test_an_accept_needs_no_prepare_seen_and_raises_the_promise(turn: Outbox) ->
 
 
 def test_accepted_leaves_only_after_the_write_as_runs(turn: Outbox) -> None:
-    """P1: one answer a run of slots, resting on the write."""
+    """P1: the acceptor sends one Accepted for each range of consecutive slots, after the write."""
     role = acceptor(turn)
     for slot in (3, 4, 5, 9):
         role.on_accept(N2, accept(slot, ballot(1, 2)))
@@ -82,7 +82,10 @@ def test_a_repeated_accept_is_answered_again_and_written_once(turn: Outbox) -> N
 
 
 def test_a_slot_of_a_state_that_is_being_installed_is_left_alone(turn: Outbox) -> None:
-    """P7: it is chosen, and what an old ballot has there would be written below the floor; nor is it answered (P1)."""
+    """P7: the acceptor ignores an Accept for a slot that the snapshot being installed covers.
+
+    Storing the value would write below the compaction point. Without a write, there is no reply either (P1).
+    """
     role = acceptor(turn, recovered(promise=ballot(1, 2)))
     role._local_state.on_installing(Slot(9))
     for slot in (9, 10):
@@ -142,7 +145,7 @@ def test_slots_far_ahead_are_not_taken_into_memory(turn: Outbox) -> None:
 
 @pytest.mark.parametrize("reason", ["the promise record is damaged"])
 def test_an_abstaining_acceptor_is_silent(turn: Outbox, reason: str) -> None:
-    """P9, P10: a node that can't trust its memory neither promises, accepts, confirms nor refuses."""
+    """P9, P10: an abstaining node does not promise, accept, confirm or send a Nack."""
     start = recovered(damaged_reason=reason)
     role = acceptor(turn, start)
     role.on_prepare(N2, Prepare(ballot(1, 2), Slot(1)))
@@ -162,8 +165,10 @@ def test_confirmed_means_nothing_higher_was_promised(turn: Outbox) -> None:
 
 
 def test_two_values_at_one_slot_and_ballot_are_our_own_mistake(turn: Outbox) -> None:
-    """P5: a proposer that proposes twice at one ballot is caught by an assertion. Whoever went on with either of them
-    might apply what was never chosen."""
+    """P5: an assertion fails if a proposer sends two values for one slot and ballot.
+
+    A node that continued with either value might apply one that was never chosen.
+    """
     role = acceptor(turn)
     role.on_accept(N2, accept(1, ballot(1, 2), b"a"))
     with pytest.raises(AssertionError):

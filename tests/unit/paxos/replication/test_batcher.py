@@ -12,7 +12,7 @@ HOLD_S = 0.001
 
 
 def waiting(*batches: int, hold_s: float = HOLD_S) -> Batcher:
-    """What has cut batches of these sizes already."""
+    """Return a batcher that has already produced batches of these sizes."""
     role = Batcher(PaxosOptions(hold_s=hold_s))
     role.is_open = True
     for count in batches:

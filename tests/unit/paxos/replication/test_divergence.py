@@ -18,7 +18,7 @@ def divergence(node: NodeId, membership: Membership) -> Divergence:
 
 
 class Bench:
-    """Every node's divergence role; digests go from everybody to everybody."""
+    """The divergence detectors of all members, which exchange digests directly."""
 
     def __init__(self, membership: Membership = THREE) -> None:
         self.membership = membership
@@ -28,7 +28,7 @@ class Bench:
         self.roles[node] = divergence(node, self.membership)
 
     def checkpoint(self, slot: int, digests: Digests) -> None:
-        """The nodes in ``digests`` come to ``slot``, tell each other, and end a round."""
+        """Make the nodes in ``digests`` reach ``slot`` and exchange their digests, then end a round."""
         for node, digest in digests.items():
             self.roles[node].on_digest(Slot(slot), digest)
         for node, role in self.roles.items():
@@ -54,7 +54,7 @@ class Bench:
 
 
 def test_the_odd_one_of_three_is_told_and_nobody_else() -> None:
-    """A quorum holds another digest than it does."""
+    """Only the node whose digest differs from a quorum's reports that it has diverged."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
     assert bench.told()[N2][0] is DIVERGED
@@ -63,7 +63,7 @@ def test_the_odd_one_of_three_is_told_and_nobody_else() -> None:
 
 
 def test_three_different_states_are_told_by_all_three() -> None:
-    """Nobody is odd, so nobody ends; who differs is named."""
+    """No digest has a quorum, so no node exits. Each reports a contradiction that names the differing peers."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
     (notice,) = bench.notices(N1)
@@ -74,7 +74,7 @@ def test_three_different_states_are_told_by_all_three() -> None:
 
 
 def test_who_differs_later_is_named_with_his_slot() -> None:
-    """His digest is another slot's than that of the others."""
+    """The notice gives a peer's slot if that peer's digest is for another slot than the first contradiction."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b"})
     bench.told()
@@ -84,7 +84,7 @@ def test_who_differs_later_is_named_with_his_slot() -> None:
 
 
 def test_a_contradiction_stays_and_is_told_once() -> None:
-    """A hundred checkpoints later it is as true as at the first one."""
+    """A contradiction that lasts for a hundred checkpoints is reported only once."""
     bench = Bench()
     for slot in range(16, 1600, 16):
         bench.checkpoint(slot, {node: b"%d/%d" % (node, slot) for node in bench.roles})
@@ -93,7 +93,7 @@ def test_a_contradiction_stays_and_is_told_once() -> None:
 
 
 def test_two_that_differ_while_the_third_is_down() -> None:
-    """Nobody can say who is right until it comes back; then the odd one ends and the other is calm."""
+    """Both nodes report a contradiction until the third returns. Then only the outvoted node has diverged."""
     bench = Bench()
     bench.checkpoint(16, dict.fromkeys((N1, N2, N3), b"a"))
     assert not bench.told()
@@ -105,21 +105,21 @@ def test_two_that_differ_while_the_third_is_down() -> None:
 
 
 def test_two_of_two_go_on_and_tell() -> None:
-    """Ending one of them would be an outage, and it may be the right one."""
+    """With two voters, neither exits. That would cause an outage, and might stop the correct node."""
     bench = Bench(Membership(1, (N1, N2)))
     bench.checkpoint(16, {N1: b"a", N2: b"b"})
     assert bench.told() == {N1: [CONTRADICTED], N2: [CONTRADICTED]}
 
 
 def test_five_in_three_camps_all_tell() -> None:
-    """2, 2 and 1: no digest has a majority."""
+    """The digests split 2, 2 and 1, so none has a majority and every node reports a contradiction."""
     bench = Bench(FIVE)
     bench.checkpoint(16, {N1: b"a", N2: b"a", N3: b"b", N4: b"b", N5: b"c"})
     assert bench.told() == {node: [CONTRADICTED] for node in (N1, N2, N3, N4, N5)}
 
 
 def test_two_of_five_that_agree_with_each_other_are_odd() -> None:
-    """Being backed by one does not help against a quorum."""
+    """Two nodes that agree with each other have still diverged if a quorum has another digest."""
     bench = Bench(FIVE)
     bench.checkpoint(16, {N1: b"a", N2: b"a", N3: b"a", N4: b"b", N5: b"b"})
     assert {node for node, kinds in bench.told().items() if DIVERGED in kinds} == {N4, N5}
@@ -127,7 +127,7 @@ def test_two_of_five_that_agree_with_each_other_are_odd() -> None:
 
 
 def test_a_learner_that_differs_is_odd_and_troubles_no_voter() -> None:
-    """It has no voice, so the voters stay calm even if they have not compared with each other."""
+    """A learner's digest does not count against a voter, even before the voters have compared with each other."""
     bench = Bench(Membership(1, (N1, N2, N3), (N4,)))
     bench.checkpoint(16, {N1: b"a", N4: b"b"})
     assert bench.contradicted == {N4}
@@ -136,7 +136,7 @@ def test_a_learner_that_differs_is_odd_and_troubles_no_voter() -> None:
 
 
 def test_a_restarted_node_finds_out_again() -> None:
-    """Its digest is stored with its state, and its peers say theirs in every round."""
+    """A restarted node detects its divergence again, because its digest is stored and peers send theirs every round."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
     bench.told()
@@ -146,7 +146,7 @@ def test_a_restarted_node_finds_out_again() -> None:
 
 
 def test_a_new_contradiction_is_told_though_an_old_one_was() -> None:
-    """Another one joins: what an operator knows has changed."""
+    """The contradiction is reported again when another peer joins it, because that is news to the operator."""
     bench = Bench(FIVE)
     bench.checkpoint(16, {N1: b"a", N2: b"b"})
     assert bench.told()[N1] == [CONTRADICTED]
@@ -156,7 +156,7 @@ def test_a_new_contradiction_is_told_though_an_old_one_was() -> None:
 
 
 def test_a_state_that_is_replaced_ends_the_contradiction() -> None:
-    """The others' state was fetched anew: they agree at a later slot, and all is well."""
+    """The contradiction ends when the digests agree at a later slot, as they do after a snapshot install."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
     bench.told()
@@ -165,7 +165,7 @@ def test_a_state_that_is_replaced_ends_the_contradiction() -> None:
 
 
 def test_a_peer_that_is_ahead_is_compared_when_this_node_arrives() -> None:
-    """The slow one has to find out by itself: the others have forgotten that slot by then."""
+    """A lagging node keeps its peers' digests and compares them later. By then the peers have forgotten that slot."""
     role = divergence(N1, THREE)
     for peer in (N2, N3):
         role.on_peer_digest(role._peers[peer], Slot(160), b"theirs")
@@ -174,7 +174,7 @@ def test_a_peer_that_is_ahead_is_compared_when_this_node_arrives() -> None:
 
 
 def test_an_agreement_from_before_a_contradiction_backs_nobody() -> None:
-    """n3 agreed at slot 16, which says nothing about slot 32; at slot 48 it says something about both."""
+    """Agreement with n3 at slot 16 does not resolve a contradiction at slot 32, but agreement at slot 48 does."""
     role = divergence(N1, THREE)
     for slot in (16, 32, 48):
         role.on_digest(Slot(slot), b"%d" % slot)
@@ -186,7 +186,7 @@ def test_an_agreement_from_before_a_contradiction_backs_nobody() -> None:
 
 
 def test_memory_is_bounded() -> None:
-    """Whatever slots peers name."""
+    """A node keeps at most 1,024 digests of its own and 1,024 of peers, whichever slots the peers report."""
     role = divergence(N1, THREE)
     for slot in range(16, 160_000, 16):
         role.on_digest(Slot(slot), b"a")
@@ -195,7 +195,10 @@ def test_memory_is_bounded() -> None:
 
 
 def test_what_a_node_was_before_its_state_was_replaced_is_held_against_nobody() -> None:
-    """A peer that starts again tells an old checkpoint; with another one's old word it would make a quorum."""
+    """A node forgets earlier digests when its state is replaced.
+
+    Otherwise a restarted peer's old checkpoint and another peer's earlier report could form a quorum against it.
+    """
     role = divergence(N1, THREE)
     two, three = role._peers[N2], role._peers[N3]
     role.on_digest(Slot(16), b"wrong")

@@ -16,7 +16,7 @@ from tests.unit.paxos.build import N1, N2, ballot, checksum, local_state, record
 
 
 class Learning:
-    """A node's learner and its catching up; what it knows of itself is written as the replica writes it."""
+    """A node's learner and catch-up roles. The helper updates their ``LocalState`` as the replica would."""
 
     def __init__(self, start: Recovered | None = None, options: PaxosOptions | None = None) -> None:
         start, options = start or recovered(), options or PaxosOptions()
@@ -26,7 +26,7 @@ class Learning:
         self.catch_up = CatchUp(options, self.turn, self.local_state, self.peers, checksum, random.Random(1))
 
     def advance(self) -> list[int]:
-        """Everything released so far."""
+        """Advance the learner, and return all slots released so far."""
         self.local_state.on_chosen(self.learner.advance())
         return [record.slot for record in self.turn.release]
 
@@ -36,11 +36,11 @@ class Learning:
         self.catch_up.on_learn(self.peers[sender], message)
 
     def say(self, peer: NodeId, chosen_through: int, compacted_through: int) -> None:
-        """A peer tells its positions."""
+        """Record the positions that a peer reports."""
         self.catch_up.on_position(self.peers[peer], Slot(chosen_through), Slot(compacted_through))
 
     def ask(self, now_s: float, *, holds_next: bool = False) -> list[Message]:
-        """Everything asked so far."""
+        """Let the catch-up role send its requests, and return all messages sent so far."""
         self.catch_up.ask(now_s, holds_next=holds_next)
         self.catch_up.check_invariants()
         return sent(self.turn)
@@ -48,7 +48,7 @@ class Learning:
     def take_piece(
         self, sender: NodeId, position: int, *, snapshot: bytes = b"i", slot: int = 50, now_s: float = 0.0
     ) -> list[tuple[bytes, int]]:
-        """A piece of a state comes; the snapshots and positions of all that were taken."""
+        """Deliver a snapshot chunk, and return the snapshot name and position of every chunk accepted so far."""
         piece = SnapshotChunk(snapshot, Slot(slot), position, checksum(b"data"), False, b"data")
         self.catch_up.on_snapshot_chunk(self.peers[sender], piece, now_s)
         return [(one.snapshot, one.position) for one in self.turn.chunks_received]
@@ -90,7 +90,7 @@ def test_nothing_is_released_before_it_is_durable_here() -> None:
 
 
 def test_taught_values_are_taken_in_order_only() -> None:
-    """P7, P8, pitfall 14: a Learn that leaves a gap adds nothing; the next ones are stored, then released."""
+    """P7, P8, pitfall 14: a Learn that leaves a gap is discarded. Consecutive slots are stored, then released."""
     role = Learning()
     role.learn(N2, record(2, ballot(1)), chosen_through=9)
     assert role.turn.records == []
@@ -102,7 +102,7 @@ def test_taught_values_are_taken_in_order_only() -> None:
 
 
 def test_a_taught_value_replaces_an_unchosen_one() -> None:
-    """P8 beside P5: what was accepted here at a lost ballot gives way to what is chosen."""
+    """P8 and P5: a learned value replaces a value that this node accepted at a ballot that lost."""
     role = Learning(recovered(promise=ballot(5), accepted=(record(1, ballot(1), b"lost"),)))
     role.learn(N2, record(1, ballot(2), b"chosen"), chosen_through=1)
     role.learner.on_durable(role.turn.records)
@@ -112,7 +112,7 @@ def test_a_taught_value_replaces_an_unchosen_one() -> None:
 
 
 def test_a_damaged_lesson_is_not_learned() -> None:
-    """P10: a value whose checksum fails on the way is dropped."""
+    """P10: a learned value with a wrong checksum is dropped."""
     role = Learning()
     good = record(1, ballot(1))
     role.learn(N2, type(good)(good.slot, good.ballot, good.crc, b"evil"), chosen_through=1)

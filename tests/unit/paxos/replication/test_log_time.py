@@ -22,7 +22,7 @@ ONE = Membership(1, (N1,))
 
 
 class Bench:
-    """One node's log time at a monotonic second, with everybody's clock as it is told."""
+    """The ``LogTime`` of n1, with a manual monotonic clock and a wall clock offset for each node."""
 
     def __init__(self, membership: Membership = THREE, offsets: dict[NodeId, int] | None = None) -> None:
         self.now_s = 100.0
@@ -49,7 +49,7 @@ class Bench:
         self.hear(*(self.offsets if is_heard else ()))
 
     def ahead_ms(self) -> int:
-        """How far the next stamp is ahead of the true time."""
+        """Return how far the next timestamp is ahead of the true time."""
         return self.role.next_stamp_ms() - self.true_ms()
 
     def told(self) -> list[NoticeKind]:
@@ -63,7 +63,7 @@ class Bench:
 @pytest.mark.parametrize("wrong_ms", [-YEARS_MS, -HOUR_MS, HOUR_MS, YEARS_MS])
 @pytest.mark.parametrize("wrong", [N1, N2, N3])
 def test_one_wrong_clock_of_three_moves_nothing(wrong: NodeId, wrong_ms: int) -> None:
-    """Neither the leader's own nor a follower's, in either direction."""
+    """One wrong clock of three does not move log time, whether it is the leader's or a follower's, ahead or behind."""
     bench = Bench(offsets={wrong: wrong_ms})
     for _ in range(5):
         assert bench.ahead_ms() == 0
@@ -73,14 +73,14 @@ def test_one_wrong_clock_of_three_moves_nothing(wrong: NodeId, wrong_ms: int) ->
 @pytest.mark.parametrize("wrong", list(itertools.combinations((N1, N2, N3, N4, N5), 2)))
 @pytest.mark.parametrize("signs", [(1, 1), (1, -1), (-1, -1)])
 def test_two_wrong_clocks_of_five_move_nothing(wrong: tuple[NodeId, NodeId], signs: tuple[int, int]) -> None:
-    """Whichever minority it is."""
+    """No pair of wrong clocks among five moves log time."""
     bench = Bench(FIVE, {node: sign * YEARS_MS for node, sign in zip(wrong, signs, strict=True)})
     assert bench.ahead_ms() == 0
 
 
 @pytest.mark.parametrize("wrong_ms", [-HOUR_MS, HOUR_MS])
 def test_of_two_clocks_the_earlier_one_counts(wrong_ms: int) -> None:
-    """Two make a quorum of two and of three: nothing is believed that only one of them says."""
+    """A quorum of two clocks gives the earlier time, because only one of them has reached the later time."""
     for membership in (THREE, Membership(1, (N1, N2))):
         bench = Bench(Membership(1, (N1, N2)), {N2: wrong_ms})
         bench.role.membership = membership
@@ -88,7 +88,7 @@ def test_of_two_clocks_the_earlier_one_counts(wrong_ms: int) -> None:
 
 
 def test_a_clock_that_jumps_while_its_node_leads_is_not_followed() -> None:
-    """Ten years ahead for a second: sessions and unpaid orders stay."""
+    """The leader's clock jumps ten years ahead for a second. Following it would expire sessions and deadlines."""
     bench = Bench()
     assert bench.ahead_ms() == 0
     bench.offsets[N1] = YEARS_MS
@@ -100,7 +100,7 @@ def test_a_clock_that_jumps_while_its_node_leads_is_not_followed() -> None:
 
 
 def test_what_a_quorum_agrees_on_is_believed_at_once() -> None:
-    """A cluster that was off for a year, or whose clocks were all set right."""
+    """Log time jumps with a quorum's clocks, as needed after a long shutdown or after the clocks are corrected."""
     bench = Bench(offsets=dict.fromkeys((N1, N2, N3), -YEARS_MS))
     assert bench.ahead_ms() == -YEARS_MS
     bench.offsets = {N1: 0, N2: 0, N3: -YEARS_MS}
@@ -109,7 +109,7 @@ def test_what_a_quorum_agrees_on_is_believed_at_once() -> None:
 
 
 def test_clocks_go_on_while_nobody_is_heard() -> None:
-    """Log time goes on by monotonic time; what was heard long ago may have been set right since."""
+    """Without replies, log time advances with the monotonic clock. Old clock readings are not trusted."""
     bench = Bench(offsets={N1: YEARS_MS})
     bench.role.next_stamp_ms()
     bench.pass_time(30, is_heard=False)
@@ -117,7 +117,7 @@ def test_clocks_go_on_while_nobody_is_heard() -> None:
 
 
 def test_stamps_never_fall() -> None:
-    """Whatever clocks do and whatever the log holds already."""
+    """Timestamps never decrease, even if all clocks jump back and forth by years."""
     bench = Bench()
     stamps = []
     for offset_ms in (0, -HOUR_MS, YEARS_MS, -YEARS_MS, 0):
@@ -128,7 +128,7 @@ def test_stamps_never_fall() -> None:
 
 
 def test_a_log_that_is_years_ahead_goes_on_a_tenth_slower() -> None:
-    """A leap of the past never goes back, and what is measured by log time still ends."""
+    """Log time that is ahead of the clocks advances at 90% speed, so it never goes back and timeouts still expire."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() + YEARS_MS)
     first = bench.role.next_stamp_ms()
@@ -141,7 +141,7 @@ def test_a_log_that_is_years_ahead_goes_on_a_tenth_slower() -> None:
 
 
 def test_log_time_arrives_where_the_clocks_are() -> None:
-    """Ten seconds ahead are gone after a hundred."""
+    """At 90% speed, log time loses a lead of ten seconds in a hundred seconds."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() + 10_000)
     bench.pass_time(99)
@@ -151,7 +151,10 @@ def test_log_time_arrives_where_the_clocks_are() -> None:
 
 
 def test_a_lone_clock_that_jumps_is_followed_slowly() -> None:
-    """Nobody confirms it, so in an hour it has gained six minutes; steps within the bound count at once."""
+    """A single voter follows a small clock step immediately, but a large jump only at six minutes an hour.
+
+    No other clock can confirm the jump.
+    """
     bench = Bench(ONE)
     bench.offsets[N1] = 3_000
     bench.pass_time(1)
@@ -164,14 +167,14 @@ def test_a_lone_clock_that_jumps_is_followed_slowly() -> None:
 
 
 def test_a_lone_clock_is_believed_when_its_node_starts() -> None:
-    """A machine that was off for a year has no other."""
+    """A single voter trusts its clock at startup, because it may have been off for years and has no other clock."""
     bench = Bench(ONE)
     bench.role.on_stamp(bench.true_ms() - YEARS_MS)
     assert bench.ahead_ms() == 0
 
 
 def test_an_older_release_that_tells_no_clock_counts_as_agreeing() -> None:
-    """While a cluster is upgraded node by node, the leader's clock is believed as before."""
+    """A peer of an older release reports no clock. During a rolling upgrade, it counts as agreeing with the leader."""
     bench = Bench(offsets={N1: HOUR_MS})
     for node in (N2, N3):
         bench.role.on_clock(bench.peers[node], 0)
@@ -180,7 +183,7 @@ def test_an_older_release_that_tells_no_clock_counts_as_agreeing() -> None:
 
 @pytest.mark.parametrize("wrong_ms", [-YEARS_MS, YEARS_MS])
 def test_who_is_left_as_the_only_voter_goes_on_from_the_quorums_clock(wrong_ms: int) -> None:
-    """Its own may have been wrong when it started, and long since set right."""
+    """A node that becomes the only voter does not use its startup clock, which was wrong and has been corrected."""
     bench = Bench(offsets={N1: wrong_ms})
     bench.offsets[N1] = 0
     bench.pass_time(1)
@@ -190,7 +193,7 @@ def test_who_is_left_as_the_only_voter_goes_on_from_the_quorums_clock(wrong_ms: 
 
 
 def test_a_promise_that_was_long_on_its_way_tells_no_clock() -> None:
-    """It says what time it was when it left, so a true clock would be called astray."""
+    """A delayed Promise carries an old clock reading, which would make a correct clock look skewed."""
     bench = Bench()
     bench.pass_time(10.0, is_heard=False)
     late, peer = bench.true_ms() - 8_000, bench.peers[N2]
@@ -198,12 +201,12 @@ def test_a_promise_that_was_long_on_its_way_tells_no_clock() -> None:
     assert not bench.role.is_known(peer)
     bench.role.on_promise(peer, bench.true_ms(), bench.now_s - 0.1)
     assert bench.role.is_known(peer)
-    bench.role.on_promise(peer, late, bench.now_s - 0.1)  # a reply's is fresher
+    bench.role.on_promise(peer, late, bench.now_s - 0.1)  # ignored, because a recent reading exists
     assert bench.role.offset_ms == 0
 
 
 def test_an_answer_that_waited_while_the_process_hung_tells_no_clock() -> None:
-    """It came in time, and is read when the disk or the machine goes on."""
+    """A reply that arrived in time but was read only after a process pause carries an old clock reading."""
     bench = Bench()
     late, peer = bench.true_ms(), bench.peers[N2]
     peer.asked_at_s = bench.now_s
@@ -216,7 +219,7 @@ def test_an_answer_that_waited_while_the_process_hung_tells_no_clock() -> None:
 
 
 def test_a_slow_answer_that_counts_tells_a_clock_and_how_slow_it_is() -> None:
-    """One that left just before a round and comes at its end is older than an election timeout."""
+    """A reply may be almost one round older than an election timeout and still count, so its clock is used too."""
     options = PaxosOptions()
     bench, took_s = Bench(), options.election_timeout_s + 0.9 * options.heartbeat_interval_s
     bench.pass_time(10.0, is_heard=False)
@@ -228,7 +231,7 @@ def test_a_slow_answer_that_counts_tells_a_clock_and_how_slow_it_is() -> None:
 
 
 def test_too_few_clocks_say_nothing() -> None:
-    """What a quorum last agreed on goes on by itself, also before the first batch there is, or the first in days."""
+    """Without a quorum of recent readings, the node extrapolates the last quorum clock, however old the log is."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() - YEARS_MS)
     bench.offsets[N1] = HOUR_MS
@@ -237,7 +240,7 @@ def test_too_few_clocks_say_nothing() -> None:
 
 
 def test_a_clock_that_is_astray_is_named_and_told_once() -> None:
-    """By every node of every node, and again when it agrees."""
+    """Every node tracks which clocks are skewed. It reports once that its own is, and once that it agrees again."""
     bench = Bench(offsets={N1: 6_000})
     assert bench.told() == [NoticeKind.CLOCK_ASTRAY]
     assert (bench.told(), bench.role.astray, bench.role.offset_ms) == ([], {N1}, 6_000)
@@ -248,7 +251,7 @@ def test_a_clock_that_is_astray_is_named_and_told_once() -> None:
 
 
 def test_clocks_that_are_set_together_are_not_astray() -> None:
-    """One's own shows it at once, the others' in the next round."""
+    """When all clocks are set together, a node sees its own change a round before the others'. It reports no skew."""
     bench = Bench()
     bench.offsets = dict.fromkeys((N1, N2, N3), HOUR_MS)
     bench.pass_time(0.05, is_heard=False)
@@ -259,7 +262,7 @@ def test_clocks_that_are_set_together_are_not_astray() -> None:
 
 
 def test_a_log_time_that_is_ahead_is_told_until_the_clocks_arrive() -> None:
-    """Level-triggered for the status, once for the log."""
+    """``is_ahead`` stays true for the status until the clocks catch up. The notice is emitted once."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() + HOUR_MS)
     assert (bench.told(), bench.told(), bench.role.is_ahead) == ([NoticeKind.LOG_TIME_AHEAD], [], True)
@@ -268,14 +271,14 @@ def test_a_log_time_that_is_ahead_is_told_until_the_clocks_arrive() -> None:
 
 
 def test_a_stamp_is_read_off_the_first_bytes() -> None:
-    """At every width of its encoding, and of nothing but a batch."""
+    """``stamp_of`` reads a batch's timestamp at every integer width, and returns 0 for any other value."""
     for time_ms in (0, 1, 127, 128, 255, 256, 65_535, 65_536, 2**32 - 1, 2**32, NOW_MS, 2**63):
         assert stamp_of(encode_value(Batch(time_ms, [b"x" * 300]))) == time_ms
     assert (stamp_of(NO_OP), stamp_of(encode_value(THREE)), stamp_of(b"")) == (0, 0, 0)
 
 
 def test_asking_how_far_log_time_is_ahead_changes_no_stamp() -> None:
-    """A status may be asked at any moment, and is no event: the same events must lead to the same stamps."""
+    """A status request can come at any time and is not an input event, so it must not change later timestamps."""
     asked, left_alone = Bench(), Bench()
     for bench in (asked, left_alone):
         bench.role.next_stamp_ms()

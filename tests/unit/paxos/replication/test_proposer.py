@@ -56,12 +56,12 @@ def leading(
 
 
 def proposed(turn: Outbox) -> list[Accept]:
-    """What the node proposed, as it told its own acceptor."""
+    """Return the Accepts that the node sent to its own acceptor."""
     return [message for message in turn.local if isinstance(message, Accept)]
 
 
 def have_dropped(role: Proposer) -> None:
-    """The peers have answered what was asked later, and not what this node has sent."""
+    """Mark everything sent so far as dropped, as the peers' replies to later heartbeats would."""
     for peer in role._peers.values():
         peer.dropped_before = peer.asked_round + 1
 
@@ -124,7 +124,7 @@ def test_half_a_promise_is_none() -> None:
 
 
 def test_pieces_of_two_answers_are_not_joined() -> None:
-    """P3: what the acceptor came to know chosen between them is in no piece of the second answer."""
+    """P3: pieces of two replies are not combined, because the second omits slots that were chosen in between."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
     role.on_promise(N1, promise(at=9))
@@ -184,7 +184,7 @@ def test_each_vote_counts_once() -> None:
 
 
 def test_votes_of_another_ballot_or_a_stranger_do_not_count() -> None:
-    """P5, pitfall 4: only voters, only at this ballot."""
+    """P5, pitfall 4: an Accepted counts only if it is from a voter and for the leader's ballot."""
     role, _ = leading()
     role.on_accepted(N2, Accepted(ballot(7, 2), Slot(1), Slot(1)))
     role.on_accepted(N4, Accepted(ballot(1), Slot(1), Slot(1)))
@@ -206,7 +206,7 @@ def test_chosen_slots_count_in_order_only() -> None:
 
 
 def test_the_next_batch_grows_while_the_own_write_is_under_way() -> None:
-    """One new slot a write: what comes meanwhile leaves together."""
+    """The leader proposes one slot per write. Submissions that arrive during the write form the next batch."""
     role, turn = leading()
     role._waiting.submit(b"a")
     role.fill_window(5)
@@ -220,7 +220,7 @@ def test_the_next_batch_grows_while_the_own_write_is_under_way() -> None:
 
 
 def test_a_leader_does_not_run_ahead_of_its_own_disk() -> None:
-    """A quorum of quick peers does not let the leader gather what its own disk has not taken: memory stays bounded."""
+    """The leader waits for its own write even if the followers have chosen the slot, so its memory stays bounded."""
     role, turn = leading()
     role._waiting.submit(b"a")
     role.fill_window(0)
@@ -248,7 +248,7 @@ def test_window_and_batch_limits_hold() -> None:
 
 
 def test_refusals_name_their_reason() -> None:
-    """What is not taken is definitely not done, and the caller is told which limit it met."""
+    """A refusal names its cause, and means that the submission was definitely not queued."""
     options = PaxosOptions(queue_submissions_max=1, batch_bytes_max=10)
     following, _ = proposer(options)
     assert following._waiting.submit(b"x") is Refusal.NOT_LEADER
@@ -263,7 +263,7 @@ def test_refusals_name_their_reason() -> None:
 
 
 def test_a_slow_peer_has_bounded_bytes_under_way() -> None:
-    """Beyond the bound a peer is not sent to; the quorum of the others goes on."""
+    """The leader stops sending to a peer at ``peer_in_flight_bytes_max``, and continues with the other voters."""
     options = PaxosOptions(peer_in_flight_bytes_max=64, undurable_slots_max=99)
     role, turn = leading(options)
     for number in range(6):
@@ -277,7 +277,10 @@ def test_a_slow_peer_has_bounded_bytes_under_way() -> None:
 
 
 def test_a_slow_peer_is_sent_what_it_missed_with_each_answer() -> None:
-    """As far as its bound allows, and nothing twice; what is chosen meanwhile it fetches from a log."""
+    """Each Accepted lets the leader send a slow peer more slots, within its byte limit and none twice.
+
+    The leader skips slots that were chosen in the meantime. The peer learns those through catch-up.
+    """
     options = PaxosOptions(peer_in_flight_bytes_max=100, undurable_slots_max=99)
     role, turn = leading(options)
     for _ in range(6):
@@ -302,7 +305,7 @@ def test_a_slow_peer_is_sent_what_it_missed_with_each_answer() -> None:
 
 
 def test_a_report_that_is_not_whole_yet_decides_no_value() -> None:
-    """P4: a voter whose pieces have not all come is none of the quorum, so its values wait for another ballot."""
+    """P4: a voter with an incomplete promise is not part of the quorum, so its values are not adopted."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
     role.on_promise(N3, promise(record(1, ballot(3, 3), b"half"), pieces=2, at=9))
@@ -314,7 +317,7 @@ def test_a_report_that_is_not_whole_yet_decides_no_value() -> None:
 
 
 def test_a_candidate_asks_again_over_a_new_link_who_has_not_promised() -> None:
-    """What was asked over the old link may be lost; who has told all of it is left alone, and so is a learner."""
+    """A Prepare may be lost with its connection. The candidate resends it only to voters that have not promised."""
     role, turn = proposer(membership=Membership(1, (N1, N2, N3), (N4,)))
     role.begin(ballot(1), Slot(1), 0.0)
     role.on_promise(N2, promise())
@@ -326,7 +329,7 @@ def test_a_candidate_asks_again_over_a_new_link_who_has_not_promised() -> None:
 
 
 def test_unanswered_accepts_are_sent_again_to_who_has_not_voted() -> None:
-    """A second copy would come behind the first one, so it leaves only when that can't be on its way any more."""
+    """An Accept is resent only once it is known to be dropped, because a copy would queue behind the original."""
     role, turn = leading()
     role._waiting.submit(b"x")
     role.fill_window(0)
@@ -342,7 +345,7 @@ def test_unanswered_accepts_are_sent_again_to_who_has_not_voted() -> None:
 
 
 def test_no_more_is_under_way_to_a_peer_than_its_bound_however_long_it_takes() -> None:
-    """What was dropped is sent again within the bound; what is chosen without the peer is not sent again at all."""
+    """Dropped Accepts free the peer's window for open slots. Slots that were chosen without the peer are not resent."""
     role, turn = leading(PaxosOptions(accept_ahead_slots_max=3, window_slots=3, undurable_slots_max=9))
     for _ in range(2):
         role._waiting.submit(b"x")
@@ -362,7 +365,7 @@ def test_no_more_is_under_way_to_a_peer_than_its_bound_however_long_it_takes() -
 
 
 def test_one_refusal_does_not_unseat_a_leader() -> None:
-    """Pitfall 23: a stray voter with a huge promise is not a quorum; two of three are."""
+    """Pitfall 23: one voter's Nack with a very high promise does not depose the leader. Nacks from two of three do."""
     role, _ = leading()
     role.on_nack(N3, Nack(ballot(1), ballot(99, 3)))
     assert role.is_leading

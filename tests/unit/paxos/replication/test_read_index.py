@@ -19,7 +19,7 @@ def reads(options: PaxosOptions | None = None) -> tuple[Reads, Outbox]:
 
 
 def test_all_waiting_reads_share_one_round() -> None:
-    """One question to each voter, whatever the number of reads; the slot is noted before asking."""
+    """All waiting reads share one Confirm per voter. The read index is fixed before the round starts."""
     role, turn = reads()
     for number in (1, 2, 3):
         role.read(number)
@@ -32,7 +32,7 @@ def test_all_waiting_reads_share_one_round() -> None:
 
 
 def test_a_read_that_came_later_needs_a_later_round() -> None:
-    """Pitfall 18: an answer confirms only reads that waited when its question left; no round id is used twice."""
+    """Pitfall 18: a round confirms only the reads that waited when it began, and its number is never reused."""
     role, turn = reads()
     role.read(1)
     role.begin_round(Slot(7), 0.0)
@@ -52,7 +52,7 @@ def test_a_read_that_came_later_needs_a_later_round() -> None:
 
 
 def test_a_later_ballot_may_wait_for_a_lower_slot() -> None:
-    """What an earlier one had proposed below its barrier may have reached nobody, and is not there any more."""
+    """A later ballot's read index can be lower, because the earlier ballot's proposals may have reached no voter."""
     role, turn = reads()
     role.read(1)
     role.begin_round(Slot(7), 0.0)
@@ -66,7 +66,7 @@ def test_a_later_ballot_may_wait_for_a_lower_slot() -> None:
 
 
 def test_answers_of_one_node_or_a_stranger_confirm_nothing() -> None:
-    """P5 for reads: voters, each once."""
+    """P5 applies to reads: only voters' confirmations count, and each counts once."""
     role, turn = reads()
     role.read(1)
     role.begin_round(Slot(7), 0.0)
@@ -76,7 +76,7 @@ def test_answers_of_one_node_or_a_stranger_confirm_nothing() -> None:
 
 
 def test_lost_leadership_refuses_every_read() -> None:
-    """Waiting and asked reads are told, so that none hangs."""
+    """Both the queued reads and those in a confirmation round are refused, so that none hangs."""
     role, turn = reads()
     role.read(1)
     role.begin_round(Slot(7), 0.0)

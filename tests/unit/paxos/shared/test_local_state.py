@@ -33,7 +33,7 @@ def test_the_compaction_point_ignores_an_older_report() -> None:
 
 
 def test_what_is_chosen_is_taught() -> None:
-    """P8: nobody has to ask for what is known chosen, however it came to be known."""
+    """P8: ``received_through`` never lags ``chosen_through``, so the node requests no slot that it knows is chosen."""
     own = local_state()
     own.on_chosen(Slot(3))
     own.on_received(Slot(5))
@@ -43,7 +43,7 @@ def test_what_is_chosen_is_taught() -> None:
 
 
 def test_a_node_votes_as_long_as_it_is_a_voter_that_can_trust_its_memory() -> None:
-    """P9: a membership makes a voter of a node, but not of one that abstains."""
+    """P9: a membership change can give a node its vote back, but not a node that abstains."""
     own, damaged = local_state(), local_state(recovered(damaged_reason="the promise record is damaged"))
     assert (own.is_voting, damaged.is_voting) == (True, False)
     own.on_membership(Membership(2, (N2, N3), (N1,)), Slot(1))
@@ -62,7 +62,7 @@ def test_only_slots_that_are_here_can_be_damaged(slot: int) -> None:
 
 
 def _writes(tree: ast.Module) -> list[str]:
-    """Assignments to a field of a ``LocalState``, and calls of its ``on_...`` methods."""
+    """Return the assignments to a field of a ``LocalState``, and the calls of its ``on_...`` methods."""
     found = []
     for node in ast.walk(tree):
         targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
@@ -79,14 +79,14 @@ def _writes(tree: ast.Module) -> list[str]:
 
 @pytest.mark.parametrize("path", sorted(CORE.rglob("*.py")), ids=lambda path: path.stem)
 def test_only_the_replica_writes_it(path: Path) -> None:
-    """A role that moved a position by itself would be ahead of the others."""
+    """A role that advanced a position by itself would get ahead of the other roles."""
     writes = _writes(ast.parse(path.read_text()))
     assert bool(writes) == (path.name == "replica.py")
     assert [write for write in writes if write.endswith("_through")] == [], "an assignment bypasses the assertions"
 
 
 def test_a_directory_that_the_members_do_not_know_has_no_vote() -> None:
-    """M7: whose promises count, the log says; of a member of whom it says nothing, any directory counts."""
+    """M7: a node abstains if the membership records another incarnation for it. If none is recorded, it votes."""
     known = Membership(2, THREE.voters, (), N4, (Member(N1, "a:1", b"first"),))
     for incarnation, is_voting in ((b"first", True), (b"second", False), (b"", True)):
         start = msgspec.structs.replace(recovered(membership=known), incarnation=incarnation)

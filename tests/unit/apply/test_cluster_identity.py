@@ -19,13 +19,13 @@ from tests.unit.node.machines import Ledger
 
 FORGED = encode_value(Batch(500, []))[:-1] + b"no list"
 LOG = (NO_OP, FORGED, *(encode_value(Batch(1_000 * second, [])) for second in range(1, 9)))
-"""A leader's barrier, what does nothing in its slot, and what clients sent."""
+"""A no-op, a malformed batch that has no effect, and then eight valid batches."""
 FIRST = genesis_of(LOG[2])
 MIDDLE = 5
 
 
 def live(store: StateStore, through: int = len(LOG), *, is_witness: bool = False) -> StateStore:
-    """A process that applies the log up to there, and ends."""
+    """Apply the log up to slot ``through`` with a new applier, flush, and return the store."""
     applier = Applier(Ledger(), store)
     if is_witness:
         applier.strip()
@@ -38,20 +38,20 @@ def live(store: StateStore, through: int = len(LOG), *, is_witness: bool = False
 
 
 def before(store: StateStore) -> StateStore:
-    """As a release left it that did not remember how the cluster began."""
+    """Remove the genesis record, to simulate a store from a release that did not write one."""
     store.put_record(GENESIS_KEY, None)
     flush(store, store.durable_through)
     return store
 
 
 def received(sender: StateStore) -> StateStore:
-    """With the state of another node."""
+    """Return a new store that has installed a snapshot of ``sender``."""
     snapshot = sender.open_snapshot()
     return installed(snapshot.applied_through, snapshot.name, snapshot.read(0, 2**20)[0])
 
 
 def taught(sender: StateStore) -> StateStore:
-    """A witness that goes on where another node is (``node.state_jobs.witnesses``)."""
+    """Return the store of a witness that resumes at slot ``MIDDLE`` from ``sender`` (``node.state_jobs.witnesses``)."""
     records = {META_KEY: encode_meta(Meta(Slot(MIDDLE), 1_000)), BARE_KEY: b"1"}
     if genesis := sender.get_record(GENESIS_KEY):
         records[GENESIS_KEY] = genesis
@@ -88,13 +88,13 @@ WAYS: dict[str, tuple[Callable[[], StateStore], bytes]] = {
 
 @pytest.mark.parametrize("way", WAYS)
 def test_a_node_knows_the_first_command_or_none(way: str) -> None:
-    """Whichever way it came to where it is; a state that was removed is made from the log like the first one."""
+    """However a node got its state, it reports the genesis of the first batch or none at all."""
     make, expected = WAYS[way]
     assert Applier(Ledger(), make()).genesis == expected
 
 
 def test_the_log_of_another_cluster_is_not_run() -> None:
-    """Who taught it did not say whose it is: nothing of it becomes durable."""
+    """The applier stops if the first batch contradicts the stored genesis, and nothing of that log becomes durable."""
     store = MemoryStateStore()
     store.put_record(GENESIS_KEY, genesis_of(LOG[3]))
     with pytest.raises(StorageError, match="copied from a different cluster with the same name"):
@@ -104,12 +104,15 @@ def test_the_log_of_another_cluster_is_not_run() -> None:
 
 
 def test_what_is_no_batch_is_not_the_first_one() -> None:
-    """A log that is only looked at passes over it, as those did that applied it."""
+    """A no-op or a malformed batch has no genesis, so a reader of the log skips it just as an applier does."""
     assert [genesis_of(value) for value in LOG[:2]] == [b"", b""]
 
 
 def test_a_restored_cluster_begins_once() -> None:
-    """Founders begin with one state and all see its next command; a witness that came between them can't know."""
+    """After a restore, the founders take their genesis from the next batch.
+
+    A witness that resumed at another position cannot know which batch was the first, so it reports none.
+    """
     saved = live(new(), MIDDLE)
     begin_new_timeline(saved, bytes(16))
     position = Applier(Ledger(), saved).applied_through
@@ -138,13 +141,13 @@ SINCE = Membership(2, (NodeId(1), NodeId(2)), (), NodeId(4))
     ids=["a founder", "with a learner", "who knows a change", "who knows two"],
 )
 def test_members_of_one_cluster_have_the_same_founders(membership: Membership) -> None:
-    """Some know of changes that others have yet to learn: they have to hear each other for that."""
+    """Members that know different membership versions must still connect, so that the lagging one can catch up."""
     own, other = Lineage.of(FIRST, FOUNDERS), Lineage.of(b"", membership)
     assert own.refusal_of(NodeId(1), NodeId(2), other) == other.refusal_of(NodeId(2), NodeId(1), own) == ""
 
 
 def test_nobody_is_told_to_give_up_what_he_did_not_look_at() -> None:
-    """Either side may have the data: whoever reads this on one machine does not see the other."""
+    """The refusal says to inspect both nodes before deleting anything, because either may have the wanted data."""
     own = Lineage.of(FIRST, FOUNDERS)
     for other in (Lineage(genesis_of(LOG[3])), Lineage(founders=(NodeId(2),))):
         refusal = own.refusal_of(NodeId(1), NodeId(2), other)

@@ -21,13 +21,13 @@ from tests.unit.node.machines import Ledger
 
 
 def test_members_with_the_same_options_agree() -> None:
-    """Two processes of one installation find nothing."""
+    """Equal options produce no difference message."""
     assert difference(compatibility_parameters(SessionOptions()), compatibility_parameters(SessionOptions())) == ""
 
 
 @pytest.mark.parametrize("name", attrs.fields_dict(SessionOptions))
 def test_every_option_of_the_sessions_is_a_term(name: str) -> None:
-    """When a session ends and what is kept for it is decided by each replica for itself."""
+    """Each replica applies the session options by itself, so a mismatch in any of them is reported."""
     usual = SessionOptions()
     value = getattr(usual, name)
     other = attrs.evolve(usual, **{name: value + 1})
@@ -36,13 +36,13 @@ def test_every_option_of_the_sessions_is_a_term(name: str) -> None:
 
 
 def test_a_term_that_only_one_knows_is_a_difference() -> None:
-    """A newer version may have one more; which of the two it is does not matter."""
+    """A newer release may add a parameter. The difference is reported whichever side has it."""
     assert difference((("a", "1"),), (("a", "1"), ("b", "2"))) == "b: unknown here, 2 there"
     assert difference((("a", "1"), ("b", "2")), (("a", "1"),)) == "b: 2 here, unknown there"
 
 
 def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever goes back to older code would run the log on from there, and come to what no other replica has."""
+    """Older code must refuse a state with a newer cluster version, or it would diverge from the other replicas."""
     store = MemoryStateStore()
     applier = Applier(Ledger(), store)
     applier.apply(Slot(1), NO_OP)
@@ -56,7 +56,7 @@ def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.Monke
 
 
 def python(minor: int, micro: str, compiler: str) -> dict[str, object]:
-    """What a member says that runs on this Python."""
+    """Return stand-ins for the ``sys`` and ``platform`` modules of this Python build."""
     return {
         "sys": types.SimpleNamespace(
             implementation=types.SimpleNamespace(cache_tag=f"cpython-3{minor}", name="cpython"),
@@ -81,7 +81,7 @@ def python(minor: int, micro: str, compiler: str) -> dict[str, object]:
 def test_which_pythons_may_run_one_log(
     one: dict[str, object], other: dict[str, object], is_same: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One minor version; from 3.14 on one build, since how deep a command may recurse follows from it."""
+    """Members need the same minor version. From 3.14 they need the same build, which decides the recursion depth."""
     tags: list[str] = []
     for says in (one, other):
         for name, module in says.items():

@@ -18,7 +18,7 @@ REPLIES = Replies(1, 5, Slot(7), 3, [b"a", b"text of an error"], [1])
 
 
 def test_the_layout_is_as_written() -> None:
-    """Golden: whoever changes these bytes raises ``DIGEST_VERSION``."""
+    """This is a golden test: any change to these bytes requires raising ``DIGEST_VERSION``."""
     digest = RunningDigest(b"before")
     digest.writes += [(b"k", b"v"), (b"gone", None)]
     digest.tell(KEY, REPLIES)
@@ -43,7 +43,7 @@ def test_the_layout_is_as_written() -> None:
     ],
 )
 def test_whatever_a_client_was_told_counts(other: Replies) -> None:
-    """But for the text of an error, which may name an address or follow a library's version."""
+    """The digest covers every part of a reply except an error's text, which can vary with addresses and libraries."""
     digests = [RunningDigest(b"") for _ in range(3)]
     digests[0].tell(KEY, REPLIES)
     digests[1].tell(KEY, msgspec.structs.replace(REPLIES, replies=[b"a", b"another text"]))
@@ -54,7 +54,7 @@ def test_whatever_a_client_was_told_counts(other: Replies) -> None:
 
 
 def test_what_is_folded_is_let_go_of_and_counts() -> None:
-    """A slot's commands may write far more than fits into memory."""
+    """``fold`` hashes the pending writes and frees them, because a slot may write more than fits in memory."""
     folded, other = RunningDigest(b"before"), RunningDigest(b"before")
     for digest, value in ((folded, b"v"), (other, b"w")):
         digest.writes += [(b"k", value)]
@@ -65,7 +65,7 @@ def test_what_is_folded_is_let_go_of_and_counts() -> None:
 
 
 def test_a_slot_that_did_nothing_counts() -> None:
-    """A replica that skipped one differs from then on."""
+    """An empty slot changes the digest, so a replica that skipped one differs from then on."""
     one, other = RunningDigest(b""), RunningDigest(b"")
     one.close(Slot(1))
     assert one.close(Slot(2)) != other.close(Slot(2))
@@ -73,7 +73,7 @@ def test_a_slot_that_did_nothing_counts() -> None:
 
 @pytest.mark.parametrize("call", ["fold()", "close(7)"])
 def test_large_writes_in_a_process_without_memory(call: str) -> None:
-    """Are a lack that the node can tell, and no end by SIGSEGV."""
+    """Running out of memory raises a ``MemoryError`` that the node can report, and does not cause a SIGSEGV."""
     program = f"""
 import resource
 from replog.apply.digest import RunningDigest

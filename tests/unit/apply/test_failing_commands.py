@@ -36,7 +36,7 @@ class Endless(Exception):
 
 
 class Classless(Exception):
-    """As a stand-in for another exception may be."""
+    """An exception whose ``__class__`` raises, as that of a proxy object might."""
 
     @property
     def __class__(self) -> type:  # type: ignore[override]
@@ -44,7 +44,7 @@ class Classless(Exception):
 
 
 class Own(BaseException):
-    """Not even an Exception."""
+    """A ``BaseException`` that is not an ``Exception``."""
 
 
 def recursion() -> None:
@@ -84,7 +84,7 @@ RAISED = {
 
 @pytest.mark.parametrize("name", RAISED)
 def test_whatever_is_raised_is_the_commands_error(name: str) -> None:
-    """Its writes are undone, its neighbours in the same slot run, and the state can be flushed."""
+    """The failed command's writes are undone, the slot's other commands run, and the state can be flushed."""
 
     def apply(state: State, command: Command) -> bytes:
         state.put(command.payload, b"written")
@@ -104,14 +104,14 @@ def test_whatever_is_raised_is_the_commands_error(name: str) -> None:
 
 @pytest.mark.parametrize("reply", [None, "text", 7, bytearray(b"b"), memoryview(b"m"), [b"l"]])
 def test_a_reply_is_bytes(reply: object) -> None:
-    """Anything else fails the command."""
+    """A command fails if ``apply`` returns anything but ``bytes``."""
     run = Run(lambda state, command: reply)  # type: ignore[arg-type, return-value]
     (failed,) = run(b"a")
     assert failed == f"TypeError: apply must return bytes, not {type(reply).__name__}"
 
 
 def test_a_method_that_only_begins_is_refused_with_its_class() -> None:
-    """Each of its commands would fail, after it was ordered."""
+    """An async or generator method is rejected when the class is defined. Otherwise every call would fail later."""
 
     async def apply(self: object, state: State, command: Command) -> bytes:
         return b""
@@ -125,7 +125,7 @@ def test_a_method_that_only_begins_is_refused_with_its_class() -> None:
 
 
 def test_a_moment_without_memory_shows_nowhere() -> None:
-    """The command is run again and succeeds, as it does on the replicas that had memory; nothing runs twice."""
+    """After a transient ``MemoryError``, the command is retried and takes effect once, as on the other replicas."""
     moments = iter([True, False, False, True, False])
 
     def apply(state: State, command: Command) -> bytes:
@@ -139,7 +139,7 @@ def test_a_moment_without_memory_shows_nowhere() -> None:
 
 
 def test_a_moment_without_memory_decides_nothing_in_a_full_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Answers that are told again have filled the slot; the command behind them was let in, and is run all the same."""
+    """A command is retried after a ``MemoryError`` even if cached replies have used up the slot's reply limit."""
     monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 100)
     moments = iter([True, False])
 
@@ -164,7 +164,7 @@ def deepest(level: int = 0) -> int:
 
 
 def test_a_second_try_has_the_stack_of_the_first() -> None:
-    """A command about as deep as its stack allows must not fail where memory was short for a moment."""
+    """A retry after a ``MemoryError`` gets the same stack depth, so a deeply recursive command still succeeds."""
     moments = iter([False, True, False])
 
     def apply(state: State, command: Command) -> bytes:
@@ -177,7 +177,7 @@ def test_a_second_try_has_the_stack_of_the_first() -> None:
 
 
 def test_a_second_try_is_held_to_the_same_rules() -> None:
-    """What it returns is a reply or its command's error, and what it wrote before an error is undone."""
+    """A retry's return value is checked like a first attempt's, and its writes are undone if it fails."""
     moments = iter([True, False, True, False])
 
     def apply(state: State, command: Command) -> bytes:
@@ -195,7 +195,7 @@ def test_a_second_try_is_held_to_the_same_rules() -> None:
 
 @pytest.mark.parametrize("tries", [1, 2])
 def test_a_process_without_memory_answers_nothing(monkeypatch: pytest.MonkeyPatch, tries: int) -> None:
-    """Others may have what the command needs: the node ends, and no part of the slot becomes durable."""
+    """A node that is out of memory stops, because other replicas may succeed. No part of the slot becomes durable."""
     asked = iter([COMMAND_MEMORY_BYTES] * (tries - 1) + [2**60] * 2)  # more than any process gets
     monkeypatch.setattr(executor, "has_memory", lambda _size: has_memory(next(asked)))
 
@@ -214,11 +214,15 @@ def test_a_process_without_memory_answers_nothing(monkeypatch: pytest.MonkeyPatc
 
 
 class Hoard:
-    """What a command had in its hands when it failed."""
+    """An object that a command references when it fails."""
 
 
 def test_what_a_failed_command_held_is_gone_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else failed commands fill the memory, and one that takes all there is ends each replica at each start."""
+    """The local variables of a failed command are freed immediately.
+
+    Otherwise failed commands would fill the memory, and one that uses all of it would stop every replica at every
+    start.
+    """
     hoards: list[weakref.ref[Hoard]] = []
 
     def apply(state: State, command: Command) -> bytes:
@@ -230,13 +234,16 @@ def test_what_a_failed_command_held_is_gone_with_it(monkeypatch: pytest.MonkeyPa
     gc.disable()
     try:
         assert Run(apply)(b"greedy", b"a") == ["MemoryError: ", "ValueError: "]
-        assert [hoard() for hoard in hoards] == [None] * 3  # the greedy one had a second try
+        assert [hoard() for hoard in hoards] == [None] * 3  # the greedy command ran twice
     finally:
         gc.enable()
 
 
 def test_what_ends_with_a_failed_command_writes_nothing() -> None:
-    """What it left half done comes to its end behind it, and must get neither into the state nor into the next one."""
+    """A failed command's suspended generator is finalized later.
+
+    Its writes reach neither the state nor a later command.
+    """
 
     def noting(state: State) -> Generator[None, None, None]:
         try:
@@ -262,7 +269,7 @@ def test_what_ends_with_a_failed_command_writes_nothing() -> None:
 
 @pytest.mark.parametrize("action", ["error", "default", "ignore"])
 def test_a_warning_never_decides(action: str) -> None:
-    """A program started with ``-W error`` answers what its neighbours answer."""
+    """A warning never raises inside a command, so a replica started with ``-W error`` replies like the others."""
 
     def apply(state: State, command: Command) -> bytes:
         try:
@@ -277,12 +284,12 @@ def test_a_warning_never_decides(action: str) -> None:
         assert run(b"a", b"b") == [b"warned", b"warned"]
         assert warnings.filters[0][0] == action
     with warnings.catch_warnings(record=True):
-        warnings.resetwarnings()  # no rule is left that raises
+        warnings.resetwarnings()  # remove every filter that raises
         assert run(b"c") == [b"warned"]
 
 
 def test_the_programs_rules_for_warnings_come_back() -> None:
-    """Also where another thread has put them aside while a command ran."""
+    """The host's warning filters are restored, even if another thread saved them while a command was running."""
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         others = warnings.catch_warnings()
@@ -296,7 +303,7 @@ def test_the_programs_rules_for_warnings_come_back() -> None:
 
 
 def test_the_text_of_an_error_is_short_and_never_raises() -> None:
-    """It may be anybody's exception."""
+    """``error_text`` must handle any exception that user code can raise."""
     assert error_text(ValueError("why")) == b"ValueError: why"
     assert error_text(Unprintable()) == b"Unprintable: its text can't be told"
     assert len(error_text(Endless())) == 1_000

@@ -21,7 +21,7 @@ from .running import Run
 
 CALLS: dict[str, Callable[..., int]] = {"thread": call_in_thread}
 if sys.version_info < (3, 12):
-    CALLS["moved limit"] = call_with_moved_limit  # later ones don't count what C calls by it
+    CALLS["moved limit"] = call_with_moved_limit  # later versions count C recursion separately
 
 
 @pytest.fixture(params=sorted(CALLS))
@@ -49,7 +49,7 @@ def is_too_deep(nested: int) -> bool:
 
 
 def deepest_json() -> int:
-    """Some 1,000; from Python 3.14 on as many as the thread's stack has room for."""
+    """Return the JSON nesting depth that overflows: about 1,000, or from Python 3.14 whatever fills the stack."""
     return bisect.bisect(range(1_000_000), 0, key=is_too_deep)
 
 
@@ -62,9 +62,9 @@ def deepest_python(level: int = 0) -> int:
 
 @pytest.mark.parametrize("probe", [deepest_json, deepest_python])
 def test_the_remaining_stack_is_the_same_from_every_depth(call: Callable[..., int], probe: Callable[[], int]) -> None:
-    """From the bottom, from deep inside, in another thread, and under another limit."""
+    """The depth is the same from a shallow or a deep caller, in another thread, and under another recursion limit."""
     for _ in range(10):
-        call(probe)  # code that has seldom run takes a little more
+        call(probe)  # warm up: unspecialized code needs slightly more stack
     found = {from_deeper(levels, lambda: call(probe)) for levels in (0, 1, 7, 100, 700)}
     sys.setrecursionlimit(5_000)
     found.add(from_deeper(3_000, lambda: call(probe)))
@@ -81,7 +81,7 @@ def test_the_remaining_stack_is_the_same_from_every_depth(call: Callable[..., in
 
 
 def test_the_programs_limit_is_what_it_was(call: Callable[..., int]) -> None:
-    """Also after an error, and after a state machine has set one of its own."""
+    """The host's recursion limit is restored, even after the call raises or sets its own limit."""
     sys.setrecursionlimit(1_234)
     call(lambda: sys.setrecursionlimit(9_999))
     with pytest.raises(KeyError):
@@ -102,7 +102,7 @@ def test_a_call_that_adds_to_the_limit_gets_the_same_budget_at_every_depth(call:
 
 
 def test_the_programs_longest_number_is_not_seen(call: Callable[..., int]) -> None:
-    """It may be set by the environment, of one replica alone."""
+    """A call has the default limit on integer digits, because one replica's environment may set another."""
     before = sys.get_int_max_str_digits()
     sys.set_int_max_str_digits(0)
     try:
@@ -114,7 +114,7 @@ def test_the_programs_longest_number_is_not_seen(call: Callable[..., int]) -> No
 
 
 def test_limits_that_the_host_sets_between_calls_are_kept(call: Callable[..., int]) -> None:
-    """They do not change the budget of a call."""
+    """The host's new limits stay in effect outside calls, and do not change the limits inside a call."""
     budget, digits = call(deepest_python), sys.get_int_max_str_digits()
     sys.setrecursionlimit(5_678)
     sys.set_int_max_str_digits(9_000)
@@ -126,7 +126,7 @@ def test_limits_that_the_host_sets_between_calls_are_kept(call: Callable[..., in
 
 
 def test_a_thread_that_asks_for_too_little_harms_nobody() -> None:
-    """It was started by a command, and the node goes on with what it leaves."""
+    """If a thread that a command started lowers the recursion limit, the node's limit is still restored."""
     sys.setrecursionlimit(1_234)
 
     def start_one() -> int:
@@ -140,7 +140,7 @@ def test_a_thread_that_asks_for_too_little_harms_nobody() -> None:
 
 
 def test_calls_of_several_threads_take_turns(call: Callable[..., int]) -> None:
-    """As where replicas live in threads of one program."""
+    """Concurrent calls get the same depth. They occur when several replicas run in threads of one program."""
     sys.setrecursionlimit(1_234)
     found: list[int] = []
     threads = [threading.Thread(target=lambda: found.extend(call(deepest_python) for _ in range(50))) for _ in range(4)]
@@ -153,7 +153,7 @@ def test_calls_of_several_threads_take_turns(call: Callable[..., int]) -> None:
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
-    """The thread that would restore them does not exist in the child."""
+    """The limits are restored at the fork, because the thread that would restore them does not exist in the child."""
     sys.setrecursionlimit(4_321)
     has_begun, may_end = threading.Event(), threading.Event()
     caller = threading.Thread(target=call_with_moved_limit, args=(lambda: has_begun.set() or may_end.wait(),))
@@ -168,14 +168,14 @@ def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
 
 
 def test_the_programs_context_is_not_seen(call: Callable[..., int]) -> None:
-    """A decimal precision that one program has set decides nothing."""
+    """A call does not see the decimal precision that the host program has set."""
     with decimal.localcontext(prec=3):
         assert call(lambda: str(decimal.Decimal(1) / 3)) == "0.3333333333333333333333333333"  # type: ignore[comparison-overlap]
 
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_forked_child_has_a_thread_of_its_own() -> None:
-    """The parent's is not there any more."""
+    """The parent's worker thread does not exist in a forked child, so the child starts its own."""
     assert call_in_thread(lambda: 1) == 1
     child = os.fork()
     if child == 0:
@@ -185,7 +185,7 @@ def test_a_forked_child_has_a_thread_of_its_own() -> None:
 
 
 def test_who_is_interrupted_while_waiting_leaves_nothing_to_the_next_call() -> None:
-    """Ctrl-C in a program that goes on afterwards: the answer of the call that was left is nobody's."""
+    """If a program continues after Ctrl-C, the abandoned call's result is not returned to a later call."""
 
     def interrupt(_number: int, _frame: object) -> None:
         raise KeyboardInterrupt
@@ -203,7 +203,7 @@ def test_who_is_interrupted_while_waiting_leaves_nothing_to_the_next_call() -> N
 
 
 def test_who_is_interrupted_while_asking_leaves_nothing_to_the_next_call(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A handler runs as soon as a call of C has returned, so also between asking and waiting."""
+    """A signal handler can run after any C call, so also between submitting the work and waiting for its result."""
     assert call_in_thread(lambda: 1) == 1
     assert fixed_stack._thread is not None
     asked = fixed_stack._thread._requested
@@ -220,7 +220,10 @@ def test_who_is_interrupted_while_asking_leaves_nothing_to_the_next_call(monkeyp
 
 
 def test_a_slot_is_handed_to_the_thread_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where each command leaves something behind, or fails: two changes of threads take longer than a command."""
+    """A slot needs one handoff, even if its commands change the context or fail.
+
+    Two thread switches take longer than a command.
+    """
     works: list[object] = []
 
     def counted(work: Callable[[], object]) -> object:
@@ -238,7 +241,7 @@ def test_a_slot_is_handed_to_the_thread_once(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_behind_an_interrupted_command_the_thread_runs_no_more_of_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for it, and the state is lost for this process."""
+    """The worker skips the rest of the slot, because no caller waits for it and this process cannot use the state."""
     is_left, ran = threading.Event(), list[bytes]()
 
     def apply(_state: State, command: Command) -> bytes:
@@ -261,12 +264,12 @@ def test_behind_an_interrupted_command_the_thread_runs_no_more_of_its_slot(monke
     finally:
         signal.signal(signal.SIGALRM, before)
         is_left.set()
-    assert call_in_thread(lambda: 1) == 1  # which waits for its turn
+    assert call_in_thread(lambda: 1) == 1  # waits until the worker has finished the slot
     assert ran == [b"before", b"long"]
 
 
 def parse(state: State, command: Command) -> bytes:
-    """Catches the error itself, so that the result is not even a failure."""
+    """Parse the payload as JSON. Catch a ``RecursionError``, so that the applier sees no failure."""
     try:
         json.loads(command.payload)
     except RecursionError:
@@ -276,7 +279,7 @@ def parse(state: State, command: Command) -> bytes:
 
 
 def test_a_command_that_uses_up_its_stack_is_answered_alike_at_every_depth() -> None:
-    """As leader and follower call apply at different depths, and a replay at another."""
+    """A leader, a follower and a replay call ``apply`` at different stack depths, and must get the same replies."""
     deepest = call_in_thread(deepest_json)
     payloads = [b"[" * nested + b"]" * nested for nested in range(deepest - 60, deepest + 10)]
     runs = [Run(parse) for _ in range(3)]
@@ -295,7 +298,7 @@ def levels(item):
 
 
 def answer(nested: int, *, warm: bool) -> list[bytes | str]:
-    """By code that has never run before, as in a process that has just begun, or by the same when it has run often."""
+    """Return the reply to a recursive command, from newly compiled code or from code that has already run often."""
     names: dict[str, Callable[[list[object]], int]] = {}
     exec(LEVELS_DEEP, names)
 
@@ -313,7 +316,7 @@ def answer(nested: int, *, warm: bool) -> list[bytes | str]:
 
 @pytest.mark.skipif(sys.gettrace() is not None, reason="under a tracer, as coverage has one, nothing is specialized")
 def test_code_that_has_seldom_run_goes_as_deep_as_any() -> None:
-    """CPython takes more of the stack for a call until it has specialized it: a replay would answer otherwise."""
+    """CPython needs more stack for a call until it has specialized it. That must not change a replay's replies."""
     seldom, often = ([answer(nested, warm=warm) for nested in range(FRAMES - 30, FRAMES)] for warm in (False, True))
     assert seldom == often
     assert isinstance(seldom[0][0], bytes)

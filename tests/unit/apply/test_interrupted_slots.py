@@ -24,7 +24,7 @@ from .running import KEY, Machine, Run, new_store
 
 
 class Counter(Machine):
-    """Counts each payload, and fails now and then."""
+    """Counts each payload. The payload ``fail`` writes a row and then raises."""
 
     def __init__(self) -> None:
         super().__init__(self._count)
@@ -56,7 +56,7 @@ PAYLOADS = [b"fail" if number % 7 == 0 else b"%d" % (number % 5) for number in r
 
 
 def begun(applier: Applier) -> None:
-    """A slot with many commands of one session, begun and not run."""
+    """Begin a slot with 100 commands of one session, without running any of them."""
     applier._pace.step_max = 8
     ((_, opened, _),) = applier.apply(Slot(1), encoded([OpenSession(KEY)]))
     assert isinstance(opened, SessionOpened)
@@ -77,7 +77,7 @@ def run_in_steps(applier: Applier, is_over: Callable[[], bool], between: Callabl
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 def test_where_it_is_interrupted_changes_nothing(kind: str, tmp_path: Path) -> None:
-    """Digest, replies and sessions are those of a slot that was run at once; in between nothing becomes durable."""
+    """A slot run in steps has the same outcomes, digest and state as one run at once. No flush starts between steps."""
     whole, pieces = (Applier(Counter(), new_store(kind, tmp_path / name)) for name in ("whole", "pieces"))
     for applier in (whole, pieces):
         begun(applier)
@@ -122,7 +122,7 @@ def deepest(level: int = 0) -> int:
 
 
 def least_deep(limit: int = 1) -> None:
-    """What is left is not enough to call anything that calls something."""
+    """Set the lowest recursion limit that Python accepts here, which leaves no room for nested calls."""
     while True:
         try:
             return sys.setrecursionlimit(limit)
@@ -131,7 +131,7 @@ def least_deep(limit: int = 1) -> None:
 
 
 def leave_or_look(state: State, command: Command) -> bytes:
-    """What a command may find of those before it."""
+    """Change an interpreter setting if the payload names one. Otherwise reply with the settings that are visible."""
     next(state.scan(), None)
     if command.payload in LEFT_BEHIND:
         LEFT_BEHIND[command.payload]()
@@ -144,7 +144,7 @@ def leave_or_look(state: State, command: Command) -> bytes:
 
 @pytest.mark.parametrize("left", LEFT_BEHIND)
 def test_no_command_sees_what_another_left_in_the_interpreter(left: bytes) -> None:
-    """Else it would depend on where a slot is interrupted, which a clock decides: replicas would differ."""
+    """Otherwise a reply would depend on where the clock interrupted the slot, and replicas would diverge."""
     clean, *_ = Run(leave_or_look)(b"look")
     for count in (0, 1, 40):
         together = Run(leave_or_look)(*[b"look"] * count, left, b"look", left, left, b"look")
@@ -152,7 +152,7 @@ def test_no_command_sees_what_another_left_in_the_interpreter(left: bytes) -> No
 
 
 def test_a_state_that_was_kept_does_not_work_between_two_steps() -> None:
-    """As between two slots: what is read and written there is in no log."""
+    """A leaked ``State`` fails between steps as it does between slots, because such an access is not in the log."""
     machine = Counter()
     applier = Applier(machine, new_store("memory", Path()))
     begun(applier)
@@ -179,7 +179,7 @@ ONE_BY_ONE = [Commands(1 << OFFSET_BITS, number, 1, [b"%d" % (number % 5)], KEY)
     ids=["has run", "all of it at once", "too early", "opened and closed", "no submissions"],
 )
 def test_a_slot_in_which_no_command_is_run_is_interrupted_too(what: list[Submitted], count: int) -> None:
-    """One client can fill slots with it, and each would hold up every replica at once."""
+    """One client can fill a slot with submissions that run no command. Such a slot must not block every replica."""
     whole, pieces = (Applier(Counter(), new_store("memory", Path())) for _ in range(2))
     for applier in (whole, pieces):
         applier.apply(Slot(1), encoded([OpenSession(KEY)]))
@@ -195,8 +195,10 @@ def test_a_slot_in_which_no_command_is_run_is_interrupted_too(what: list[Submitt
 
 
 def test_behind_commands_that_took_long_the_clock_is_looked_at_more_often() -> None:
-    """One command at a time while time is short, twice as many each time while there is time: many slow commands in one
-    slot hold a node up for one of them."""
+    """The applier checks the clock after every command while time is short, and otherwise doubles the step.
+
+    So a slot with many slow commands blocks the node for only one of them at a time.
+    """
     machine = Counter()
     applier = Applier(machine, new_store("memory", Path()))
     begun(applier)

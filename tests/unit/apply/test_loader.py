@@ -55,7 +55,7 @@ def written(folder: Path, name: str, text: str, monkeypatch: pytest.MonkeyPatch)
 def test_what_is_wrong_is_named_with_its_place(
     name: str, text: str, said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """For `serve`, `dev`, `config check` and `sim` alike, since all load it here."""
+    """``serve``, ``dev``, ``config check`` and ``sim`` all use these loaders, so they report the same errors."""
     machine = written(tmp_path, name, text, monkeypatch)
     for load in (load_state_machine, load_workload):
         with pytest.raises(ConfigError, match=said):
@@ -63,7 +63,7 @@ def test_what_is_wrong_is_named_with_its_place(
 
 
 def test_a_workload_that_cannot_be_made_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is the user's code as well."""
+    """``sim_workload`` is user code too, so its exception becomes a ``ConfigError``."""
     text = BODY.format(arguments="", begin="pass") + "\ndef sim_workload():\n    raise ValueError('no seeds')\n"
     machine = written(tmp_path, "has_a_bad_workload", text, monkeypatch)
     with pytest.raises(ConfigError, match=r"sim_workload\(\) of has_a_bad_workload fails: ValueError: no seeds"):
@@ -72,14 +72,14 @@ def test_a_workload_that_cannot_be_made_is_named(tmp_path: Path, monkeypatch: py
 
 @pytest.mark.parametrize("text", ["shop_sm.Shop", "shop_sm:", ":Shop"])
 def test_a_name_of_another_form_is_told_the_right_one(text: str) -> None:
-    """Nothing is imported for it."""
+    """A name that is not of the form ``module:Class`` is rejected before any import."""
     with pytest.raises(ConfigError, match="is not module:Class"):
         load_state_machine(text)
 
 
 @pytest.mark.parametrize("found", ["one sentence", None])
 def test_violations_that_are_no_sentences_are_the_authors_mistake(found: object) -> None:
-    """A text would be taken for a violation a letter."""
+    """``violations`` must return an iterable of strings. A bare string would count as one violation per character."""
     machine = Machine(lambda _state, _command: b"")
     machine.violations = lambda _view: found
     with pytest.raises(TypeError, match="iterable of strings"):

@@ -18,7 +18,7 @@ def applier(store: MemoryStateStore) -> Applier:
 
 
 def test_before_the_first_change_a_state_says_nothing_of_its_members() -> None:
-    """So it is the same, byte by byte, as it always was."""
+    """The initial membership is not stored, so the state's bytes are unchanged until the first membership change."""
     store = MemoryStateStore()
     one = applier(store)
     one.apply(Slot(1), encode_value(FOUNDERS))
@@ -27,7 +27,7 @@ def test_before_the_first_change_a_state_says_nothing_of_its_members() -> None:
 
 
 def test_only_an_effective_change_is_followed() -> None:
-    """CAS, as the core decides it: one that came second has no effect, nor one for another time."""
+    """CAS, as in the core: a membership takes effect only if its version is the current one plus one."""
     one = applier(MemoryStateStore())
     rival, later = Membership(2, (N2, N3)), Membership(4, (N1,))
     for slot, value in enumerate((FOUNDERS, SECOND, rival, later, FOUNDERS), 1):
@@ -36,7 +36,7 @@ def test_only_an_effective_change_is_followed() -> None:
 
 
 def test_it_is_durable_with_the_state() -> None:
-    """And travels with it."""
+    """The membership is flushed with the state, so it survives a crash."""
     store = MemoryStateStore()
     one = applier(store)
     one.apply(Slot(1), encode_value(SECOND))

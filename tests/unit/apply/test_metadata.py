@@ -11,7 +11,7 @@ from .running import Run
 
 
 def test_what_is_kept_outside_is_remembered_though_no_command_follows() -> None:
-    """Else a node that stops in order tells afterwards of the backup before the last."""
+    """A reported backup makes the state need a flush. Otherwise a clean restart would show the previous backup."""
     store = MemoryStateStore()
     run = Run(lambda _state, _command: b"", store)
     run(b"a")
@@ -26,7 +26,10 @@ def test_what_is_kept_outside_is_remembered_though_no_command_follows() -> None:
 
 
 def test_an_archive_has_nothing_that_the_log_has_not() -> None:
-    """One wrong word would say for good that all is archived. A node that is behind believes it when it is there."""
+    """An archive position above the applied slot is ignored until the node reaches it.
+
+    Otherwise one wrong report would mark everything as archived permanently.
+    """
     run = Run(lambda _state, _command: b"")
     shown = []
     for told in (1, 2**63 - 1, 0, 3, 2):

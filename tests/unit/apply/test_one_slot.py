@@ -29,7 +29,7 @@ MINE, THEIRS = b"m" * 16, b"t" * 16
 
 
 class Talker(StateMachine):
-    """Answers with as many bytes as it is asked for; ``!`` and a number fails with a text of that length."""
+    """Replies with the requested number of bytes. ``!`` and a number raises with the excuse repeated that often."""
 
     def __init__(self, excuse: str = "x") -> None:
         self._excuse = excuse
@@ -45,7 +45,7 @@ class Talker(StateMachine):
 
 
 class Log:
-    """Submissions given slots."""
+    """An applier that gets a new slot for each call."""
 
     def __init__(self, machine: StateMachine | None = None, options: SessionOptions | None = None) -> None:
         self.store = MemoryStateStore()
@@ -55,7 +55,7 @@ class Log:
         self.slot = 0
 
     def put(self, *submissions: Submission | bytes) -> list[tuple[bytes, object]]:
-        """One slot; who was told what."""
+        """Apply the submissions as one slot, and return each resulting message with its recipient's session key."""
         encoded = [one if isinstance(one, bytes) else msgspec.msgpack.encode(one) for one in submissions]
         return self.put_value(encode_value(Batch(0, encoded)))
 
@@ -74,11 +74,11 @@ def replies_in(told: list[tuple[bytes, object]]) -> list[Replies]:
     return [message for _, message in told if isinstance(message, Replies)]
 
 
-# --- strangers ---
+# --- submissions with another client's key ---
 
 
 def test_a_strangers_command_takes_no_number_of_the_victims() -> None:
-    """It is told that there is no such session of its own, and the victim goes on as if nothing had been."""
+    """A command with the wrong key gets ``SessionGone``, and does not use up the owner's sequence number."""
     log = Log()
     session = log.open(MINE)
     log.put(Commands(session, 1, 1, [b"1"], MINE))
@@ -91,7 +91,7 @@ def test_a_strangers_command_takes_no_number_of_the_victims() -> None:
 
 
 def test_a_stranger_gets_no_reply_of_the_victims() -> None:
-    """A repeat under another key is not answered from what is kept, and acknowledges nothing."""
+    """A resent command with the wrong key gets no cached reply, and acknowledges none."""
     log = Log()
     session = log.open(MINE)
     first = log.put(Commands(session, 1, 1, [b"1"], MINE))
@@ -100,7 +100,7 @@ def test_a_stranger_gets_no_reply_of_the_victims() -> None:
 
 
 def test_a_stranger_closes_nobodys_session() -> None:
-    """Only who has the key ends the session."""
+    """Closing a session requires its key."""
     log = Log()
     session = log.open(MINE)
     log.put(CloseSession(session, THEIRS))
@@ -110,7 +110,7 @@ def test_a_stranger_closes_nobodys_session() -> None:
 
 
 def test_a_key_opens_one_session() -> None:
-    """A repeated opening is answered with the session, and a new one is another number."""
+    """A repeated ``OpenSession`` returns the same session. Another key gets another session."""
     log = Log()
     session = log.open(MINE)
     assert log.open(MINE) == session
@@ -124,7 +124,7 @@ def test_a_key_opens_one_session() -> None:
     "value", [b"", b"\xc1", b"\x94\x01\x00\x90" + b"\x91" * 100_000 + b"\xc0", b"\x93\x01\xff\x90"]
 )
 def test_a_value_that_is_none_is_skipped(value: bytes) -> None:
-    """Every replica counts it and goes on; all of them hold it."""
+    """Every replica has the malformed value, so each counts it and continues with the same digest."""
     log, other = Log(), Log()
     for one in (log, other):
         assert one.put_value(value) == []
@@ -135,7 +135,7 @@ def test_a_value_that_is_none_is_skipped(value: bytes) -> None:
 
 
 def test_a_poisoned_submission_is_skipped() -> None:
-    """A log may hold what no node would propose; what stands beside it is run."""
+    """A malformed submission is skipped, and the other submissions of its slot still run."""
     log = Log()
     session = log.open(MINE)
     poison = b"\x97" + msgspec.msgpack.encode(Commands(session, 1, 1, [b"9"], MINE))[1:] + b"\x91" * 100_000 + b"\xc0"
@@ -145,7 +145,7 @@ def test_a_poisoned_submission_is_skipped() -> None:
 
 
 def test_no_two_sessions_get_one_id(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A slot has so many places; what finds none is not run and has to be sent again."""
+    """A slot has a limited number of offsets. A submission that gets none is not run, and must be resent."""
     for module in (session_handler, executor):
         monkeypatch.setattr(module, "SLOT_COMMANDS_MAX", 8)
     log = Log()
@@ -162,11 +162,11 @@ def test_no_two_sessions_get_one_id(monkeypatch: pytest.MonkeyPatch) -> None:
 
 KEYS = [bytes([number]) * 16 for number in range(5)]
 
-# --- what is answered ---
+# --- replies ---
 
 
 def test_a_reply_that_is_too_long_is_its_commands_error() -> None:
-    """Its writes are undone, and what stands behind it is run."""
+    """A reply above ``REPLY_BYTES_MAX`` fails only its own command. The next command still runs."""
     log = Log()
     session = log.open(MINE)
     told = log.put(Commands(session, 1, 1, [b"7", b"%d" % (REPLY_BYTES_MAX + 1), b"%d" % REPLY_BYTES_MAX], MINE))
@@ -177,7 +177,7 @@ def test_a_reply_that_is_too_long_is_its_commands_error() -> None:
 
 
 def test_replies_are_told_in_pieces() -> None:
-    """Each ends when it has grown to a MiB; together they say everything once, in order."""
+    """A ``Replies`` message ends once it reaches 1 MiB. Together the messages hold every reply once, in order."""
     log = Log()
     session = log.open(MINE)
     told = replies_in(log.put(Commands(session, 1, 1, [b"300000"] * 10 + [b"!5"] + [b"300000"] * 10, MINE)))
@@ -190,7 +190,7 @@ def test_replies_are_told_in_pieces() -> None:
 
 
 def test_no_more_is_run_than_is_kept() -> None:
-    """What is unacknowledged is bounded in bytes; the rest is run when the client sends it again and acknowledges."""
+    """Unacknowledged replies are limited in bytes. The other commands run when the client acknowledges and resends."""
     log = Log()
     session = log.open(MINE)
     wanted, first, slots = 40, 1, 0
@@ -208,7 +208,7 @@ def test_no_more_is_run_than_is_kept() -> None:
 
 
 def test_nothing_unacknowledged_is_forgotten() -> None:
-    """However few are kept: a retry of everything is answered as the first time."""
+    """Even with a small reply cache, a resent submission gets the same replies as the first time."""
     log = Log(options=SessionOptions(replies_kept_max=2))
     session = log.open(MINE)
     submission = Commands(session, 1, 1, [b"1", b"2", b"3"], MINE)
@@ -220,7 +220,7 @@ def test_nothing_unacknowledged_is_forgotten() -> None:
 
 
 def test_one_slot_answers_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whosever the commands are; the others are asked to send again, repeats too."""
+    """A slot's reply limit is shared by all sessions. Commands beyond it must be resent, even already applied ones."""
     monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 5 * 2**20)
     log = Log()
     mine, theirs = log.open(MINE), log.open(THEIRS)
@@ -233,8 +233,10 @@ def test_one_slot_answers_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_one_slot_writes_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All of it is in memory until the slot is done: what has no room is sent again. How large pieces are that the
-    digest takes in decides nothing here."""
+    """A slot's writes stay in memory until it ends, so commands beyond its write limit must be resent.
+
+    The limit does not depend on the size of the pieces in which the digest hashes the writes.
+    """
     monkeypatch.setattr(executor, "SLOT_WRITES_BYTES_MAX", 5 * 2**20)
 
     def document(state: State, command: Command) -> bytes:
@@ -252,7 +254,7 @@ def test_one_slot_writes_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_errors_text_decides_nothing() -> None:
-    """Texts differ between replicas: the digest, the pieces and what is kept must not."""
+    """Error texts can differ between replicas, so they must not affect the digest, the splitting or the reply cache."""
     logs = [Log(Talker("x")), Log(Talker("a long excuse "))]
     for log in logs:
         session = log.open(MINE)
@@ -265,7 +267,7 @@ def test_an_errors_text_decides_nothing() -> None:
 
 
 def test_what_is_kept_comes_back_after_a_restart() -> None:
-    """The row holds all of it, its weight too: a restarted replica stops where the others do."""
+    """The stored session includes its cached replies' size, so a restarted replica hits the limit with the others."""
     log, other = Log(), Log()
     for one in (log, other):
         session = one.open(MINE)
@@ -280,7 +282,7 @@ def test_what_is_kept_comes_back_after_a_restart() -> None:
 
 
 def test_a_commands_time_is_that_of_its_slot() -> None:
-    """Whenever its session was last heard of, and never before that of a slot below."""
+    """A command's time is its slot's timestamp, not its session's last activity, and it never decreases."""
     times: list[int] = []
 
     def apply(state: State, command: Command) -> bytes:

@@ -41,11 +41,15 @@ def run_under(options: SessionOptions, values: list[bytes]) -> Applier:
 
 
 def test_a_log_is_run_again_as_it_was_run() -> None:
-    """Who had a session decides what was done. Today's settings would give another state, and call it the right one."""
+    """A replay uses the session settings in the log, not the configured ones.
+
+    The settings decide which sessions exist, and so which commands ran. Other settings would silently produce another
+    state.
+    """
     first, second = KEY, b"s" * len(KEY)
     told = run_under(SessionOptions(sessions_max=1), []).settings_to_tell()
     values = [encode_value(Batch(0, [told])), slot_of(OpenSession(first)), slot_of(OpenSession(second))]
-    values.append(slot_of(Commands(2 << OFFSET_BITS, 1, 1, [b"a"], first)))  # whose session has made room
+    values.append(slot_of(Commands(2 << OFFSET_BITS, 1, 1, [b"a"], first)))  # this session has been evicted
     runs = [run_under(SessionOptions(sessions_max=most), values) for most in (1, 10_000)]
     assert [run.commands_applied for run in runs] == [0, 0]
     assert len({run.digest for run in runs}) == 1
@@ -53,7 +57,10 @@ def test_a_log_is_run_again_as_it_was_run() -> None:
 
 
 def test_settings_that_a_release_before_ran_the_log_under_are_told_once() -> None:
-    """The state has no word of them, and a replay would go on under the usual ones for ever."""
+    """A state from an older release stores no session settings, so non-default ones are logged once.
+
+    Otherwise a replay would always use the defaults.
+    """
     changed, usual = SessionOptions(sessions_max=1), SessionOptions()
     store = MemoryStateStore()
     write_meta(store, Meta(Slot(1)))
@@ -63,7 +70,7 @@ def test_settings_that_a_release_before_ran_the_log_under_are_told_once() -> Non
     machine = Machine(lambda _state, _command: b"")
     assert not Applier(machine, store, usual).settings_to_tell()
     applier = Applier(machine, store, changed)
-    for slot in (2, 3):  # also after a follower was started again
+    for slot in (2, 3):  # the entry stays pending across restarts
         applier.apply(Slot(slot), NO_OP)
         assert applier.begin_flush()
         applier.flush()
@@ -80,7 +87,7 @@ def test_no_client_says_under_which_settings_the_log_is_run() -> None:
 
 
 def test_what_failed_is_counted_and_shown() -> None:
-    """Nothing else tells whoever named another version of the state machine."""
+    """The failure count is the only sign that the operator named the wrong version of the state machine."""
 
     def apply(_state: State, command: Command) -> bytes:
         if command.payload != b"a":
@@ -100,7 +107,7 @@ def test_what_failed_is_counted_and_shown() -> None:
 
 
 def test_an_interrupt_from_the_keyboard_is_no_failed_command() -> None:
-    """It was taken for one, and the state was brought back without what had been acknowledged."""
+    """Ctrl-C during a command is deferred. If it failed the command, the restore would lose an acknowledged write."""
     is_struck = False
 
     def apply(state: State, command: Command) -> bytes:
@@ -124,7 +131,7 @@ def test_an_interrupt_from_the_keyboard_is_no_failed_command() -> None:
 
 
 def test_an_interrupt_that_a_command_has_swallowed_is_heard_again() -> None:
-    """And none is made up."""
+    """``repeat_interrupts`` raises a swallowed ``KeyboardInterrupt`` again, and raises nothing if there was none."""
     with repeat_interrupts():
         pass
     with pytest.raises(KeyboardInterrupt), repeat_interrupts(), suppress(KeyboardInterrupt):
@@ -132,14 +139,14 @@ def test_an_interrupt_that_a_command_has_swallowed_is_heard_again() -> None:
 
 
 def test_another_thread_leaves_the_handler_alone() -> None:
-    """Python would refuse it, and no interrupt comes up there."""
+    """Only the main thread can set a signal handler or receive an interrupt, so other threads change nothing."""
     with ThreadPoolExecutor(1) as pool:
         inside = pool.submit(defer_interrupts()(signal.getsignal), signal.SIGINT).result()
     assert inside is signal.getsignal(signal.SIGINT)
 
 
 def three_puts() -> list[tuple[Slot, bytes]]:
-    """A session's opening, then a key in each slot, which is stamped with its number of seconds."""
+    """Return a slot that opens a session and three slots with one command each. Slot n is stamped n seconds."""
     puts = [Commands(1 << OFFSET_BITS, number, 1, [b"%d" % number], KEY) for number in (1, 2, 3)]
     numbered = enumerate([OpenSession(KEY), *puts], 1)
     return [(Slot(slot), encode_value(Batch(1000 * slot, [msgspec.msgpack.encode(one)]))) for slot, one in numbered]
@@ -147,14 +154,14 @@ def three_puts() -> list[tuple[Slot, bytes]]:
 
 @pytest.mark.parametrize(("through", "until_ms", "last"), [(2, None, 2), (None, 3000, 3), (None, 2999, 2)])
 def test_a_replay_ends_at_its_slot_or_moment(through: Slot | None, until_ms: int | None, last: int) -> None:
-    """Both are included, and what was run is durable."""
+    """Both limits are inclusive, and the replayed slots are durable."""
     applier = run_under(SessionOptions(), [])
     replay(applier, three_puts(), through=through, until_ms=until_ms)
     assert applier.durable_through == last
 
 
 def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ends at the first that differs; until there it flushes as memory fills."""
+    """A replay stops at the first digest that differs. Until then, it flushes whenever too many keys are unflushed."""
     monkeypatch.setattr("replog.apply.offline_replay._UNFLUSHED_KEYS_MAX", 1)
     theirs = run_under(SessionOptions(), [value for _, value in three_puts()[:3]]).digest.hex()
     assert replay(run_under(SessionOptions(), []), three_puts(), digests={Slot(3): theirs}).compared_through == 3
@@ -165,20 +172,23 @@ def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytes
 
 
 def test_a_log_of_another_python_is_not_run() -> None:
-    """Its state machine might answer otherwise."""
+    """The state machine might give other results under another Python version."""
     refuse_other_python({"Python": python_tag()})
     with pytest.raises(Refused, match="applied it with Python another"):
         refuse_other_python({"Python": "another"})
 
 
 def test_a_state_that_has_applied_nothing_begins_no_new_life() -> None:
-    """It would look like a cluster that was brought back, and be empty."""
+    """Restoring an empty state is refused, because the result would look like a restored cluster but have no data."""
     with pytest.raises(Refused, match="nothing to restore"):
         begin_new_timeline(MemoryStateStore(), bytes(16))
 
 
 def test_a_new_life_answers_a_retry_of_the_old_one_and_runs_nothing_more_of_it() -> None:
-    """What the old life did after the state was saved is unknown, so no number behind it may be run."""
+    """A restored cluster answers an old session's retry from the cache, but runs none of its later commands.
+
+    The old cluster may have run those commands after the backup.
+    """
     run = Run(lambda _state, command: command.payload)
     run(b"a")
     run.flush()

@@ -31,7 +31,7 @@ CASES = list(itertools.product(STORED, OWN))
 
 @pytest.mark.parametrize("is_reverse", [False, True])
 def test_a_scan_is_that_of_a_map_with_the_writes_done(is_reverse: bool) -> None:
-    """Every way in which four keys can be stored or not, and put, deleted or left alone by the command."""
+    """The test tries every combination of four keys that are stored or absent, and put, deleted or untouched."""
     for cases in itertools.product(CASES, repeat=len(KEYS)):
         store, expected = MemoryStateStore(), dict[bytes, bytes]()
         for key, (stored, _) in zip(KEYS, cases, strict=True):
@@ -52,7 +52,7 @@ def test_a_scan_is_that_of_a_map_with_the_writes_done(is_reverse: bool) -> None:
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 def test_own_writes_outside_the_bounds_are_not_shown(kind: str, tmp_path: Path) -> None:
-    """A bound holds for what is staged as for what is stored: ``start`` is in, ``stop`` is not, a prefix ends."""
+    """``start`` (inclusive), ``stop`` (exclusive) and the prefix apply to staged writes as they do to stored rows."""
     seen: list[list[bytes]] = []
 
     def apply(state: State, command: Command) -> bytes:
@@ -77,7 +77,7 @@ def test_own_writes_outside_the_bounds_are_not_shown(kind: str, tmp_path: Path) 
 
 
 def test_what_a_command_writes_after_the_call_is_not_in_its_scan() -> None:
-    """So a command may change what it goes over."""
+    """A scan does not see later writes, so a command can modify the rows that it iterates over."""
 
     def apply(state: State, command: Command) -> bytes:
         state.put(b"b", b"1")
@@ -104,7 +104,10 @@ STEPS = st.one_of(
 @settings(max_examples=100, deadline=None)
 @given(steps=st.lists(STEPS, max_size=40))
 def test_a_command_that_empties_a_range_sees_what_is_left_of_it(kind: str, steps: list[tuple[str, int, int]]) -> None:
-    """From either end, with rows put back, with scans that were begun before and are read later, and beside a flush."""
+    """Scans agree with a dictionary while a command deletes rows from either end and puts rows back.
+
+    That includes scans that are opened early and read later, and a flush in the middle.
+    """
     with tempfile.TemporaryDirectory() as folder:
         store = new_store(kind, Path(folder))
         store.write({b"%02d" % number: b"stored" for number in range(0, 60, 2)})
@@ -148,7 +151,7 @@ def compare_with_dictionary(store: StateStore, steps: list[tuple[str, int, int]]
 
 
 def test_a_scan_that_is_read_late_hides_no_row() -> None:
-    """It shows the rows as they were when it was begun, and what it passes over may be there again."""
+    """A scan shows the rows as of its creation. A key that it skips as deleted stays visible to newer scans."""
     state = StagedState(MemoryStateStore())
     state.begin()
     for number in range(20):
@@ -163,7 +166,7 @@ def test_a_scan_that_is_read_late_hides_no_row() -> None:
 
 @pytest.mark.parametrize("prefix", [b"index/", b"item/"])
 def test_a_scan_costs_what_is_read_of_it(prefix: bytes) -> None:
-    """And not what its command has written, there or elsewhere: one that writes and scans in turn ends in time."""
+    """A scan's cost does not grow with the command's writes, so alternating writes and scans is not quadratic."""
 
     def seconds(count: int) -> float:
         state = StagedState(MemoryStateStore())
@@ -199,7 +202,7 @@ def take_second(state: State) -> None:
 @pytest.mark.parametrize("take", [take_in_loop, take_and_put_back, take_second])
 @pytest.mark.parametrize("is_own", [False, True])
 def test_a_command_that_takes_rows_in_turn_ends_in_time(take: Callable[[State], None], is_own: bool) -> None:
-    """However it is written: with the scan still there, back at the end of the queue, or behind a row that stays."""
+    """Draining a queue is not quadratic, even with an open scan, requeued rows, or a row left in front."""
 
     def seconds(count: int) -> float:
         store, queue = MemoryStateStore(), {b"queue/%05d" % number: b"" for number in range(count + 1)}
@@ -220,7 +223,7 @@ def test_a_command_that_takes_rows_in_turn_ends_in_time(take: Callable[[State], 
 
 
 def test_a_scan_that_was_let_go_of_holds_nothing() -> None:
-    """A command may look at the first row again and again, however large the rows are."""
+    """A dropped scan is freed immediately, so a command can read the first row repeatedly without using more memory."""
     store = MemoryStateStore()
     store.write({b"a": b""})
     state = StagedState(store)
@@ -233,7 +236,7 @@ def test_a_scan_that_was_let_go_of_holds_nothing() -> None:
 
 
 class Torn(MemoryStateStore):
-    """Its second row can't be read, and no single one can."""
+    """A store in which every ``get`` fails, and a scan fails after the first row."""
 
     def get(self, key: bytes) -> bytes | None:
         raise Damaged("a row fails its checksum")
@@ -246,7 +249,7 @@ class Torn(MemoryStateStore):
 
 @pytest.mark.parametrize("is_staged", [False, True])
 def test_the_first_row_that_can_not_be_read_is_remembered(is_staged: bool) -> None:
-    """By a query's view and by a command's state, whatever the state machine makes of the error."""
+    """Both a query's view and a command's state record the first read error, even if the state machine catches it."""
     view: Reader | StagedState = Reader(Torn())
     if is_staged:
         view = StagedState(Torn())

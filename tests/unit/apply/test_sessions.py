@@ -12,7 +12,7 @@ from replog.paxos.ballot import Slot
 
 
 def used(sessions: Sessions, name: bytes, slot: int) -> Session:
-    """A session that has run a command."""
+    """Open a session and record one command in it."""
     session = sessions.open(name, Slot(slot), 0, 0)
     session.keep(CachedReplies(1, Slot(slot), 0, [b"reply"], [], 5))
     sessions.touch(session, Slot(slot), 0)
@@ -20,12 +20,12 @@ def used(sessions: Sessions, name: bytes, slot: int) -> Session:
 
 
 def restored(sessions: Sessions, options: SessionOptions) -> Sessions:
-    """What a replica has that starts from the stored table."""
+    """Return the session table that a restarted replica would load."""
     return Sessions(options, [(number, data) for number, data in sessions.take_changes() if data is not None])
 
 
 def test_a_session_is_stored_as_it_was_when_it_was_set_aside() -> None:
-    """Another thread encodes it, while it goes on."""
+    """``take_changes`` captures a session's state, because another thread encodes it while the session changes."""
     options = SessionOptions()
     lived = Sessions(options, ())
     number = used(lived, b"one", 1).number
@@ -41,7 +41,7 @@ def test_a_session_is_stored_as_it_was_when_it_was_set_aside() -> None:
 
 
 def test_those_that_never_ran_a_command_go_first() -> None:
-    """However many somebody opens: on a replica that lived through it as on one that was started in between."""
+    """A flood of new sessions evicts only sessions that ran no command, with or without a restart in between."""
     options = SessionOptions(sessions_max=3)
     lived = Sessions(options, ())
     older = used(lived, b"older", 1)
@@ -61,7 +61,7 @@ def test_those_that_never_ran_a_command_go_first() -> None:
 
 
 def test_where_all_have_run_something_the_least_recent_goes() -> None:
-    """Whoever comes anew finds a place, and keeps it until it has run its first command."""
+    """If every session has run a command, a new session evicts the least recently used one."""
     options = SessionOptions(sessions_max=2)
     sessions = Sessions(options, ())
     older = used(sessions, b"older", 1)
@@ -73,7 +73,7 @@ def test_where_all_have_run_something_the_least_recent_goes() -> None:
 
 
 def test_of_those_that_ran_nothing_the_least_recently_opened_goes() -> None:
-    """A retry of an opening counts; the order is the same after a restart."""
+    """A repeated open makes a session recent again. The eviction order is the same after a restart."""
     options = SessionOptions(sessions_max=2)
     lived = Sessions(options, ())
     first = lived.open(b"first", Slot(1), 0, 0)
@@ -87,7 +87,7 @@ def test_of_those_that_ran_nothing_the_least_recently_opened_goes() -> None:
 
 
 def keeping(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Session:
-    """A session that keeps replies of this weight."""
+    """Open a session that caches ``weight_bytes`` of replies."""
     session = sessions.open(name, Slot(slot), 0, 0)
     session.keep(CachedReplies(1, Slot(slot), 0, [b""], [], weight_bytes))
     sessions.touch(session, Slot(slot), 0)
@@ -95,7 +95,10 @@ def keeping(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Se
 
 
 def test_where_all_keep_too_much_those_that_keep_most_go() -> None:
-    """On a replica that lived through it as on one that was started in between; who keeps little stays, however old."""
+    """Above the total cache limit, the sessions with the most cached bytes are evicted.
+
+    Small sessions stay, however old they are. A restarted replica evicts the same sessions.
+    """
     options = SessionOptions()
     lived = Sessions(options, ())
     small = [keeping(lived, b"small %d" % slot, slot, 1_000).number for slot in range(1, 100)]
@@ -114,7 +117,7 @@ def test_where_all_keep_too_much_those_that_keep_most_go() -> None:
 
 
 def test_what_is_acknowledged_or_closed_is_kept_no_more() -> None:
-    """The sum follows every session, so whoever takes his answers never drives anybody out."""
+    """Acknowledged replies and closed sessions leave the total, so a client that acknowledges evicts no other."""
     sessions = Sessions(SessionOptions(), ())
     other = keeping(sessions, b"other", 1, REPLIES_KEPT_BYTES_MAX)
     for slot in range(2, 6 * ALL_REPLIES_KEPT_BYTES_MAX // REPLIES_KEPT_BYTES_MAX, 2):
@@ -135,12 +138,12 @@ def test_what_is_acknowledged_or_closed_is_kept_no_more() -> None:
 
 
 def look_s(sessions: Sessions) -> float:
-    """How long it takes to see that nobody has been idle for too long, which each slot does."""
+    """Return the time of 100 checks for idle sessions. The applier runs that check in every slot."""
     return min(timeit.repeat(lambda: sessions.expire(0), number=100, repeat=5))
 
 
 def test_sessions_that_have_gone_together_cost_nothing_afterwards() -> None:
-    """Nor while they go: each is the first one then."""
+    """A mass expiry does not slow down later expiry checks, although it removed each session from the front."""
     count = 50_000
     fresh, sessions = (Sessions(SessionOptions(sessions_max=2 * count), ()) for _ in range(2))
     for number in range(count):
@@ -153,7 +156,7 @@ def test_sessions_that_have_gone_together_cost_nothing_afterwards() -> None:
 
 
 class Watched(list[CachedReplies]):
-    """Counts what is looked at."""
+    """A list that counts how many of its items are read."""
 
     looked_at = 0
 
@@ -167,7 +170,7 @@ class Watched(list[CachedReplies]):
 
 
 def test_a_reply_is_found_among_thousands_without_looking_at_them() -> None:
-    """A client may ask for one thousands of times in a slot, while it acknowledges none."""
+    """A client that acknowledges nothing may request a cached reply thousands of times in one slot."""
     session = Session(1, b"key")
     for number in range(1, 10_001, 2):
         session.keep(CachedReplies(number, Slot(number), 0, [b"%d" % number, b"%d" % (number + 1)], [1], 5))

@@ -22,7 +22,7 @@ from .running import Machine, Run, new_store
 
 
 class Bytes(bytes):
-    """Not exactly bytes: LMDB takes it, a dictionary compares it as its class says."""
+    """A ``bytes`` subclass. LMDB would use its raw bytes, but a dictionary would use the subclass's comparison."""
 
 
 WRONG: dict[str, Callable[[State], object]] = {
@@ -58,7 +58,7 @@ WRONG: dict[str, Callable[[State], object]] = {
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @pytest.mark.parametrize("wrong", WRONG)
 def test_what_no_store_takes_fails_the_command_alone(wrong: str, kind: str, tmp_path: Path) -> None:
-    """The same error over both stores, the writes before it undone, and the next flush and command fine."""
+    """With either store, the command fails and its earlier writes are undone. The next command and flush succeed."""
     store = new_store(kind, tmp_path)
 
     def apply(state: State, command: Command) -> bytes:
@@ -80,7 +80,7 @@ def test_what_no_store_takes_fails_the_command_alone(wrong: str, kind: str, tmp_
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 def test_the_longest_key_and_value_are_kept(kind: str, tmp_path: Path) -> None:
-    """A limit is inclusive, and what it lets in the store really takes."""
+    """The limits are inclusive, and both stores can hold a key and a value of the maximum size."""
     store = new_store(kind, tmp_path)
     key, value = b"k" * KEY_BYTES_MAX, bytes(VALUE_BYTES_MAX)
 
@@ -99,7 +99,7 @@ def test_the_longest_key_and_value_are_kept(kind: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 def test_a_scan_begins_and_ends_anywhere(kind: str, tmp_path: Path) -> None:
-    """Also behind the longest key that there is: so a page ends with any key, and the next one begins behind it."""
+    """A scan's bounds may be longer than the longest key, so pagination can resume after any key."""
     store = new_store(kind, tmp_path)
     keys = [b"k" * KEY_BYTES_MAX, b"k" * (KEY_BYTES_MAX - 1) + b"l", b"m"]
 
@@ -126,7 +126,7 @@ def test_a_scan_begins_and_ends_anywhere(kind: str, tmp_path: Path) -> None:
 
 
 def test_what_one_command_writes_is_bounded() -> None:
-    """A command that would write for ever, or more than memory holds, fails as any other; the next one has its own."""
+    """A command that writes too many keys or bytes fails like any other. The next command gets the full limits."""
 
     def apply(state: State, command: Command) -> bytes:
         if command.payload == b"many":
@@ -150,7 +150,7 @@ def test_what_one_command_writes_is_bounded() -> None:
 
 
 def test_a_state_that_was_kept_is_of_no_use() -> None:
-    """Outside the apply that it was given to nothing is read or written, so nothing gets into another command."""
+    """A ``State`` cannot read or write after its ``apply`` call, so no write leaks into another command."""
     kept: list[State] = []
 
     def apply(state: State, command: Command) -> bytes:
@@ -172,8 +172,11 @@ def test_a_state_that_was_kept_is_of_no_use() -> None:
 
 
 def test_a_state_that_nobody_kept_serves_the_next_command() -> None:
-    """Another one for each command, and the surroundings that go with it, cost eight times what the commands do. How
-    Python counts references differs between its versions."""
+    """The applier reuses a ``State`` that no command has kept a reference to.
+
+    A new ``State`` and its context for each command would cost eight times as much as the commands. The check relies on
+    reference counts, which differ between Python versions.
+    """
     seen: set[int] = set()
     run = Run(lambda state, _command: seen.add(id(state)) or b"done")
     run(*[b""] * 50)
@@ -181,7 +184,10 @@ def test_a_state_that_nobody_kept_serves_the_next_command() -> None:
 
 
 def test_an_iterator_ends_with_its_command() -> None:
-    """What a scan that was left open would see of later commands depends on windows and flushes, not on the log."""
+    """An open scan ends with its command.
+
+    What it saw later would depend on read windows and flushes, not on the log.
+    """
     kept: list[Any] = []
 
     def apply(state: State, command: Command) -> bytes:
@@ -198,7 +204,7 @@ def test_an_iterator_ends_with_its_command() -> None:
 
 
 class Failing(MemoryStateStore):
-    """Cannot be read any more."""
+    """A store whose ``get`` fails while ``is_failing`` is set."""
 
     is_failing = False
 
@@ -209,7 +215,7 @@ class Failing(MemoryStateStore):
 
 
 def test_an_iterator_that_another_thread_reads_harms_no_replica() -> None:
-    """It can't be ended while it is read; the simulator tells of it."""
+    """A scan cannot be closed while another thread reads it. The applier records the misuse for the simulator."""
     threads: list[threading.Thread] = []
     is_inside, may_end = threading.Event(), threading.Event()
 
@@ -234,7 +240,7 @@ def test_an_iterator_that_another_thread_reads_harms_no_replica() -> None:
 
 
 def test_a_failed_read_ends_the_node_even_if_the_state_machine_swallows_it() -> None:
-    """Its answer would rest on a disk; and nothing of that slot may last."""
+    """The reply would depend on one replica's disk, so the node stops and nothing of that slot becomes durable."""
 
     def apply(state: State, command: Command) -> bytes:
         try:
@@ -256,7 +262,10 @@ def test_a_failed_read_ends_the_node_even_if_the_state_machine_swallows_it() -> 
 
 
 def test_a_storage_error_of_the_state_machines_own_is_an_answer() -> None:
-    """Raised by its code and by no store, at every restart again: it must not end the replicas."""
+    """A ``StorageError`` from user code is an error reply.
+
+    It would recur at every restart, so it must not stop a node.
+    """
 
     def apply(state: State, command: Command) -> bytes:
         raise StorageError("made up")
@@ -266,7 +275,7 @@ def test_a_storage_error_of_the_state_machines_own_is_an_answer() -> None:
 
 
 def test_a_query_is_held_to_the_same_rules() -> None:
-    """A view refuses what a state refuses."""
+    """A query's view rejects the same invalid arguments as a command's state."""
     view = Reader(MemoryStateStore())
     for wrong in (b"", b"k" * 600, "k", 3):
         with pytest.raises((TypeError, ValueError)):
@@ -276,7 +285,7 @@ def test_a_query_is_held_to_the_same_rules() -> None:
 
 
 def test_a_query_that_writes_is_told_what_may() -> None:
-    """Whatever it passes."""
+    """``put`` and ``delete`` on a query's view raise an error that says to submit a command."""
     view = Reader(MemoryStateStore())
     for write in (lambda: view.put(b"k", b"v"), lambda: view.delete(b"k")):
         with pytest.raises(TypeError, match="a query can't write: submit a command"):
@@ -288,12 +297,12 @@ def in_depth(levels: int, act: Callable[[], bytes]) -> bytes:
 
 
 def rows_from(rows: Rows, levels: int) -> bytes:
-    """All that is left of a scan, read from deeper down."""
+    """Count the remaining rows of a scan from ``levels`` frames deeper."""
     return in_depth(levels, lambda: b"%d" % sum(1 for _ in rows))
 
 
 def written(state: State) -> Rows:
-    """A scan over what its command has deleted and put."""
+    """Delete and put some rows, and return a scan over them."""
     for number in range(100, 120):
         state.delete(b"k%d" % number)
     state.put(b"k3", b"again")
@@ -301,7 +310,7 @@ def written(state: State) -> Rows:
 
 
 def write_beside(rows: Rows, state: State, levels: int) -> bytes:
-    """What the rest of the scan shows after a write from deeper down."""
+    """Read a scan's first key, write from ``levels`` frames deeper while the scan is open, and return the key."""
     first = next(rows)[0]
     return in_depth(levels, lambda: state.put(b"k2", b"new") or first)
 
@@ -320,7 +329,10 @@ READS: dict[str, Callable[[State, int], bytes]] = {
 
 @pytest.mark.parametrize("read", READS)
 def test_at_the_end_of_the_stack_nobody_notices_where_a_row_is(read: str, tmp_path: Path) -> None:
-    """In memory or in the file: each replica has flushed at another moment, and a store in memory has no file."""
+    """Near the recursion limit, a read has the same result whether its row is in memory or in the file.
+
+    Replicas flush at different times, and the in-memory store has no file.
+    """
 
     def apply(state: State, command: Command) -> bytes:
         if command.payload == b"fill":
@@ -342,7 +354,10 @@ def test_at_the_end_of_the_stack_nobody_notices_where_a_row_is(read: str, tmp_pa
 
 
 def test_a_scan_that_fails_leaves_the_next_command_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For want of stack, say. A replica that was restarted between the two commands knows nothing of it."""
+    """A scan that fails, for example with a ``RecursionError``, leaves no trace for the next command.
+
+    A replica that restarted between the two commands would not have that trace.
+    """
 
     def fail(*_: object) -> None:
         monkeypatch.undo()
@@ -361,7 +376,7 @@ def test_a_scan_that_fails_leaves_the_next_command_alone(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("kind", ["put", "delete"])
 def test_a_write_that_is_refused_is_not_made(kind: str) -> None:
-    """Also where the state machine catches the error and goes on: what it was told is what happened."""
+    """A write that raised has no effect, even if the state machine catches the error and continues."""
 
     def apply(state: State, command: Command) -> bytes:
         if command.payload:
@@ -382,7 +397,7 @@ def test_a_write_that_is_refused_is_not_made(kind: str) -> None:
 
 
 def test_a_large_value_that_is_refused_takes_no_room() -> None:
-    """What is written is added up, not what was tried."""
+    """Only successful writes count towards a command's byte limit."""
 
     def apply(state: State, _command: Command) -> bytes:
         for number in range(WRITES_BYTES_MAX // VALUE_BYTES_MAX - 1):
@@ -415,7 +430,7 @@ USES: tuple[Callable[[State], object], ...] = (
 @pytest.mark.parametrize("is_failing", [False, True])
 @pytest.mark.parametrize("what", KEEPERS)
 def test_a_state_that_was_kept_does_not_work_in_a_later_command(what: str, is_failing: bool) -> None:
-    """A restart forgets what was kept: whoever could use it would answer otherwise than the other replicas."""
+    """A restart loses a leaked ``State``, so a replica that could use one would diverge from the others."""
     kept: list[Any] = []
 
     def apply(state: State, command: Command) -> bytes:
@@ -438,7 +453,7 @@ def test_a_state_that_was_kept_does_not_work_in_a_later_command(what: str, is_fa
 
 
 def test_what_a_query_keeps_does_not_work_behind_it() -> None:
-    """Only the replica that was asked has it: in a command it would read what the others can't."""
+    """Only the queried replica has a leaked view, so a command that could read from it would diverge."""
     kept: list[Any] = []
 
     class Keeping(Machine):
@@ -470,7 +485,7 @@ def test_what_a_query_keeps_does_not_work_behind_it() -> None:
 
 
 def test_how_deep_a_command_may_read_does_not_depend_on_the_last_flush(tmp_path: Path) -> None:
-    """What is not flushed is found in fewer steps; at the end of the stack that decided what a command answered."""
+    """An unflushed row is found with fewer nested calls. That must not change a reply near the recursion limit."""
 
     def total(state: State, parts: int) -> int:
         return len(state.get(b"price", b"")) + (total(state, parts - 1) if parts else 0)

@@ -123,7 +123,7 @@ def test_distinct_tracebacks_are_limited_too() -> None:
 
 
 def test_endless_recursion_is_logged_once_and_briefly() -> None:
-    """The applier runs such a command twice."""
+    """The applier runs a command twice after a ``RecursionError``, but logs only one shortened traceback."""
 
     def ping(state: State, command: Command) -> bytes:
         return pong(state, command)
@@ -140,7 +140,7 @@ def test_endless_recursion_is_logged_once_and_briefly() -> None:
 
 
 def test_capturing_runs_no_code_of_the_exception_and_keeps_no_frame() -> None:
-    """Only the leader captures, so either would let its state diverge."""
+    """Only the leader captures tracebacks, so running user code or keeping a frame could make its state diverge."""
     accessed: list[str] = []
     references: list[weakref.ref[Any]] = []
 

@@ -256,7 +256,7 @@ def test_code_that_is_too_new_stops_until_the_migration_has_ended() -> None:
 
 
 def test_a_node_gives_up_a_state_that_its_code_is_too_new_for() -> None:
-    """It may get a snapshot, so it does not stop at once."""
+    """A node with a code fingerprint marks its state as outdated and keeps running, because it may get a snapshot."""
     replica = Replica(AccountsOnlyV2(), FoundCluster(NEW, 1), code="new")
     assert replica.applier.refutation is not None
     assert replica.applier.refutation.is_outdated

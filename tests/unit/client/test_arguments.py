@@ -53,9 +53,9 @@ WRONG: Mapping[str, Sequence[object]] = {
     "method": (None, "set", b"set", len, 7),
     "tls": (7, True, b"certificates", ["certificates"]),
 }
-"""What can't be meant, by the argument's name."""
+"""Invalid values for each argument, by argument name."""
 SWITCHES = {"is_stale", "is_dry_run"}
-"""Arguments whose every value is true or false."""
+"""Boolean arguments. They have no invalid value, because every value is truthy or falsy."""
 GOOD: Mapping[str, object] = {
     "payload": b"a",
     "payloads": [b"a"],
@@ -64,7 +64,7 @@ GOOD: Mapping[str, object] = {
     "voters": ["n1"],
     "version": 2,
 }
-"""Arguments that must be given."""
+"""A valid value for each required argument."""
 ASKING = (replog.ask_status, replog.ask_query, replog.ask_transfer)
 
 
@@ -73,12 +73,15 @@ def calls(kind: type) -> dict[str, Callable[..., Any]]:
 
 
 def arguments_of(call: Callable[..., Any]) -> list[str]:
-    """``args`` and ``kwargs`` belong to a service's method, whose annotations check them."""
+    """Return the names of the arguments to check.
+
+    ``args`` and ``kwargs`` are skipped: they belong to a service's method, whose annotations check them.
+    """
     return [name for name in inspect.signature(call).parameters if name not in {"self", "args", "kwargs", *SWITCHES}]
 
 
 async def ends(called: Any) -> None:
-    """A call that is awaited, or one that is iterated."""
+    """Await the result of a call, or fetch its first item if it is an async iterator."""
     if inspect.isawaitable(called):
         await called
     else:
@@ -87,7 +90,7 @@ async def ends(called: Any) -> None:
 
 @pytest.mark.parametrize("name", calls(replog.Client))
 async def test_what_cannot_be_meant_is_said_by_its_name(name: str) -> None:
-    """And the client goes on serving the others."""
+    """An invalid argument raises a short error that names it, and the client stays usable."""
     async with one_node() as node, connect([node.address]) as client:
         call = getattr(client, name)
         for argument in arguments_of(call):
@@ -106,7 +109,7 @@ async def test_what_cannot_be_meant_is_said_by_its_name(name: str) -> None:
 
 @pytest.mark.parametrize("call", ASKING, ids=lambda call: call.__name__)
 async def test_so_is_what_one_node_is_asked(call: Any) -> None:
-    """Before anybody is dialled."""
+    """The functions that ask a single node reject invalid arguments before they connect."""
     for argument in arguments_of(call):
         for wrong in WRONG[argument]:
             given = {key: GOOD[key] for key in arguments_of(call) if key in GOOD} | {argument: wrong}
@@ -115,7 +118,7 @@ async def test_so_is_what_one_node_is_asked(call: Any) -> None:
 
 
 def test_the_blocking_client_takes_the_same() -> None:
-    """Under the same names, so that it needs no checks of its own."""
+    """The blocking client has the same methods and argument names, so it needs no validation of its own."""
     theirs, ours = calls(replog.Client), calls(blocking.Client)
     assert set(theirs) == set(ours)
     for name, call in theirs.items():
@@ -124,28 +127,31 @@ def test_the_blocking_client_takes_the_same() -> None:
 
 @pytest.mark.parametrize("timeout", [10**400, 1e308, math.inf], ids=["whole", "large", "infinite"])
 async def test_a_time_beyond_all_times_is_for_ever(timeout: float) -> None:  # noqa: ASYNC109 - a parameter
-    """It is no error of the clock."""
+    """A huge or infinite timeout is accepted and causes no error in the deadline arithmetic."""
     async with one_node() as node, connect([node.address]) as client:
         assert (await client.submit(b"a", timeout=timeout)).reply == b"reply"
 
 
 class OwnBytes(bytes):
-    """As numpy and others have one."""
+    """A ``bytes`` subclass, like numpy's, that also reports a wrong length."""
 
     def __len__(self) -> int:
         return 10**9
 
 
 class OwnText(str):
-    """As readers of TOML and YAML have one."""
+    """A ``str`` subclass, like those that TOML and YAML parsers return."""
 
 
 class OwnNumber(int):
-    """As an ``IntEnum`` is."""
+    """An ``int`` subclass, like an ``IntEnum``."""
 
 
 async def test_a_subclass_is_taken_for_what_it_holds() -> None:
-    """No encoder takes one: it would end the client, and with it everybody's calls."""
+    """The client converts subclasses of ``bytes``, ``str`` and ``int`` to the base type.
+
+    The encoder rejects subclasses, and that error would stop the client and fail every caller's calls.
+    """
     async with one_node() as node, connect([OwnText(node.address)], name=OwnText("own")) as client:
         assert (await client.submit(OwnBytes(b"a"))).reply == b"reply"
         assert len(await client.submit_many([OwnBytes(b"b"), b"c"])) == 2
@@ -157,7 +163,7 @@ async def test_a_subclass_is_taken_for_what_it_holds() -> None:
 
 
 def test_a_change_that_the_door_lets_in_can_be_read_by_a_node() -> None:
-    """Else it would be refused for what its caller did not do."""
+    """A node can decode and accept the largest membership change that passes the client's validation."""
     voters = [f"n{2**32 - 2 - number}" for number in range(MEMBERS_MAX)]
     learners = [f"n{number}" for number in range(1, MEMBERS_MAX + 1)]
     label = "a" * 63

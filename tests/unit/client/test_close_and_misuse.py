@@ -37,7 +37,7 @@ awaited, and the warning about it fails whichever test runs at the next garbage 
 
 
 async def opens_and_hangs(visit: Visit) -> None:
-    """Gives a session and never a reply."""
+    """Open the client's session, but answer nothing else."""
     visit.welcome()
     while True:
         for message in await visit.heard():
@@ -46,7 +46,7 @@ async def opens_and_hangs(visit: Visit) -> None:
 
 
 async def leads_and_is_followed(visit: Visit) -> None:
-    """Its log has one slot."""
+    """Act as a leader that also serves a log of one slot to ``follow``."""
     visit.welcome()
     while True:
         for message in await visit.heard():
@@ -61,14 +61,14 @@ async def one_node(script: Callable[[Visit], Any] = leads) -> AsyncIterator[Scri
         yield node
 
 
-# --- the door ---
+# --- argument validation ---
 
 
 @pytest.mark.parametrize(
     "payload", ["text", 7, None, bytearray(b"a"), memoryview(b"a")], ids=lambda value: type(value).__name__
 )
 async def test_only_bytes_are_taken(payload: Any) -> None:
-    """Anything else is the caller's mistake, said at once; the client goes on serving the others."""
+    """A payload that is not ``bytes`` raises ``TypeError`` and is not sent. The client stays usable."""
     async with one_node() as node, connect([node.address]) as client:
         for call in (client.submit, client.query):
             with pytest.raises(TypeError, match="bytes"):
@@ -83,7 +83,7 @@ async def test_only_bytes_are_taken(payload: Any) -> None:
 
 @pytest.mark.parametrize("timeout", [math.nan, -1.0, -math.inf])
 async def test_a_timeout_that_would_never_come_is_refused(timeout: float) -> None:  # noqa: ASYNC109 - a parameter
-    """Not waited for, for ever."""
+    """A NaN or negative timeout raises ``ValueError`` instead of blocking forever."""
     async with connect(NOBODY) as client:
         for call in (
             lambda: client.submit(b"a", timeout=timeout),
@@ -97,7 +97,7 @@ async def test_a_timeout_that_would_never_come_is_refused(timeout: float) -> Non
 
 
 async def test_the_default_timeout_is_an_option() -> None:
-    """A call that names no deadline has the client's."""
+    """A call without a timeout uses ``ClientOptions.timeout_s``."""
     async with connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:
         with trio.fail_after(2.0), pytest.raises(Unavailable):
             await client.submit(b"a")
@@ -116,7 +116,7 @@ async def test_the_default_timeout_is_an_option() -> None:
     ids=lambda wrong: str(wrong)[:30],
 )
 def test_options_that_can_not_be_meant_are_refused(wrong: dict[str, Any]) -> None:
-    """When they are made, not when they do harm."""
+    """``ClientOptions`` rejects an invalid value on construction and names the option."""
     with pytest.raises(ValueError, match=next(iter(wrong))):
         ClientOptions(**wrong)
 
@@ -135,7 +135,7 @@ def test_options_that_can_not_be_meant_are_refused(wrong: dict[str, Any]) -> Non
     ids=str,
 )
 def test_an_option_of_the_wrong_kind_is_named(wrong: dict[str, Any], error: type[Exception]) -> None:
-    """A number in a text is no number."""
+    """An option of the wrong type or out of range is named in the error. Numeric strings are not converted."""
     with pytest.raises(error, match=next(iter(wrong))):
         ClientOptions(**wrong)
 
@@ -165,7 +165,7 @@ def test_an_option_of_the_wrong_kind_is_named(wrong: dict[str, Any], error: type
 async def test_what_a_client_is_made_of_is_checked(
     arguments: tuple[Any, ...], error: type[Exception], named: str
 ) -> None:
-    """Before it begins, on both faces, with the argument's name."""
+    """The async and the blocking ``connect`` both validate their arguments and name the invalid one."""
     endpoints, others = arguments[0], arguments[1] if len(arguments) > 1 else {}
     with pytest.raises(error, match=named):
         async with connect(endpoints, **others):
@@ -205,7 +205,7 @@ CALLS: list[tuple[str, tuple[Any, ...], dict[str, Any], type[Exception], str]] =
 async def test_a_wrong_argument_is_named(
     method: str, arguments: tuple[Any, ...], others: dict[str, Any], error: type[Exception], named: str
 ) -> None:
-    """At once, and nothing is sent: the client goes on serving everybody else."""
+    """An invalid argument raises at once, even with no node reachable, and the error names the argument."""
     async with connect(NOBODY) as client:
         with trio.fail_after(2.0), pytest.raises(error, match=named):
             await getattr(client, method)(*arguments, **others)
@@ -216,14 +216,14 @@ async def test_a_wrong_argument_is_named(
 def test_a_wrong_argument_is_named_to_a_thread(
     method: str, arguments: tuple[Any, ...], others: dict[str, Any], error: type[Exception], named: str
 ) -> None:
-    """The same in programs that are not async."""
+    """The blocking client raises the same errors for invalid arguments."""
     with blocking.connect(NOBODY) as client, pytest.raises(error, match=named):
         getattr(client, method)(*arguments, **others)
 
 
 @pytest.mark.parametrize("ask", [replog.ask_status, replog.ask_query, replog.ask_transfer])
 async def test_asking_one_node_names_a_wrong_argument(ask: Callable[..., Any]) -> None:
-    """The functions that ask one node have the same door."""
+    """The functions that ask a single node validate their arguments as the client does."""
     others = (b"a",) if ask is replog.ask_query else ()
     for wrong in (7101, None, b"127.0.0.1:9", ("127.0.0.1", 9)):
         with pytest.raises(TypeError, match="address"):
@@ -233,11 +233,14 @@ async def test_asking_one_node_names_a_wrong_argument(ask: Callable[..., Any]) -
             await ask("127.0.0.1:9", *others, timeout=timeout)
 
 
-# --- leaving ---
+# --- closing the client ---
 
 
 async def test_leaving_ends_every_call() -> None:
-    """Sent: maybe done; not sent: definitely not. Later ones raise at once."""
+    """Closing the client fails every pending call, and later calls raise at once.
+
+    A command that was sent gets ``OutcomeUnknown``. All other calls get ``Unavailable``.
+    """
     errors: dict[str, BaseException] = {}
 
     async def ask(name: str, call: Callable[[], Any]) -> None:
@@ -277,7 +280,7 @@ async def test_leaving_ends_every_call() -> None:
 
 
 async def test_a_log_that_is_not_reached_yet_is_left_too() -> None:
-    """Its reader hears so, though there is no connection that could be closed."""
+    """Closing the client fails a ``follow`` that is still in its handshake and has no connection to close."""
     is_greeted = trio.Event()
 
     async def greets_late(visit: Visit) -> None:
@@ -297,7 +300,7 @@ async def test_a_log_that_is_not_reached_yet_is_left_too() -> None:
 
 
 async def test_a_cancelled_block_may_still_make_calls_under_a_shield() -> None:
-    """To give back a lock, say: they end as any other call does."""
+    """A shielded call in a cancelled ``connect`` block works like any other, for example to release a lock."""
     ends: list[str] = []
     async with one_node(opens_and_hangs) as node:
         with trio.fail_after(10.0), trio.move_on_after(0.05):
@@ -314,7 +317,7 @@ async def test_a_cancelled_block_may_still_make_calls_under_a_shield() -> None:
 
 
 async def test_a_task_that_is_cancelled_twice_leaves_nothing_behind() -> None:
-    """On asyncio the second cancellation strikes while the client is being left."""
+    """No asyncio task is leaked if a second cancellation arrives while the client is closing."""
 
     async def program(address: str) -> None:
         is_answered = asyncio.Event()
@@ -341,7 +344,11 @@ async def test_a_task_that_is_cancelled_twice_leaves_nothing_behind() -> None:
 async def test_a_client_that_is_open_when_asyncio_ends_makes_no_noise(
     caplog: pytest.LogCaptureFixture, is_held_by_a_generator: bool
 ) -> None:
-    """As one that a notebook keeps, or a loop that was left by ``break``: asyncio closes all generators at once."""
+    """A client that is still open when the asyncio loop ends makes asyncio log nothing.
+
+    This happens in a notebook, or after ``break`` in an ``async for``. asyncio then closes all async generators at
+    once.
+    """
     kept = AsyncExitStack()
 
     async def clients(address: str) -> AsyncIterator[replog.Client]:
@@ -358,7 +365,7 @@ async def test_a_client_that_is_open_when_asyncio_ends_makes_no_noise(
 
 
 async def test_a_client_that_was_never_entered_says_so() -> None:
-    """It has no tasks, so it can't keep a deadline."""
+    """A client that was not opened with ``connect`` raises, because it has no task to enforce deadlines."""
     client = replog.Client(NOBODY)
     for call in (lambda: client.submit(b"a", timeout=0.1), lambda: client.query(b"a"), client.status, client.members):
         with trio.fail_after(2.0), pytest.raises(RuntimeError, match="connect"):
@@ -367,7 +374,7 @@ async def test_a_client_that_was_never_entered_says_so() -> None:
 
 @pytest.mark.parametrize("duplicate", [pickle.dumps, copy.copy, copy.deepcopy])
 async def test_a_client_has_no_double(duplicate: Callable[[object], object]) -> None:
-    """One that is sent to another process, as a pool does with arguments, says what belongs there."""
+    """Pickling or copying a client, as a process pool does, raises and advises one client per process."""
     with blocking.connect(NOBODY) as other:
         async with connect(NOBODY) as client:
             for each in (client, other):
@@ -376,13 +383,13 @@ async def test_a_client_has_no_double(duplicate: Callable[[object], object]) -> 
 
 
 def test_a_client_whose_block_nobody_keeps_says_so() -> None:
-    """It ends with what ``connect`` returned, at once."""
+    """The client closes when the context manager from ``connect`` is garbage collected, and the error says so."""
     with pytest.raises(Unavailable, match="was garbage collected"):
         blocking.connect(NOBODY).__enter__().submit(b"a")
 
 
 async def test_a_client_serves_one_event_loop() -> None:
-    """A call from another loop or thread is told so, instead of waiting for ever."""
+    """A call from another event loop or thread raises instead of hanging."""
     async with connect(NOBODY) as client:
 
         def elsewhere() -> None:
@@ -396,7 +403,7 @@ async def test_a_client_serves_one_event_loop() -> None:
 
 
 async def test_an_asyncio_client_serves_one_event_loop() -> None:
-    """The same where the loop it was made in has ended without leaving it."""
+    """A call raises if the client's asyncio loop has ended without closing the client."""
     client: Any = None
     kept = AsyncExitStack()
 
@@ -412,7 +419,10 @@ async def test_an_asyncio_client_serves_one_event_loop() -> None:
 
 
 async def test_a_client_whose_task_the_program_cancels_says_so() -> None:
-    """``asyncio.all_tasks()`` names it, and programs that end cancel all of them: no call may wait for ever then."""
+    """Calls fail instead of hanging after the program cancels the client's own task.
+
+    Programs often cancel everything in ``asyncio.all_tasks()`` at shutdown, and that includes the client's task.
+    """
 
     is_dialled = threading.Event()
 
@@ -435,13 +445,13 @@ async def test_a_client_whose_task_the_program_cancels_says_so() -> None:
         await trio.to_thread.run_sync(asyncio.run, main(node.address))
 
 
-# --- what the program raises ---
+# --- exceptions raised by the program ---
 
 
 @pytest.mark.parametrize("failure", [KeyboardInterrupt, SystemExit, ExceptionGroup, KeyError])
 @pytest.mark.parametrize("run", ["trio", "asyncio"])
 def test_what_the_block_raises_comes_out_as_it_is(failure: type[BaseException], run: str) -> None:
-    """Whatever it is, it is not wrapped in a group."""
+    """An exception in the ``connect`` block propagates unchanged, without an ``ExceptionGroup`` around it."""
     raised = failure("mine", [KeyError()]) if failure is ExceptionGroup else failure("mine")
 
     async def program() -> None:
@@ -455,7 +465,7 @@ def test_what_the_block_raises_comes_out_as_it_is(failure: type[BaseException], 
 
 @pytest.mark.parametrize("is_used", [True, False])
 def test_a_group_inside_the_block_comes_out_as_it_is(is_used: bool) -> None:
-    """An exception of an asyncio task group is that group's, whether there is a connection or not."""
+    """The ``ExceptionGroup`` of an asyncio task group propagates unchanged, with or without a pending call."""
 
     async def fail() -> None:
         await asyncio.sleep(0.01)
@@ -475,7 +485,7 @@ def test_a_group_inside_the_block_comes_out_as_it_is(is_used: bool) -> None:
 
 @pytest.mark.parametrize("run", ["trio", "asyncio"])
 def test_a_cancelled_block_is_left_in_order(run: str) -> None:
-    """Cancelled from outside, it ends at once and the cancellation goes on."""
+    """Cancelling the ``connect`` block ends a pending call, and the cancellation propagates."""
 
     async def in_trio() -> str:
         with trio.move_on_after(0.05):
@@ -504,7 +514,7 @@ def in_a_process(program: str, *arguments: str) -> subprocess.CompletedProcess[s
 
 
 def test_a_blocking_client_that_is_never_closed_lets_the_program_end() -> None:
-    """A script that ends, ends."""
+    """An unclosed blocking client does not keep the interpreter from exiting."""
     program = """
 import replog.blocking
 kept = replog.blocking.connect(["127.0.0.1:9"])
@@ -518,7 +528,7 @@ except replog.Unavailable:
 
 
 def test_a_blocking_client_may_be_left_in_its_own_thread() -> None:
-    """The collector runs where it likes, and may find a client that nobody has any more."""
+    """The garbage collector can finalize an unreferenced client in the client's own thread, which then ends."""
     program = """
 import gc, replog.blocking
 class Kept: pass
@@ -536,7 +546,10 @@ print("lives" if runner._thread.is_alive() else "ended")
 
 
 def test_a_call_behind_the_end_of_the_program_says_so() -> None:
-    """A ``__del__`` may run when the client's thread has ended: nobody would answer it, and the program not end."""
+    """A call from ``__del__`` during interpreter shutdown raises instead of hanging the program.
+
+    The client's thread may have ended by then, so nothing would answer the call.
+    """
     program = """
 import replog.blocking
 client = replog.blocking.connect(["127.0.0.1:9"]).__enter__()
@@ -550,7 +563,10 @@ told = Told()
 
 
 def test_a_client_made_before_a_fork_says_so_in_the_child() -> None:
-    """Its thread is the parent's; the child is told to make its own, and can leave the block and end."""
+    """In a forked child, an inherited blocking client raises, and the child can still leave the block and exit.
+
+    The client's thread exists only in the parent.
+    """
     program = """
 import os, sys, replog.blocking
 with replog.blocking.connect(["127.0.0.1:9"]) as client:
@@ -567,7 +583,7 @@ with replog.blocking.connect(["127.0.0.1:9"]) as client:
 
 
 def test_an_async_client_made_before_a_fork_says_so_in_the_child() -> None:
-    """The connection is the parent's, and the child must not write to it."""
+    """In a forked child, an inherited async client raises, because the connection belongs to the parent."""
     program = """
 import os, trio, replog
 async def main():
@@ -586,7 +602,7 @@ trio.run(main)
 
 
 def test_a_child_may_leave_its_parents_block_on_asyncio() -> None:
-    """What ends there is the parent's, so nothing is to be done; a ``sys.exit`` is one."""
+    """A forked child can leave the parent's ``connect`` block with ``sys.exit`` and prints no error."""
     program = """
 import asyncio, os, sys, replog
 async def main():
@@ -602,7 +618,7 @@ asyncio.run(main())
 
 
 async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> None:
-    """The block ends though other threads wait, and they hear what became of their calls; later calls raise at once."""
+    """Closing a blocking client fails the pending calls of other threads, and later calls raise at once."""
     errors: list[BaseException] = []
     are_all_sent = threading.Event()
 
@@ -644,9 +660,13 @@ async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> No
     assert all(isinstance(error, OutcomeUnknown | Unavailable) for error in errors)
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # a connection that nobody closed
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # an unclosed connection
 async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may run a ``__del__`` in the client's own thread, or in the middle of another call; so may a signal."""
+    """A re-entrant call on the blocking client never deadlocks.
+
+    The garbage collector can run a ``__del__`` in the client's own thread or in the middle of another call. A signal
+    handler can also interrupt a call.
+    """
     said: list[object] = []
 
     def program(address: str) -> None:
@@ -687,7 +707,10 @@ async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytes
 
 
 async def test_a_call_that_is_interrupted_as_it_begins_is_made_or_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ctrl-C may strike when the client's thread has it already, which must not find it closed."""
+    """The client stays usable if Ctrl-C arrives just after a call was handed to the client's thread.
+
+    The interrupted command is sent once or not at all.
+    """
 
     def program(address: str) -> None:
         with blocking.connect([address]) as client:
@@ -712,7 +735,7 @@ async def test_a_call_that_is_interrupted_as_it_begins_is_made_or_not(monkeypatc
 
 
 async def test_a_blocking_log_ends_where_it_is_closed() -> None:
-    """Also in a thread that waits for its next entry, and where a step was interrupted."""
+    """Closing a blocking log from another thread ends a waiting iteration. A second ``close`` is harmless."""
 
     def program(address: str) -> None:
         with blocking.connect([address]) as client:
@@ -728,7 +751,7 @@ async def test_a_blocking_log_ends_where_it_is_closed() -> None:
 
 
 def test_a_blocking_log_can_be_read_on_after_an_outage() -> None:
-    """As the async one; a generator would say that the log has ended."""
+    """A blocking log can be read again after ``Unavailable``, like the async one. A generator would end instead."""
     with blocking.connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:
         log = client.follow()
         for _ in range(2):
@@ -737,7 +760,7 @@ def test_a_blocking_log_can_be_read_on_after_an_outage() -> None:
 
 
 def test_a_blocking_program_keeps_its_own_exceptions() -> None:
-    """Also those that end it."""
+    """Any exception in a blocking ``connect`` block propagates unchanged, and the client's thread ends."""
     for failure in (KeyboardInterrupt("mine"), SystemExit(3), KeyError("mine")):
         with pytest.raises(type(failure)) as caught, blocking.connect(NOBODY):
             raise failure
@@ -746,7 +769,7 @@ def test_a_blocking_program_keeps_its_own_exceptions() -> None:
 
 
 def test_a_blocking_client_that_can_not_begin_says_so() -> None:
-    """Nobody waits for a thread that has no event loop, since the process has no descriptors left."""
+    """``connect`` raises instead of hanging if no file descriptor is left for the client's event loop."""
     program = """
 import os, resource
 from replog import blocking
@@ -763,7 +786,7 @@ except OSError as error:
 
 
 def test_a_blocking_client_that_is_interrupted_at_once_leaves_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ctrl-C may strike before the block begins."""
+    """Ctrl-C between the start of the client's thread and the start of the block leaks no thread."""
     start = blocking._Runner.start
 
     def interrupted(runner: blocking._Runner) -> None:
@@ -777,7 +800,7 @@ def test_a_blocking_client_that_is_interrupted_at_once_leaves_no_thread(monkeypa
 
 
 def test_following_may_be_interrupted_while_it_connects() -> None:
-    """What comes out is the interrupt; here nobody answers, since as many wait already as the listener takes."""
+    """Ctrl-C raises ``KeyboardInterrupt`` while ``follow`` is connecting to a listener with a full backlog."""
     program = """
 import os, signal, socket, threading
 from replog import blocking
@@ -797,7 +820,7 @@ with blocking.connect(["127.0.0.1:%d" % listener.getsockname()[1]]) as client:
 
 
 def test_a_process_that_only_imports_the_client_may_fork() -> None:
-    """Nothing is watched before there is a client."""
+    """A process that has imported the client can fork, and the child exits normally."""
     child = os.fork()
     if not child:
         os._exit(0)

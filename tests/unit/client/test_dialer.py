@@ -23,7 +23,7 @@ TIMEOUT_S = 0.5
 
 
 class Way:
-    """To nodes that greet after ``takes_s``."""
+    """A fake network on which every handshake takes ``takes_s``. It records the timeout of each dial."""
 
     def __init__(self, takes_s: float) -> None:
         self.takes_s = takes_s
@@ -50,7 +50,7 @@ def endpoints() -> Endpoints:
 async def test_who_reaches_nobody_in_time_waits_longer(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """Over a slow way every node is late; as soon as one is quick again, all have the ordinary time."""
+    """The dial timeout doubles, up to a limit, while all nodes time out. One fast dial resets it."""
     way = Way(takes_s=60.0)
     dialler = Dialer(endpoints, TIMEOUT_S, way.dial)
     await dial(dialler, *(4 * (A, B)))
@@ -66,7 +66,7 @@ async def test_who_reaches_nobody_in_time_waits_longer(
 async def test_one_node_that_is_late_is_given_no_longer(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """It is gone, or hangs; the others have shown that the way is quick."""
+    """The dial timeout does not grow for one dead or hung node while another node answers quickly."""
     way = Way(takes_s=0.1)
     dialler = Dialer(endpoints, TIMEOUT_S, way.dial)
     for takes_s, address in ((60.0, A), (0.1, B), (60.0, A), (0.1, B), (60.0, A)):
@@ -78,7 +78,7 @@ async def test_one_node_that_is_late_is_given_no_longer(
 async def test_a_name_that_stands_for_nothing_keeps_no_cluster_out_of_reach(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """Whoever is late is given longer when all the others have failed, however they did."""
+    """The dial timeout also grows when the other addresses fail without a timeout, such as an unknown host."""
     given_s: list[float] = []
 
     async def way(address: str, _cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]:
@@ -93,7 +93,10 @@ async def test_a_name_that_stands_for_nothing_keeps_no_cluster_out_of_reach(
 
 
 async def test_another_cluster_is_believed_when_it_is_at_every_address(endpoints: Endpoints) -> None:
-    """One node may have got a wrong address, or have been formatted anew, while the others are down for a moment."""
+    """The dialer raises ``ClusterReplaced`` only if the same other cluster answers at every address.
+
+    A single node may have a wrong address or may have been reformatted while the others are briefly down.
+    """
     there: dict[str, Exception | None] = {}
 
     async def way(address: str, _cluster: bytes, *, timeout_s: float) -> tuple[Link, Welcome]:

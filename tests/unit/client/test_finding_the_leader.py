@@ -77,7 +77,7 @@ def points_to(number: int) -> Script:
     ids=lambda script: script.__name__,
 )
 async def test_a_node_that_does_not_help_is_left_for_another(script: Script) -> None:
-    """Whichever comes first, the one that leads is found, and everything is sent there."""
+    """The client moves on from a useless node, finds the leader, and sends its requests there."""
     async with scripted_nodes(script, leads, script) as nodes, connect([node.address for node in nodes]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
         assert await client.query(b"a", timeout=TIMEOUT_S) == b"answer"
@@ -85,7 +85,7 @@ async def test_a_node_that_does_not_help_is_left_for_another(script: Script) -> 
 
 
 async def test_one_endpoint_is_enough() -> None:
-    """The others are learned from it, and it says where the leader is."""
+    """The client follows a redirect from its only endpoint straight to the leader."""
     async with scripted_nodes(points_to(3), says_nothing, leads) as nodes, connect([nodes[0].address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
         assert nodes[1].visits == 0
@@ -103,7 +103,7 @@ async def test_one_endpoint_is_enough() -> None:
     ids=lambda value: getattr(value, "__name__", ""),
 )
 async def test_the_error_says_what_is_wrong_with_each_node(script: Script, reason: str) -> None:
-    """A person sees at once whether to start a node, mend an address or wait."""
+    """The error gives each node's address and problem, so the user knows whether to fix something or wait."""
     async with scripted_nodes(script) as (node,), connect([node.address]) as client:
         with pytest.raises((Unavailable, OutcomeUnknown)) as caught:
             await client.query(b"a", timeout=1.3)
@@ -112,7 +112,7 @@ async def test_the_error_says_what_is_wrong_with_each_node(script: Script, reaso
 
 
 async def test_a_slow_node_is_not_a_hung_one() -> None:
-    """As long as it answers pings its clients wait, and nothing is sent twice."""
+    """The client keeps waiting for a node that answers pings, and resends nothing."""
     is_late = trio.Event()
 
     async def answers_late(visit: Visit) -> None:
@@ -140,7 +140,7 @@ async def test_a_slow_node_is_not_a_hung_one() -> None:
 
 
 async def test_nodes_that_point_at_each_other_are_not_stormed() -> None:
-    """Both believe the other leads, as they may for a moment: the client waits between its visits."""
+    """The client backs off when two nodes redirect to each other, as they briefly may."""
     async with scripted_nodes(points_to(2), points_to(1)) as nodes, connect([node.address for node in nodes]) as client:
         with pytest.raises(Unavailable):
             await client.query(b"a", timeout=1.0)
@@ -148,7 +148,7 @@ async def test_nodes_that_point_at_each_other_are_not_stormed() -> None:
 
 
 async def test_a_node_that_comes_to_lead_itself_says_so() -> None:
-    """What it did not take before it is sent again, over the same connection."""
+    """If the connected node becomes leader, the client resends its request on the same connection."""
 
     async def comes_to_lead(visit: Visit) -> None:
         visit.welcome()
@@ -163,7 +163,7 @@ async def test_a_node_that_comes_to_lead_itself_says_so() -> None:
 
 
 async def test_a_client_keeps_to_the_cluster_it_has_met() -> None:
-    """Its next greeting names the cluster, so that a node of another one can refuse it."""
+    """Later handshakes carry the cluster id from the first one, so a node of another cluster can refuse them."""
     hellos = []
 
     async def leads_for_a_while(visit: Visit) -> None:
@@ -181,7 +181,7 @@ async def test_a_client_keeps_to_the_cluster_it_has_met() -> None:
 
 
 async def test_a_cancelled_caller_leaves_the_others_alone() -> None:
-    """Its command is sent or not; the connection and the other callers go on."""
+    """Cancelling a call affects neither the connection nor later calls."""
     async with scripted_nodes(leads) as (node,), connect([node.address]) as client:
         with trio.move_on_after(0.0):
             await client.submit(b"cancelled", timeout=TIMEOUT_S)

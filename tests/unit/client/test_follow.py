@@ -32,7 +32,7 @@ QUICK = ClientOptions(ping_after_s=0.05, hung_after_s=0.1, timeout_s=1.0)
 
 
 def tells(*slots: int, then: str = "waits") -> Script:
-    """Answers a follower with these slots, then waits (answering pings), hangs or ends."""
+    """Return a script that sends these slots to ``follow``, then answers pings, hangs or disconnects."""
 
     async def script(visit: Visit) -> None:
         visit.welcome()
@@ -73,7 +73,7 @@ async def read_slots(addresses: list[str], count: int) -> list[int]:
 
 
 async def test_a_node_that_only_greets_is_nobody() -> None:
-    """However often it does: the reader hears so after ``timeout_s``."""
+    """``follow`` raises ``Unavailable`` if the only node completes handshakes but never answers."""
     async with scripted_nodes(greets) as (node,):
         with pytest.raises(Unavailable, match="accepts connections but does not answer"):
             await read_slots([node.address], 1)
@@ -83,13 +83,13 @@ async def test_a_node_that_only_greets_is_nobody() -> None:
     "first", [tells(1, 2, then="hangs"), tells(1, 2, then="ends"), tells(1, 3)], ids=["hangs", "ends", "skips a slot"]
 )
 async def test_a_node_that_does_not_go_on_is_left_for_another(first: Script) -> None:
-    """The log goes on where it stopped, without a gap."""
+    """If a node hangs, disconnects or skips a slot, ``follow`` resumes on another node without a gap."""
     async with scripted_nodes(first, tells(1, 2, 3, 4), first) as nodes:
         assert await read_slots([node.address for node in nodes], 4) == [1, 2, 3, 4]
 
 
 async def test_a_node_that_is_slow_each_time_is_borne_for_longer() -> None:
-    """One that is far away would else be left after the same time for ever, and nothing be read."""
+    """The timeout grows for a node that is always slow. With a fixed timeout, no entry would ever arrive."""
 
     async def is_far_away(visit: Visit) -> None:
         visit.welcome()
@@ -107,7 +107,7 @@ async def test_a_node_that_is_slow_each_time_is_borne_for_longer() -> None:
 
 
 async def test_who_follows_for_ever_waits_for_the_end_of_an_outage() -> None:
-    """An archive that ended with the cluster was missed when the next disk was lost."""
+    """``through_outages`` reports an outage once and then resumes. An archiver must outlive an outage."""
     told: list[str] = []
 
     async def comes_back(visit: Visit) -> None:
@@ -125,7 +125,10 @@ async def test_who_follows_for_ever_waits_for_the_end_of_an_outage() -> None:
 
 
 async def test_who_follows_for_ever_ends_with_the_log_and_with_the_client() -> None:
-    """Nothing waits there any more, so trying again would hold up the whole event loop."""
+    """``through_outages`` does not retry once the log or the client is closed.
+
+    Such a retry would fail without waiting, so the retry loop would block the event loop.
+    """
     told: list[str] = []
     async with connect(["127.0.0.1:1"], options=QUICK) as client:
         closed, left = client.follow(1), client.follow(1)
@@ -137,7 +140,7 @@ async def test_who_follows_for_ever_ends_with_the_log_and_with_the_client() -> N
 
 
 async def test_a_node_that_knows_no_leader_is_left_for_another() -> None:
-    """It may be cut off while the others go on, and answers every ping."""
+    """``follow`` leaves a node that knows no leader: it answers pings, but may be partitioned from the others."""
 
     async def is_cut_off(visit: Visit) -> None:
         visit.welcome()
@@ -153,7 +156,7 @@ async def test_a_node_that_knows_no_leader_is_left_for_another() -> None:
 
 
 def has_log(entries: dict[int, bytes], gone_through: int = 0) -> Script:
-    """Answers a follower with these entries and ends the link, or says how much of them is gone."""
+    """Return a script that sends these entries, or reports compaction through ``gone_through``, and disconnects."""
 
     async def script(visit: Visit) -> None:
         visit.welcome()
@@ -168,7 +171,10 @@ def has_log(entries: dict[int, bytes], gone_through: int = 0) -> Script:
 
 
 async def test_another_log_is_no_continuation() -> None:
-    """A cluster that was begun anew under its old name has the old id, so only its entries say that it is another."""
+    """``follow`` raises ``ClusterReplaced`` if the last entry that it read has changed after a reconnect.
+
+    A cluster that was recreated under the same name has the same id, so the id does not reveal it.
+    """
     first = has_log({1: encoded(OpenSession(KEY)), 2: encoded(b"old")})
     scripts = iter([first, has_log({1: encoded(OpenSession(KEY)), 2: encoded(b"new"), 3: NO_OP})])
 
@@ -181,7 +187,7 @@ async def test_another_log_is_no_continuation() -> None:
 
 
 def began_with(genesis: bytes, *slots: int) -> Script:
-    """Says how its log began, and then its slots, which are alike in all logs."""
+    """Return a script that sends a genesis and then no-op slots, which are identical in every log."""
 
     async def script(visit: Visit) -> None:
         visit.welcome()
@@ -194,7 +200,11 @@ def began_with(genesis: bytes, *slots: int) -> Script:
 
 
 async def test_a_log_that_began_otherwise_is_no_continuation() -> None:
-    """What a new leader puts in is the same in every log: commands of the other one were left out in silence."""
+    """``follow`` raises ``ClusterReplaced`` if the genesis changes, even though the entries match.
+
+    A new leader's entries are the same in every log. Comparing only entries could silently skip commands of the new
+    log.
+    """
     scripts = iter([began_with(b"old", 1, 2), began_with(b"new", 1, 2, 3)])
 
     async def begun_anew(visit: Visit) -> None:
@@ -206,7 +216,7 @@ async def test_a_log_that_began_otherwise_is_no_continuation() -> None:
 
 
 async def test_whoever_goes_on_another_day_says_which_log_he_has_read() -> None:
-    """It is kept beside the last slot; a log that is shorter than that tells it at once."""
+    """A reader can resume with a saved genesis. A mismatch raises at once, even if the log is still shorter."""
     async with (
         scripted_nodes(began_with(b"one", 1, 2, 3)) as (node,),
         connect([node.address], options=QUICK) as client,
@@ -223,7 +233,7 @@ async def test_whoever_goes_on_another_day_says_which_log_he_has_read() -> None:
 
 
 async def test_a_restored_cluster_has_another_log() -> None:
-    """It says so to whoever asks for the old one, who need not wait until nobody has answered for long."""
+    """``follow`` raises ``ClusterReplaced`` as soon as a handshake says that the cluster was restored."""
 
     async def is_restored(visit: Visit) -> None:
         if visit.hello.cluster:
@@ -239,7 +249,10 @@ async def test_a_restored_cluster_has_another_log() -> None:
 
 
 async def test_a_slot_of_the_cluster_before_is_not_called_compacted() -> None:
-    """Whoever takes it for compacted reads the state, and keeps what that never had."""
+    """Asking a restored cluster for a slot of its predecessor raises ``ClusterReplaced``, not ``Compacted``.
+
+    After ``Compacted``, a reader would reload the state and could keep data that the restored cluster never had.
+    """
 
     async def was_restored(visit: Visit) -> None:
         visit.welcome()
@@ -253,7 +266,7 @@ async def test_a_slot_of_the_cluster_before_is_not_called_compacted() -> None:
 
 
 async def test_a_log_that_has_just_dropped_the_last_entry_goes_on() -> None:
-    """There is nothing to compare, and nothing is missing."""
+    """``follow`` continues if the log was compacted exactly through the last entry read, since none is missing."""
     scripts = iter([has_log({1: NO_OP, 2: NO_OP}), *[has_log({3: NO_OP}, gone_through=2)] * 2])
 
     async def shortened(visit: Visit) -> None:
@@ -264,7 +277,7 @@ async def test_a_log_that_has_just_dropped_the_last_entry_goes_on() -> None:
 
 
 async def test_a_log_that_does_not_grow_is_waited_for() -> None:
-    """A node that answers pings is not left, however long nothing comes."""
+    """``follow`` stays connected to an idle node that answers pings."""
     async with scripted_nodes(tells(1)) as (node,), connect([node.address], options=QUICK) as client:
         async with aclosing(client.follow(1)) as entries:
             assert (await anext(entries)).slot == 1
@@ -274,7 +287,7 @@ async def test_a_log_that_does_not_grow_is_waited_for() -> None:
 
 
 async def test_following_says_what_is_wrong_in_errors_of_the_library() -> None:
-    """Compacted everywhere: refused; nobody there: unavailable."""
+    """``follow`` raises ``Compacted`` if no node has the slot, and ``Unavailable`` if no node is reachable."""
     async with scripted_nodes(has_dropped_it) as (node,), connect([node.address], options=QUICK) as client:
         with pytest.raises(Compacted, match=r"begins at slot 42\. Query the state") as caught:
             await anext(client.follow(1))
@@ -291,7 +304,10 @@ async def hangs(visit: Visit) -> None:
 
 
 async def test_a_slot_that_is_gone_is_refused_however_many_nodes_hang() -> None:
-    """Asking each of them takes as long as one that has failed is avoided."""
+    """``follow`` raises ``Compacted`` even if some nodes hang.
+
+    A dial takes as long as a failed node is avoided, so a hung node is always eligible for another attempt.
+    """
     options = ClientOptions(dial_timeout_s=0.1, avoid_failed_s=0.1)
     async with (
         scripted_nodes(has_dropped_it, hangs, has_dropped_it, hangs) as nodes,
@@ -302,12 +318,12 @@ async def test_a_slot_that_is_gone_is_refused_however_many_nodes_hang() -> None:
 
 
 async def test_a_slot_is_looked_for_at_every_node() -> None:
-    """The others may have dropped it."""
+    """``follow`` tries every member for a slot that other members have compacted."""
     async with scripted_nodes(has_dropped_it, has_dropped_it, hangs, tells(1)) as nodes:
         assert await read_slots([node.address for node in nodes[:3]], 1) == [1]
 
 
-# --- what an entry holds ---
+# --- decoding entries ---
 
 
 def entry(value: bytes) -> LogEntry:
@@ -321,7 +337,7 @@ def encoded(*submissions: object) -> bytes:
 
 
 def test_an_entry_is_decoded_into_its_commands() -> None:
-    """Whose each is and which number it has there; what only concerns sessions is left out."""
+    """Each decoded command has its session and sequence number. Other submissions are skipped."""
     value = encoded(OpenSession(KEY), Commands(5, 3, 1, [b"a", b"b"], KEY), b"garbage")
     decoded = replog.decode_entry(entry(value))
     assert (decoded.slot, decoded.kind, decoded.time_ms) == (7, "commands", 1_000)
@@ -332,7 +348,7 @@ def test_an_entry_is_decoded_into_its_commands() -> None:
 
 
 def test_an_entry_without_commands_says_what_it_is() -> None:
-    """Each kind that a log can hold."""
+    """No-op, membership and malformed entries are each decoded as such."""
     membership = encode_value(Membership(version=2, voters=(NodeId(1), NodeId(3))))
     assert decode_entry(entry(NO_OP)).kind == "no-op"
     assert decode_entry(entry(membership)).voters == ("n1", "n3")
@@ -340,7 +356,7 @@ def test_an_entry_without_commands_says_what_it_is() -> None:
 
 
 async def test_a_step_that_was_cancelled_can_be_made_again() -> None:
-    """It goes on behind the last entry that was given; after the end there is none."""
+    """After a cancelled ``anext``, iteration resumes after the last delivered entry. A closed log yields nothing."""
     scripts = iter([tells(1, 2), tells(1, 2, 3, 4)])
 
     async def grows(visit: Visit) -> None:
@@ -359,7 +375,7 @@ async def test_a_step_that_was_cancelled_can_be_made_again() -> None:
 
 
 async def glances(entries: AsyncIterator[LogEntry], count: int) -> int:
-    """Looks whether something has come, now and then; answers how often it was told of an outage."""
+    """Poll the log ``count`` times for 50 ms each, and return how many polls raised ``Unavailable``."""
     outages = 0
     for _ in range(count):
         with trio.move_on_after(0.05):
@@ -371,20 +387,20 @@ async def glances(entries: AsyncIterator[LogEntry], count: int) -> int:
 
 
 async def test_an_idle_log_may_be_looked_at_for_ever() -> None:
-    """A node that has nothing to tell is there all the same."""
+    """Polling an idle log for longer than ``timeout_s`` reports no outage."""
     options = ClientOptions(timeout_s=0.2)
     async with scripted_nodes(greets) as (node,), connect([node.address], options=options) as client:
         assert await glances(client.follow(1), 12) == 0
 
 
 async def test_who_only_glances_at_the_log_hears_of_an_outage() -> None:
-    """Each time that nobody was there for ``timeout_s``: once told, the next one has to last as long."""
+    """Short polls still report an outage, once for each ``timeout_s`` without a reachable node."""
     async with connect(["127.0.0.1:9"], options=ClientOptions(timeout_s=0.2)) as client:
         assert 2 <= await glances(client.follow(1), 20) <= 5
 
 
 async def test_a_node_that_was_given_no_time_to_greet_is_no_outage() -> None:
-    """Who looks for shorter than it takes to connect sees nothing, and knows nothing of the nodes."""
+    """Polls that are cancelled before the handshake can finish do not count as an outage."""
 
     async def is_far_away(visit: Visit) -> None:
         await trio.sleep(0.1)
@@ -397,7 +413,7 @@ async def test_a_node_that_was_given_no_time_to_greet_is_no_outage() -> None:
 
 
 async def test_a_log_may_be_closed_by_another_task() -> None:
-    """Whoever waits for its next entry hears that there is none; the node is none the worse for it."""
+    """Closing the log ends another task's iteration, and does not mark the node as failed."""
     rest: list[LogEntry] = []
     async with scripted_nodes(tells(1)) as (node,), connect([node.address], options=QUICK) as client:
         entries = client.follow(1)
@@ -416,7 +432,10 @@ async def test_a_log_may_be_closed_by_another_task() -> None:
 
 
 def struck_at(moment: int, failure: type[BaseException], log: blocking.FollowedLog) -> LogEntry | None:
-    """The next entry; None where the failure struck before it, as a signal's handler may around any call in there."""
+    """Call ``next(log)`` and raise ``failure`` at its ``moment``-th call or return, as a signal handler could.
+
+    Return the entry, or None if the failure was raised first.
+    """
     moments = itertools.count()
     step = type(log).__next__.__code__
 
@@ -434,10 +453,10 @@ def struck_at(moment: int, failure: type[BaseException], log: blocking.FollowedL
         sys.setprofile(None)
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # a coroutine that was not handed over
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # a coroutine that never ran
 @pytest.mark.parametrize("failure", [KeyboardInterrupt, RuntimeError, Unavailable])
 async def test_what_strikes_a_waiting_thread_costs_it_no_entry(failure: type[BaseException]) -> None:
-    """Whatever a signal's handler raises, and wherever: the next step goes on without a gap, and nobody hangs."""
+    """An exception from a signal handler at any point of ``next(log)`` loses no entry and causes no hang."""
 
     def program(address: str) -> list[int]:
         with blocking.connect([address], options=QUICK) as client:
@@ -460,7 +479,7 @@ async def test_what_strikes_a_waiting_thread_costs_it_no_entry(failure: type[Bas
 
 
 async def test_a_blocking_log_has_one_reader() -> None:
-    """A second thread is told so; both would have the same entry."""
+    """A second thread that reads the same log gets ``RuntimeError``. Otherwise both would get the same entry."""
 
     def program(address: str) -> None:
         with blocking.connect([address], options=QUICK) as client:

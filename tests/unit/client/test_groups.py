@@ -1,4 +1,4 @@
-"""How many calls of a client leave together."""
+"""How the client batches concurrent calls into submissions and frames."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ async def test_few_callers_leave_together() -> None:
 
 
 def test_no_frame_holds_more_reads_than_a_node_takes() -> None:
-    """However small they are: the node would end the link, and the client ask again for ever."""
+    """Frames are limited by the number of reads, however small the reads are.
+
+    A node closes the connection on a frame with too many reads, and the client would resend that frame forever.
+    """
     messages: list[ClientMessage] = [Query(1 + 30_000 * number, True, [b"x"] * 30_000) for number in range(7)]
     frames = list(in_frames(messages, 2**20))
     assert [len(frame) for frame in frames] == [2, 2, 2, 1]

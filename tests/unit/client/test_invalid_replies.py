@@ -25,7 +25,10 @@ TIMEOUT_S = 5.0
 
 @pytest.mark.parametrize("is_other_kind", [True, False])
 async def test_an_answer_that_can_not_be_used(is_other_kind: bool) -> None:
-    """One to another question, or a report that can't be read: maybe that of a later release."""
+    """A reply of the wrong type, or one that cannot be decoded, raises ``Unavailable``.
+
+    Such a reply may come from a later release.
+    """
 
     async def lies(visit: Visit) -> None:
         visit.welcome()
@@ -44,7 +47,10 @@ async def test_an_answer_that_can_not_be_used(is_other_kind: bool) -> None:
 
 
 async def test_a_refusal_of_more_than_was_asked_holds_nobody_up() -> None:
-    """The whole program would stand still while the client counts; the link is ended instead."""
+    """The client reconnects if a node refuses more reads than were sent.
+
+    Iterating over the 2**40 refused ids would block the program's event loop.
+    """
 
     async def refuses(visit: Visit) -> None:
         visit.welcome()

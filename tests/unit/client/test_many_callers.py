@@ -1,4 +1,4 @@
-"""What a client does for one caller costs the same, however many others wait or have gone."""
+"""The client's cost per call does not depend on how many other calls are waiting or were abandoned."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ MANY = 100_000
 
 
 def took_s(work: Callable[[], object]) -> float:
-    """The best of a few times, so that nobody else's work counts."""
+    """Return the best of five timings, to reduce the noise from other processes."""
     return min(timeit.repeat(work, number=100, repeat=5))
 
 
 def run(pending: Pending, count: int) -> None:
-    """One call of so many commands, from its numbers to its answers."""
+    """Assign sequence numbers to one call of ``count`` commands, and deliver its replies."""
     backlog = Backlog()
     backlog.add(Call([b"x"] * count, inf))
     first = pending.next_sequence
@@ -34,12 +34,12 @@ def run(pending: Pending, count: int) -> None:
 
 
 def test_a_lone_command_behind_many_costs_what_any_lone_one_does() -> None:
-    """Each asks which number is the first without an answer."""
+    """Finding the first unanswered sequence number does not get slower after many answered commands."""
     fresh, used = Pending(), Pending()
     run(used, MANY)
 
     def look(pending: Pending) -> Callable[[], object]:
-        """With one command under way."""
+        """Put one command in flight, and return a function that looks up the first unanswered one."""
         backlog = Backlog()
         backlog.add(Call([b"x"], inf))
         backlog.number(pending, inf, inf)
@@ -50,7 +50,7 @@ def test_a_lone_command_behind_many_costs_what_any_lone_one_does() -> None:
 
 
 def crowded(count: int) -> ClientSession:
-    """A client of which no node takes anything, full with so many callers."""
+    """Return an unconnected session whose queue is full with ``count`` calls."""
     session = ClientSession(lambda _: None, lambda: bytes(16), ClientOptions(waiting_commands_max=count))
     for _ in range(count):
         session.add(Call([b"x"], 1_000.0))
@@ -63,7 +63,7 @@ def refuse(session: ClientSession) -> None:
 
 
 def leave_and_return(session: ClientSession) -> None:
-    """One caller is cancelled, and asks again."""
+    """Cancel the last call and submit a new one."""
     last = session._backlog.calls[-1]
     session.abandon_call(last if isinstance(last, Call) else last.split()[-1])
     session.join(b"x", 1_000.0)
@@ -71,18 +71,21 @@ def leave_and_return(session: ClientSession) -> None:
 
 @pytest.mark.parametrize("work", [refuse, leave_and_return, lambda session: session.end_overdue(0.0)])
 def test_a_full_client_looks_through_no_queue(work: Callable[[ClientSession], object]) -> None:
-    """Neither for a call that it refuses nor 20 times a second: the program's event loop waits for that."""
+    """Rejecting a call, cancelling one and the periodic deadline check do not scan the queue.
+
+    They run on the program's event loop, and the deadline check runs 20 times a second.
+    """
     few, many = crowded(10), crowded(MANY)
     assert took_s(lambda: work(many)) < 20 * took_s(lambda: work(few))
 
 
 def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> None:
-    """Whatever becomes of the call first: it is counted once."""
+    """An abandoned call frees its capacity exactly once, and the next deadline check removes it from the queue."""
     session = crowded(10)
     gone, late, *others = session._backlog
     session.abandon_call(gone)
     session.abandon_call(gone)
-    late.abandon()  # its task has heard of it, and the session not yet
+    late.abandon()  # the call is marked as abandoned before the session is told
     session.end_overdue(0.0)
     assert list(session._backlog.calls) == others
     session.abandon_call(late)
@@ -91,7 +94,7 @@ def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> 
 
 
 def test_each_caller_is_ended_when_his_time_is_over() -> None:
-    """Also who came before others with less patience."""
+    """Calls expire in the order of their deadlines, not in the order of submission."""
     ended: list[object] = []
     session = ClientSession(ended.append, lambda: bytes(16))
     calls = [Call([b"x"], deadline_s) for deadline_s in (3.0, 1.0, 2.0)]

@@ -94,7 +94,7 @@ class Cluster(Client):
 async def test_a_dropped_change_is_resubmitted_against_the_same_version(
     autojump_clock: trio.abc.Clock, if_version: int | None
 ) -> None:
-    """Two leaders drop it and the third chooses it."""
+    """Two leaders drop the change and the third commits it. Every attempt names the same membership version."""
     cluster = Cluster()
     cluster.on_proposed = lambda request: len(cluster.proposals) == 3 and cluster.choose(request)
     members = await cluster.change_members(TWO, if_version=if_version)
@@ -103,7 +103,7 @@ async def test_a_dropped_change_is_resubmitted_against_the_same_version(
 
 
 async def test_an_open_change_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
-    """Its ballot still stands."""
+    """The client does not resubmit a change that the leader still has in progress."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: setattr(cluster, "is_change_open", True)
     with pytest.raises(OutcomeUnknown):
@@ -112,7 +112,7 @@ async def test_an_open_change_is_not_resubmitted(autojump_clock: trio.abc.Clock)
 
 
 async def test_a_change_that_lost_its_version_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
-    """The other operator's change stays."""
+    """If another operator's change commits first, the client reports a refusal and does not overwrite it."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: cluster.change_to(("n2", "n3"))
     with pytest.raises(ChangeRefused) as caught:
@@ -138,7 +138,7 @@ async def test_a_request_repeated_on_a_new_connection_does_not_undo_a_later_chan
 
 
 async def test_a_plan_with_an_unknown_outcome_is_not_carried_out_again(autojump_clock: trio.abc.Clock) -> None:
-    """Another operator has moved the node since."""
+    """``submit_change`` does not retry after an unknown outcome: another operator may have moved the node since."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: (cluster.change_to(THREE), cluster.change_to(THREE))
     with pytest.raises(OutcomeUnknown):

@@ -22,7 +22,7 @@ from .sessions import Bench, Recorder
 
 
 def restore(bench: Bench) -> None:
-    """What the log has run so far comes back; what it is given until then is lost."""
+    """Simulate a restore: keep what was applied so far, and lose the submissions that are still in flight."""
     store = bench.applier._store
     assert bench.applier.begin_flush()
     bench.applier.flush()
@@ -40,7 +40,11 @@ def bench() -> Bench:
 
 
 def test_what_was_open_is_answered_or_nobody_knows(bench: Bench) -> None:
-    """One command had been run before the backup, its answer lost; one was run after it; one had not been sent."""
+    """After a restore, each pending command gets its reply or an accurate error, and none runs again.
+
+    ``saved`` was applied before the backup and gets its cached reply. ``late`` was sent but is not in the backup, so
+    its outcome is unknown. ``waiting`` was never sent and gets ``ClusterReplaced``.
+    """
     saved = bench.call(b"saved")
     bench.order(*bench.take())
     bench.answers.clear()
@@ -63,7 +67,10 @@ def test_what_was_open_is_answered_or_nobody_knows(bench: Bench) -> None:
 
 
 def test_whoever_waits_is_told_that_it_is_another_cluster() -> None:
-    """``Unavailable`` would say: send it again. He has to look first. Only what may be done is unknown."""
+    """Pending requests fail with ``ClusterReplaced``, or with ``OutcomeUnknown`` if they may have taken effect.
+
+    ``Unavailable`` would invite a retry, but the caller must inspect the new cluster first.
+    """
     options, chance = ClientOptions(), random.Random(1)
     conversation = ClientProtocol(
         lambda _: None, lambda: b"s" * 16, Endpoints(["a:1"], options, chance), options, chance

@@ -23,7 +23,7 @@ TRACING = ClientOptions(tracing=True)
 
 @pytest.fixture
 def spans(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
-    """What the program records; a provider can be set once in a process, so it is given by hand."""
+    """Collect the recorded spans. The tracer is patched in, because a process can set its provider only once."""
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(tracing.trace, "get_tracer", provider.get_tracer)
@@ -38,7 +38,7 @@ def children(spans: InMemorySpanExporter, parent: ReadableSpan) -> list[Readable
 
 
 async def test_a_call_is_a_span_with_the_leaders_part(tmp_path: Path, spans: InMemorySpanExporter) -> None:
-    """Its children lie within it, one behind the other; ``status --slow`` knows the trace by its name."""
+    """A call's child spans lie inside it and do not overlap, and ``status --slow`` shows its trace id."""
     async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         await client.submit(b"opens the session")
         spans.clear()
@@ -46,7 +46,7 @@ async def test_a_call_is_a_span_with_the_leaders_part(tmp_path: Path, spans: InM
         (call,) = [span for span in spans.get_finished_spans() if span.name == "replog.submit"]
         assert call.attributes is not None
         assert call.attributes["replog.slot"] == receipt.slot
-        if receipt.timing is not None:  # else another one leads since
+        if receipt.timing is not None:  # None if the leader has changed
             found = sorted(children(spans, call), key=lambda span: span.start_time or 0)
             assert [span.name for span in found] == [f"replog.{part}" for part in PARTS]
             edges = [edge or 0 for span in found for edge in (span.start_time, span.end_time)]
@@ -64,7 +64,7 @@ def slot_of(slow: list, number: int) -> list:  # type: ignore[type-arg]
 
 
 async def test_what_failed_is_told_by_its_kind(tmp_path: Path, spans: InMemorySpanExporter) -> None:
-    """The text may hold what nobody else is to read."""
+    """A failed span records only the error type, because the error text may be confidential."""
     async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         with pytest.raises(CommandFailed):
             await client.submit(b"!secret")
@@ -74,7 +74,7 @@ async def test_what_failed_is_told_by_its_kind(tmp_path: Path, spans: InMemorySp
 
 
 async def test_what_is_not_sampled_costs_nobody_anything(tmp_path: Path) -> None:
-    """Without a provider no span is recorded, and no trace named."""
+    """Without a tracer provider, the nodes record no trace id."""
     assert isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
     async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         await client.submit(b"a")
@@ -82,7 +82,7 @@ async def test_what_is_not_sampled_costs_nobody_anything(tmp_path: Path) -> None
 
 
 def test_parts_end_where_the_answer_left() -> None:
-    """Half of what the leader knows nothing of lies before them; what waited before the call came is cut off."""
+    """The leader's phases are centred in the call's span, and time before the call began is clipped."""
     timing = Timing(0.000_001, 0.000_002, 0.000_003, 0.000_004, "n2")
     assert list(parts(timing, 0, 20_000).values()) == [
         (11_000, 15_000),
@@ -96,7 +96,7 @@ def test_parts_end_where_the_answer_left() -> None:
 
 
 async def test_whoever_lacks_the_extra_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At the door, with what to do."""
+    """With tracing on and OpenTelemetry missing, ``connect`` raises an error that names the extra to install."""
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
     monkeypatch.delitem(sys.modules, "replog.client.tracing")
     with pytest.raises(ImportError, match=r"replog\[otel\]"):

@@ -21,7 +21,7 @@ from replog.wire.client_messages import (
 
 
 def test_what_only_followers_heard_is_not_done() -> None:
-    """They say that they don't lead; it waits for a node that does."""
+    """A request that only non-leaders refused waits for a leader, then fails with ``Unavailable``."""
     woken: list[object] = []
     reads = Reads(woken.append, ClientOptions(), random.Random(1))
     question = AdminRequest(TransferRequest(1, NodeId(2)), deadline_s=1.0)
@@ -35,7 +35,7 @@ def test_what_only_followers_heard_is_not_done() -> None:
 
 
 def test_a_stale_read_that_is_refused_is_asked_again_after_a_pause() -> None:
-    """A witness has no state to answer from, however often it is asked."""
+    """A refused stale read is retried with backoff, because a witness has no state and refuses every retry."""
     reads = Reads(lambda _asked: None, ClientOptions(), random.Random(1))
     reads.add(Read(b"a", 9.0, is_stale=True))
     (query,) = reads.take(0.0, is_accepting=False)
@@ -55,7 +55,10 @@ def test_a_stale_read_that_is_refused_is_asked_again_after_a_pause() -> None:
     ],
 )
 def test_what_a_node_may_have_heard_may_be_done(message: Asking, is_sent: bool, kind: type[ReplogError]) -> None:
-    """Also after the link that it was sent over is gone; to look changes nothing."""
+    """A mutating request that was sent before a disconnect times out with ``OutcomeUnknown``.
+
+    An unsent request and a read-only request time out with ``Unavailable``.
+    """
     woken: list[object] = []
     reads = Reads(woken.append, ClientOptions(), random.Random(1))
     question = AdminRequest(message, deadline_s=1.0)
@@ -69,7 +72,10 @@ def test_what_a_node_may_have_heard_may_be_done(message: Asking, is_sent: bool, 
 
 
 def test_a_refusal_says_nothing_of_another_leader_that_was_asked_before() -> None:
-    """The link to him was lost: he may have begun with it. Nor does that pass when it is asked for once more."""
+    """A refusal becomes ``OutcomeUnknown`` if the request was first sent on a connection that was lost.
+
+    The earlier leader may have started the change. The doubt carries over to a resubmission.
+    """
     reads = Reads(lambda _asked: None, ClientOptions(), random.Random(1))
     question = AdminRequest(ChangeMembersRequest(1, (1, 2, 3)), 9.0)
     refusal = ChangeRefused("no", code="behind")

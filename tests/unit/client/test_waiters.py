@@ -1,4 +1,4 @@
-"""Ctrl-C never falls between the note that a task waits and its waiting: a later wake would find it gone."""
+"""Ctrl-C cannot interrupt a task between registering as a waiter and sleeping, so no wake-up finds it gone."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from tests.unit.node.stage import DEADLINE_S, stage
 async def test_whoever_parks_or_wakes_a_task_is_not_interrupted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Callers of each kind, the client's own tasks, and those of a node that lives in the program."""
+    """All replog code that parks or wakes a trio task is protected from ``KeyboardInterrupt``.
+
+    This covers each kind of call, the client's own tasks, and the tasks of an in-process node.
+    """
     seen: set[tuple[str, bool]] = set()
 
     def watch(name: str) -> None:

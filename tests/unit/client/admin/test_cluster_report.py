@@ -20,7 +20,7 @@ def judged(*members: MemberReport, voters: int = 3) -> ClusterReport:
 
 
 def test_all_voters_up_is_healthy() -> None:
-    """Three of three, a leader, nobody far behind: the only healthy there is."""
+    """A cluster is healthy if all voters are up, one leads, and none is far behind."""
     report = judged(up(1), up(2), up(3))
     assert (report.verdict, report.leader, report.can_write) == ("healthy", "n1", True)
     assert report.summary == "3 of 3 voters up, n1 leads, writes OK, survives 1 failure"
@@ -28,7 +28,7 @@ def test_all_voters_up_is_healthy() -> None:
 
 
 def test_a_node_down_is_never_healthy() -> None:
-    """A cluster that has lost a voter still writes, and says how near the end is."""
+    """A cluster with one voter down is degraded but writable, and the summary gives the remaining fault tolerance."""
     report = judged(up(1), up(2), down(3))
     assert (report.verdict, report.can_write) == ("degraded", True)
     assert report.summary == "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes"
@@ -37,7 +37,7 @@ def test_a_node_down_is_never_healthy() -> None:
 
 
 def test_a_node_that_hangs_is_looked_at_before_it_is_replaced() -> None:
-    """Its disk may be slow, full of others' work or frozen: nothing is lost, and nothing has to be started."""
+    """For a hung node, the advice is to check its disk, not to start or replace it. The disk may only be slow."""
     first, second = judged(up(1), down(2), down(3, HANGS)).next_steps
     assert first.startswith("check n2 (refused). If a disk is lost")
     assert second.startswith(f"n3 {HANGS}: the process or its disk hangs. Check that disk")
@@ -46,14 +46,14 @@ def test_a_node_that_hangs_is_looked_at_before_it_is_replaced() -> None:
 
 
 def test_without_a_quorum_nobody_is_said_to_lead() -> None:
-    """A minority whose old leader has not noticed yet can't write, whatever it says about itself."""
+    """Without a quorum the report names no leader, even if the old leader still claims to lead."""
     report = judged(up(1), down(2), down(3, "timed out"))
     assert (report.verdict, report.leader, report.can_write) == ("no_quorum", None, False)
     assert report.summary.startswith("1 of 3 voters up, 2 needed: writes and linearizable reads stop")
 
 
 def test_nobody_answering_asks_for_the_endpoints_first() -> None:
-    """With no answer at all the likeliest mistake is where one asked."""
+    """If no node answers, the first advice is to check the endpoints, which are the likeliest mistake."""
     report = judged(down(1), down(2), down(3))
     assert report.verdict == "no_quorum"
     assert report.summary.endswith("nothing answers")
@@ -61,7 +61,7 @@ def test_nobody_answering_asks_for_the_endpoints_first() -> None:
 
 
 def test_who_refuses_is_not_down() -> None:
-    """Nobody is told to start nodes that run: each reason is said as a whole, once."""
+    """Nodes that refuse the client are not reported as down, and a reason that they share is given once."""
     refused = [attrs.evolve(down(number, "it speaks TLS only"), is_refusing=True) for number in (1, 2, 3)]
     report = judged(*refused)
     assert (report.verdict, report.can_write) == ("refused", False)
@@ -73,20 +73,20 @@ def test_who_refuses_is_not_down() -> None:
 
 
 def test_a_quorum_without_a_leader_is_electing() -> None:
-    """Voters that are all up but leaderless can't write at this moment."""
+    """If all voters are up but none leads, the report says that writes wait for an election."""
     report = judged(up(1, role="follower"), up(2), up(3))
     assert (report.verdict, report.leader, report.can_write) == ("degraded", None, False)
     assert report.summary == "3 of 3 voters up, electing a leader, writes wait"
 
 
 def test_the_newest_ballot_leads() -> None:
-    """An old leader that was paused still claims the lead: the claim at the higher ballot counts, by number."""
+    """If a paused old leader still claims to lead, the numerically higher ballot decides."""
     report = judged(up(1, ballot="9.n1"), up(2, role="leader", ballot="10.n2"), up(3, ballot="10.n2"))
     assert report.leader == "n2"
 
 
 def test_a_silent_voter_is_not_counted() -> None:
-    """A node that abstains is up, and no help to a quorum (P10)."""
+    """A voter that abstains is up but does not count towards a quorum (P10)."""
     report = judged(up(1), up(2), up(3, is_voting=False, problem="promise damaged"))
     assert report.verdict == "degraded"
     assert "2 of 3 voters up" in report.summary
@@ -97,7 +97,10 @@ def test_a_silent_voter_is_not_counted() -> None:
 
 
 def test_a_node_in_doubt_about_its_memory_is_no_damaged_one_nor_has_it_lost_a_link() -> None:
-    """It may be sound: whoever is a quorum by itself has nothing to recover. And it hears nobody on purpose."""
+    """A node that a peer suspects of a disk rollback gets its own advice, and no missing link is reported.
+
+    Its disk may be intact, so even a single voter is not sent to recovery. The node ignores its peers on purpose.
+    """
     doubted: dict[str, Any] = {"is_voting": False, "is_doubted": True, "problem": "n9 heard more", "leader": ""}
     step = (
         "has stopped voting: n9 heard more; restore its connection to that peer, or run `replog rejoin` if the peer "
@@ -111,27 +114,27 @@ def test_a_node_in_doubt_about_its_memory_is_no_damaged_one_nor_has_it_lost_a_li
 
 
 def test_a_learner_is_no_voter() -> None:
-    """A fourth node without a vote changes no count, up or down."""
+    """A learner does not change the number of voters."""
     learner = up(4, role="learner", is_voter=False)
     assert judged(up(1), up(2), up(3), learner).verdict == "healthy"
     assert judged(up(1), up(2), down(3), learner).summary.startswith("2 of 3 voters up")
 
 
 def test_far_behind_is_named() -> None:
-    """Catching up for long is a reason to look, though all voters are up."""
+    """A voter that lags far behind degrades the cluster, even though all voters are up."""
     report = judged(up(1), up(2), up(3, applied_through=4_311))
     assert report.verdict == "degraded"
     assert "n3 is 1,200,000 slots behind" in report.summary
 
 
 def test_lag_counts_from_the_furthest_node() -> None:
-    """The lag is against what anybody knows chosen, not against what the node itself knows."""
+    """Lag is measured from the highest slot that any node knows to be chosen, not from the node's own."""
     late = up(3, chosen_through=100, applied_through=100)
     assert lag_of(late, [up(1), up(2), late]) == 1_204_211
 
 
 def test_a_leader_with_a_full_disk_refuses_writes() -> None:
-    """Reads go on, writes don't, and the next step says what to do."""
+    """With a full disk on the leader, reads work, writes are refused, and the advice is to free space."""
     report = judged(up(1, is_storage_full=True), up(2), up(3))
     assert (report.verdict, report.can_write) == ("degraded", False)
     assert "n1 leads, its disk is full: writes refused, reads OK" in report.summary
@@ -139,7 +142,7 @@ def test_a_leader_with_a_full_disk_refuses_writes() -> None:
 
 
 def test_a_log_at_its_quota_is_no_full_disk() -> None:
-    """Nobody is sent to make room where there is some; what the log is kept for comes first."""
+    """A log at its quota is not reported as a full disk. If a member is down, the advice is to bring it back."""
     full = {"is_storage_full": True, "is_quota_full": True}
     report = judged(up(1, **full), up(2), up(3))
     assert "n1 leads, its log has reached `[log] bytes_max`: writes refused, reads OK" in report.summary
@@ -149,7 +152,7 @@ def test_a_log_at_its_quota_is_no_full_disk() -> None:
 
 
 def test_a_process_without_address_space_is_no_full_disk() -> None:
-    """Its disk may have any room; what the state is mapped into has none."""
+    """Exhausted address space for the state's memory map is not reported as a full disk."""
     report = judged(up(1, is_storage_full=True, is_address_space_full=True), up(2), up(3))
     assert "n1 leads, its address space is used up: writes refused, reads OK" in report.summary
     assert report.next_steps == (
@@ -158,7 +161,7 @@ def test_a_process_without_address_space_is_no_full_disk() -> None:
 
 
 def test_a_voter_whose_disk_hangs_is_none_to_count_on() -> None:
-    """It answers, and can accept nothing: where it is needed for a quorum, writes stand still."""
+    """A voter with a stalled disk answers but cannot accept, so it does not count towards a quorum."""
     report = judged(up(1), up(2), up(3, is_disk_stalled=True))
     assert (report.can_write, report.failures_survived) == (True, 0)
     report = judged(up(1), down(2), up(3, is_disk_stalled=True))
@@ -168,7 +171,7 @@ def test_a_voter_whose_disk_hangs_is_none_to_count_on() -> None:
 
 
 def test_a_voter_that_is_left_behind_is_none_to_count_on() -> None:
-    """While it fetches a state it accepts nothing new, though it is up and hears everybody."""
+    """A voter that needs a snapshot accepts nothing new, so it does not count towards a quorum."""
     behind = up(3, is_left_behind=True, chosen_through=7, applied_through=7)
     report = judged(up(1), up(2), behind)
     assert (report.verdict, report.can_write, report.failures_survived) == ("degraded", True, 0)
@@ -179,7 +182,7 @@ def test_a_voter_that_is_left_behind_is_none_to_count_on() -> None:
 
 
 def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
-    """To rejoin takes a quorum without it."""
+    """An abstaining voter is advised to rejoin only if the others form a quorum, which rejoining needs."""
     silent = up(3, is_voting=False, problem="its disk was rolled back")
     assert "`replog rejoin`" in judged(up(1), up(2), silent).next_steps[-1]
     assert "bring back the others first" in judged(up(1), down(2), silent).next_steps[-1]
@@ -195,13 +198,16 @@ def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
 
 
 def test_a_node_that_others_hear_and_nobody_finds_has_moved() -> None:
-    """Its own configuration was changed, and the cluster was not told."""
+    """If peers hear a node that is unreachable at its recorded address, the advice is ``member set-address``."""
     report = judged(up(1, links={"n2": "", "n3": ""}), up(2, links={"n1": "", "n3": ""}), down(3))
     assert "`replog member set-address n3=HOST:PORT`" in report.next_steps[-1]
 
 
 def test_a_leader_that_only_the_asker_does_not_reach_leads() -> None:
-    """Who follows it says so, and nobody is told that a leader is being elected, or that a disk may be lost."""
+    """If followers hear a leader that only the client cannot reach, the report blames the network.
+
+    It reports neither an election nor a lost disk.
+    """
     followers = [up(number, links={"n1": "", other: ""}) for number, other in ((2, "n3"), (3, "n2"))]
     report = judged(down(1, "timed out"), *followers)
     assert (report.verdict, report.can_write) == ("degraded", False)
@@ -215,7 +221,7 @@ def test_a_leader_that_only_the_asker_does_not_reach_leads() -> None:
 
 
 def test_a_quorum_that_only_the_asker_does_not_reach_is_hidden() -> None:
-    """One follower answers, and hears the others."""
+    """The verdict is ``hidden`` if only one node is reachable and that node hears a quorum."""
     report = judged(down(1), up(2, links={"n1": "", "n3": ""}), down(3))
     assert (report.verdict, exit_code(report)) == ("hidden", ExitCode.UNREACHABLE)
     assert report.summary == "2 of 3 voters cannot be queried from here, n1 leads, according to n2"
@@ -226,7 +232,7 @@ def test_a_quorum_that_only_the_asker_does_not_reach_is_hidden() -> None:
 
 
 def test_where_all_others_are_full_the_leader_must_not_fail() -> None:
-    """They vote, and whoever of them led next would take no command; nor would a witness."""
+    """If every other voter is full or a witness, no successor could take writes, so no failure is tolerated."""
     report = judged(up(1), up(2, is_storage_full=True), up(3, is_storage_full=True))
     assert (report.can_write, report.failures_survived) == (True, 0)
     assert "one more failure stops writes" in report.summary
@@ -235,7 +241,7 @@ def test_where_all_others_are_full_the_leader_must_not_fail() -> None:
 
 
 def test_different_states_at_one_slot_are_seen() -> None:
-    """Two nodes at the same slot with different digests have diverged; at different slots that means nothing."""
+    """Different digests at the same slot are reported as divergence. Digests at different slots are not compared."""
     same = judged(up(1, digest="aa"), up(2, digest="bb", applied_through=1_204_311), up(3, digest="cc"))
     assert same.verdict == "degraded"
     assert "n1 and n2 have different states at slot 1,204,311" in same.summary
@@ -255,7 +261,7 @@ def test_different_states_at_one_slot_are_seen() -> None:
 
 
 def test_endpoints_of_two_clusters_are_not_one_cluster() -> None:
-    """Asking nodes of two clusters at once is a mistake worth naming."""
+    """The report says so if the addresses belong to two different clusters."""
     report = judged(up(1), up(2), up(3, cluster_id="ff" * 16))
     assert (report.verdict, report.failures_survived) == ("degraded", 0)
     assert report.summary == (
@@ -266,7 +272,7 @@ def test_endpoints_of_two_clusters_are_not_one_cluster() -> None:
 
 
 def test_a_node_of_another_cluster_is_no_help_to_a_quorum() -> None:
-    """Whatever it is called and however many slots it knows chosen."""
+    """A node of another cluster counts for neither quorum nor lag, whatever its id and its chosen slot."""
     stranger = up(3, cluster_id="ff" * 16, role="leader", ballot="99.n3", chosen_through=9_999_999)
     report = judged(up(1), down(2), stranger)
     assert (report.verdict, report.leader) == ("no_quorum", None)
@@ -274,13 +280,13 @@ def test_a_node_of_another_cluster_is_no_help_to_a_quorum() -> None:
 
 
 def hearing(node: int, *others: int, deaf: dict[int, str] | None = None, **changes: Any) -> MemberReport:
-    """A voter that says whom it hears, and why it does not hear the rest."""
+    """Return the report of a voter that hears ``others``. ``deaf`` maps each unheard peer to the reason."""
     links = dict.fromkeys((f"n{other}" for other in others), "")
     return up(node, links=links | {f"n{other}": why for other, why in (deaf or {}).items()}, **changes)
 
 
 def test_a_link_that_is_missing_is_named_and_counted() -> None:
-    """All are up, and n3 can lead nobody: if n1 or n2 fails, nothing can be written."""
+    """A missing link is named, and it lowers the fault tolerance: if n2 fails, n1 and n3 form no quorum."""
     report = judged(
         hearing(1, 2, deaf={3: "connection refused"}),
         hearing(2, 1, 3),
@@ -297,14 +303,14 @@ def test_a_link_that_is_missing_is_named_and_counted() -> None:
 
 
 def test_a_link_that_is_missing_may_cost_no_failure() -> None:
-    """Of five one pair apart leaves enough others; healthy is not said all the same."""
+    """With five voters, one missing link leaves the fault tolerance unchanged but still degrades the cluster."""
     report = judged(hearing(1, deaf={2: "timed out"}), *(up(node) for node in range(2, 6)), voters=5)
     assert (report.verdict, report.failures_survived) == ("degraded", 2)
     assert report.summary.endswith("survives 2 failures, n1 does not hear n2")
 
 
 def test_a_node_that_nobody_hears_is_named_once() -> None:
-    """It is up from here, and no help: the others are one failure away from standing still."""
+    """A reachable node that is cut off from all peers is reported once, and does not add fault tolerance."""
     alone = {1: "not connected yet", 2: "not connected yet"}
     refusal = "n3 has another incarnation."
     report = judged(
@@ -319,7 +325,7 @@ def test_a_node_that_nobody_hears_is_named_once() -> None:
 
 
 def test_voters_that_hear_nobody_are_no_quorum() -> None:
-    """Each is reached from here, and none by another."""
+    """Voters that the client reaches but that do not hear each other are no quorum."""
     report = judged(hearing(1, deaf={2: "x", 3: "x"}), hearing(2, deaf={1: "x", 3: "x"}), hearing(3, deaf={1: "x"}))
     assert (report.verdict, report.leader, report.can_write, report.failures_survived) == ("no_quorum", None, False, -1)
     assert report.summary.startswith("3 of 3 voters up, none of which hears another: writes and linearizable")
@@ -327,7 +333,7 @@ def test_voters_that_hear_nobody_are_no_quorum() -> None:
 
 
 def test_whom_a_member_follows_counts() -> None:
-    """A leader whom a quorum does not follow takes no writes; one who follows nobody is named."""
+    """Writes wait unless a quorum follows the leader. A voter that follows another node is named."""
     report = judged(up(1), up(2, leader=""), up(3, leader=""))
     assert (report.verdict, report.can_write) == ("degraded", False)
     assert "n1 leads, but 1 of 2 needed follow it: writes wait" in report.summary
@@ -337,13 +343,16 @@ def test_whom_a_member_follows_counts() -> None:
 
 
 def test_who_is_sent_a_state_may_hear_its_leader_late() -> None:
-    """Over a slow link the leader's word waits behind the state; whoever follows another one is named all the same."""
+    """A node that is fetching a snapshot may know no leader, but is still reported if it follows another node.
+
+    On a slow link, the leader's messages queue behind the snapshot.
+    """
     assert judged(up(1), up(2), up(3, leader="", is_fetching=True)).verdict == "healthy"
     assert "n3 follows n2" in judged(up(1), up(2), up(3, leader="n2", is_fetching=True)).summary
 
 
 def test_a_lag_that_does_not_move_is_named() -> None:
-    """However small it is."""
+    """Even a small lag is reported if the node is not catching up."""
     report = judged(up(1), up(2), up(3, applied_through=1_204_069, is_stuck=True))
     assert report.verdict == "degraded"
     assert "n3 is 242 slots behind and not catching up" in report.summary
@@ -351,20 +360,20 @@ def test_a_lag_that_does_not_move_is_named() -> None:
 
 
 def test_a_leader_that_applies_nothing_answers_no_write() -> None:
-    """It may have lost its state, and have nobody to fetch one from."""
+    """Writes wait if the leader applies nothing, as when it has lost its state and cannot fetch one."""
     report = judged(up(1, applied_through=0, is_stuck=True), up(2), up(3))
     assert (report.verdict, report.can_write) == ("degraded", False)
     assert "n1 leads, and applies nothing: writes wait" in report.summary
 
 
 def test_five_voters_survive_two() -> None:
-    """What is left before writes stop is counted from the quorum."""
+    """The fault tolerance is the number of live voters beyond a quorum."""
     assert "survives 2 failures" in judged(*(up(node) for node in range(1, 6)), voters=5).summary
     assert "survives 1 failure" in judged(*(up(node) for node in range(1, 5)), down(5), voters=5).summary
 
 
 def test_states_without_a_majority_are_a_verdict_of_their_own() -> None:
-    """Writes go on, but no answer can be trusted, and that is what the first word says."""
+    """If no state has a majority, the verdict is ``contradicted``: writes go on, but no answer can be trusted."""
     report = judged(*(up(node, is_contradicted=True, problem="its state differs from n9's") for node in (1, 2, 3)))
     assert (report.verdict, report.can_write) == ("contradicted", True)
     assert "n1 and n2 and n3 cannot tell which state is correct: no answer can be trusted" in report.summary
@@ -373,7 +382,7 @@ def test_states_without_a_majority_are_a_verdict_of_their_own() -> None:
 
 
 def test_two_contradict_while_the_third_is_down() -> None:
-    """Without a quorum that is the verdict; the doubt is told beside it, and so is the next step."""
+    """The verdict is ``contradicted`` with a quorum and ``no_quorum`` without one, which still reports the conflict."""
     report = judged(up(1, is_contradicted=True), up(2, is_contradicted=True), down(3))
     assert (report.verdict, exit_code(report)) == ("contradicted", ExitCode.BUG)
     alone = judged(up(1, is_contradicted=True), down(2), down(3))
@@ -383,7 +392,7 @@ def test_two_contradict_while_the_third_is_down() -> None:
 
 
 def test_a_wrong_clock_is_named_and_writes_go_on() -> None:
-    """The verdict says whose clock, and what to do."""
+    """The report names the node with the wrong clock and gives advice. The exit code stays OK."""
     report = judged(up(1), up(2, is_clock_right=False, problem="its clock is 10.0 y ahead"), up(3))
     assert (report.verdict, exit_code(report)) == ("degraded", ExitCode.OK)
     assert "n2: its clock is 10.0 y ahead" in report.summary
@@ -391,7 +400,7 @@ def test_a_wrong_clock_is_named_and_writes_go_on() -> None:
 
 
 def test_log_time_that_waits_for_the_clocks_is_no_trouble() -> None:
-    """Nothing that anybody does works otherwise, and nothing but time mends it: that is said, and for how long."""
+    """Log time that is ahead of the clocks is harmless, and the report says when the clocks will catch up."""
     report = judged(*[up(number, log_time_ahead_ms=2 * 3_600_000) for number in (1, 2, 3)])
     assert report.verdict == "healthy"
     (step,) = report.next_steps
@@ -400,7 +409,7 @@ def test_log_time_that_waits_for_the_clocks_is_no_trouble() -> None:
 
 
 def test_ballots_of_changed_members_are_compared() -> None:
-    """Of two that say they lead, the one whose members are newer; one that can't be read is below both."""
+    """Among self-declared leaders, the newest configuration epoch wins. An unparsable ballot ranks lowest."""
     report = judged(up(1, ballot="v2/1.n1"), up(2, role="leader", ballot="v3/1.n2"), up(3, role="leader", ballot="odd"))
     assert report.leader == "n2"
 

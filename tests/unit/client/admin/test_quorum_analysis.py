@@ -43,12 +43,12 @@ def reach(count: int, *missing: tuple[int, int], voters: int = 0) -> Connectivit
     ],
 )
 def test_how_many_failures_are_survived(network: Connectivity, survived: int) -> None:
-    """A leader must hear a quorum itself; a quorum that is up and does not hear itself is none."""
+    """A leader must hear a quorum directly. Live voters that do not hear each other are no quorum."""
     assert network.survives() == survived
 
 
 def test_a_link_is_lost_where_either_end_says_so() -> None:
-    """Who does not hear the other is named with the reason; who said nothing is taken to hear."""
+    """A link is missing if either end reports a problem. An end that reports nothing is assumed to hear its peer."""
     both, one = gaps(
         nodes(3), {"n1": {"n2": "timed out", "n3": ""}, "n2": {"n1": "refused", "n3": ""}, "n3": {"n1": "x"}}
     )
@@ -60,7 +60,7 @@ def test_a_link_is_lost_where_either_end_says_so() -> None:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_the_count_is_what_trying_every_failure_finds(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    """On random networks; the bound for large clusters is never above it."""
+    """``survives`` matches brute force on random networks, and the bound for large clusters never exceeds it."""
     draw = random.Random(seed)
     count = draw.randint(1, 7)
     pairs = list(combinations(range(1, count + 1), 2))
@@ -79,7 +79,7 @@ def test_the_count_is_what_trying_every_failure_finds(monkeypatch: pytest.Monkey
 
 
 def test_a_report_of_very_many_voters_is_judged_at_once() -> None:
-    """Whoever answers may name as many as it likes."""
+    """The analysis finishes for 101 voters. A node's status can name any number of them."""
     missing = list(chain(combinations(range(1, 6), 2)))
     assert reach(101).survives() == 50
     assert reach(101, *missing).survives() == 50

@@ -63,7 +63,7 @@ def _of_a_follower(message: ClientMessage) -> tuple[NodeMessage, ...]:
 
 
 async def test_a_node_that_does_not_lead_answers_for_itself() -> None:
-    """Its status and its own state; leadership it has not to give."""
+    """A follower answers status requests and stale queries, and refuses a leadership transfer."""
     async with scripted_nodes(follows) as (node,):
         assert (await replog.ask_status(node.address)).node == "n1"
         assert await replog.ask_query(node.address, b"a") == (b"answer", 7)
@@ -72,7 +72,7 @@ async def test_a_node_that_does_not_lead_answers_for_itself() -> None:
 
 
 async def test_the_addresses_that_were_given_say_which_cluster_is_meant() -> None:
-    """A dead member's address may be another cluster's by now; a member says where it was."""
+    """``ask_cluster`` keeps only the cluster of the given addresses. Another may have reused a member's address."""
 
     def belongs_to(cluster_id: str) -> Script:
         async def script(visit: Visit) -> None:
@@ -91,7 +91,7 @@ async def test_the_addresses_that_were_given_say_which_cluster_is_meant() -> Non
 
 
 async def test_an_asyncio_program_asks_as_well() -> None:
-    """The same function, in the other event loop."""
+    """``ask_status`` also works under asyncio."""
     async with scripted_nodes(follows) as (node,):
 
         async def program() -> str:
@@ -111,7 +111,7 @@ async def test_an_asyncio_program_asks_as_well() -> None:
     ids=["no", "yes", "hangs", "refuses"],
 )
 async def test_what_came_of_asking_for_a_hand_over(script: Script, error: type[Exception] | None) -> None:
-    """Yes, no, or nobody knows."""
+    """``ask_transfer`` distinguishes success, refusal, an unknown outcome and an unavailable node."""
     async with scripted_nodes(script) as (node,):
         if error is None:
             await replog.ask_transfer(node.address, timeout=0.3)
@@ -136,14 +136,14 @@ async def test_what_came_of_asking_for_a_hand_over(script: Script, error: type[E
     ],
 )
 async def test_asking_says_what_is_wrong(ask: Callable[[str], Awaitable[object]], error: type[Exception]) -> None:
-    """In errors of the library, and at once where the question makes no sense."""
+    """A hung or unreachable node raises a replog error, and an invalid argument raises before any waiting."""
     async with scripted_nodes(greets_and_hangs) as (node,):
         with pytest.raises(error):
             await ask(node.address)
 
 
 async def test_a_query_that_raises_there_is_told() -> None:
-    """With the words of the node."""
+    """A query that raises on the node becomes ``CommandFailed`` with the node's error text."""
     async with scripted_nodes(answers(QueryAnswers(1, Slot(7), [b"ValueError: no"], [0]))) as (node,):
         with pytest.raises(CommandFailed) as caught:
             await replog.ask_query(node.address, b"a")
@@ -151,7 +151,7 @@ async def test_a_query_that_raises_there_is_told() -> None:
 
 
 async def test_a_long_request_is_sent_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Though the socket takes it in pieces."""
+    """A request that exceeds the socket's send buffer is sent completely."""
     request = bytes(2**20 - 2**10)
 
     async def narrow(host: str, port: int) -> socket.socket:

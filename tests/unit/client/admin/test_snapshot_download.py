@@ -17,7 +17,7 @@ PIECE = StatePiece(b"snapshot", Slot(7), 0, True, bytes(1000))
 
 
 async def give_slowly(asked: list[FetchState], stream: trio.SocketStream) -> None:
-    """A node behind a link that takes a second for the piece."""
+    """Act as a node on a slow link that takes a second to deliver the chunk."""
     splitter = FrameSplitter(frozenset({Kind.HELLO, Kind.CLIENT}))
     async with trio.open_nursery() as nursery:
         async for data in stream:
@@ -37,7 +37,7 @@ async def dribble(stream: trio.SocketStream, frame: bytes) -> None:
 
 
 async def test_a_piece_that_is_on_its_way_is_not_asked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Over a slow link that would take all there is, and what comes slowly does come."""
+    """A chunk that is arriving slowly neither times out nor is requested again. Duplicates would fill the link."""
     monkeypatch.setattr(snapshot_download, "_ASK_AGAIN_S", 0.2)
     asked: list[FetchState] = []
     async with trio.open_nursery() as nursery:

@@ -16,7 +16,7 @@ from tests.unit.cli.fake_nodes import fake_cluster
 
 
 async def test_one_endpoint_finds_every_member() -> None:
-    """Whoever answers names the others, and they are asked too."""
+    """The survey learns the other members from the first node that answers, and queries them too."""
     with fake_cluster(3) as nodes:
         report = await survey([nodes[1].address], timeout_s=5.0)
     assert [(member.node, member.address, member.up) for member in report.members] == [
@@ -26,7 +26,7 @@ async def test_one_endpoint_finds_every_member() -> None:
 
 
 async def test_a_member_that_is_down_has_its_name_and_its_reason() -> None:
-    """A node that can't speak for itself is named by the others."""
+    """A member that is down is listed with its connection error and the name that the others know."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs_up"
         report = await survey([nodes[0].address], timeout_s=5.0)
@@ -36,7 +36,7 @@ async def test_a_member_that_is_down_has_its_name_and_its_reason() -> None:
 
 
 async def test_two_clusters_with_one_name_are_told_apart() -> None:
-    """Founded twice, they have the same id; the one that most answer of is meant, and all is not well."""
+    """Two clusters founded under one name share an id. The survey picks the one with more nodes and warns."""
     with fake_cluster(3) as nodes:
         for node in nodes:
             node.lineage = Lineage(founders=(NodeId(1),) if node is nodes[0] else (NodeId(1), NodeId(2), NodeId(3)))
@@ -47,7 +47,7 @@ async def test_two_clusters_with_one_name_are_told_apart() -> None:
 
 
 async def test_a_founder_that_has_applied_nothing_hides_no_other_cluster() -> None:
-    """It knows no genesis yet, so it differs from nobody; the others still do from each other."""
+    """A node without a genesis matches every cluster, but must not hide that two other nodes differ."""
     founders = (NodeId(1), NodeId(2), NodeId(3))
     with fake_cluster(3) as nodes:
         for node, genesis in zip(nodes, (b"A", b"", b"B"), strict=True):
@@ -57,7 +57,7 @@ async def test_a_founder_that_has_applied_nothing_hides_no_other_cluster() -> No
 
 
 async def test_a_node_that_hangs_is_not_called_cut_off() -> None:
-    """For a moment the others still hear it; the second look shows whether they do."""
+    """Peers briefly still hear a hung node, so the survey polls again before it calls the node merely unreachable."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs"
         nodes[0].status = {"links": {"n2": "", "n3": ""}}
@@ -73,7 +73,7 @@ async def test_a_node_that_hangs_is_not_called_cut_off() -> None:
 
 
 async def test_a_node_that_hangs_costs_only_its_own_row() -> None:
-    """The others are shown as they are, within the one deadline."""
+    """A hung node does not keep the others from being reported within the deadline."""
     with fake_cluster(3) as nodes:
         nodes[0].mood = "hangs"
         nodes[1].status = {"role": "leader", "ballot": "18.n2"}
@@ -83,7 +83,7 @@ async def test_a_node_that_hangs_costs_only_its_own_row() -> None:
 
 
 async def test_a_node_reached_by_two_addresses_is_one_row() -> None:
-    """An endpoint may be another name of a member's address."""
+    """An endpoint that is an alias of a member's address adds no second row."""
     with fake_cluster(3) as nodes:
         other_name = nodes[0].address.replace("127.0.0.1", "localhost")
         report = await survey([other_name, nodes[0].address], timeout_s=5.0)
@@ -92,7 +92,7 @@ async def test_a_node_reached_by_two_addresses_is_one_row() -> None:
 
 
 async def test_a_member_behind_another_address_is_up() -> None:
-    """Advertised addresses may be of use to the nodes only; an endpoint that reaches the node is enough."""
+    """A member is up if any endpoint reaches it. Its advertised address may work only between the nodes."""
     with fake_cluster(1) as (node,):
         node.members = {node.number: "127.0.0.1:1"}
         report = await survey([node.address], timeout_s=5.0)
@@ -111,7 +111,7 @@ async def test_without_any_answer_the_endpoints_are_reported_unreachable() -> No
 
 
 async def test_an_endpoint_that_nobody_knows_is_no_missing_learner() -> None:
-    """A wrong endpoint beside right ones is named as that, and the voters are counted without it."""
+    """An endpoint that belongs to no member is reported as wrong, and is not counted as a member."""
     with fake_cluster(1) as (stranger,):
         wrong = stranger.address
     with fake_cluster(3) as nodes:
@@ -125,7 +125,7 @@ async def test_an_endpoint_that_nobody_knows_is_no_missing_learner() -> None:
 
 
 async def test_another_name_of_a_member_that_is_down_is_no_wrong_endpoint() -> None:
-    """Endpoints may name members otherwise than the log does, and the dead one can't say who it is."""
+    """An alias of a down member's address is not reported as wrong, although that member cannot identify itself."""
     with fake_cluster(3) as nodes:
         endpoints = [node.address.replace("127.0.0.1", "localhost") for node in nodes]
         nodes[2].mood = "hangs_up"
@@ -135,7 +135,7 @@ async def test_another_name_of_a_member_that_is_down_is_no_wrong_endpoint() -> N
 
 
 async def test_an_address_that_may_be_a_missing_members_is_not_called_wrong() -> None:
-    """As where a node has one address for the others and one for everybody else."""
+    """An unknown endpoint is not reported as wrong while a member is down: it may be its external address."""
     with fake_cluster(1) as (stranger,):
         outside = stranger.address
     with fake_cluster(3) as nodes:
@@ -146,7 +146,7 @@ async def test_an_address_that_may_be_a_missing_members_is_not_called_wrong() ->
 
 
 async def test_the_newest_membership_says_who_votes() -> None:
-    """A node that was away for a change counts by what the others know, and has no vote before it knows it (M6)."""
+    """The newest membership defines the voters. A node that missed the change cannot vote until it learns it (M6)."""
     with fake_cluster(3) as nodes:
         for node in nodes[1:]:
             node.status = {"membership_version": 2, "voters": ["n1", "n2"], "learners": ["n3"]}
@@ -162,7 +162,7 @@ async def test_the_newest_membership_says_who_votes() -> None:
 
 
 async def test_a_removed_node_counts_for_nothing() -> None:
-    """It is shown while it answers, with what may be done with it; its own log may still name it a voter."""
+    """A removed node is listed, with advice, only while it answers. It is no voter, even if its own log says so."""
     with fake_cluster(4) as nodes:
         for node in nodes[:2]:
             node.members = {one: address for one, address in node.members.items() if one < 3}
@@ -179,7 +179,7 @@ async def test_a_removed_node_counts_for_nothing() -> None:
 
 
 async def test_a_node_that_was_formatted_anew_is_down() -> None:
-    """It answers, and nobody lets it in; where another one does, it takes part."""
+    """A reformatted node counts as down while its peers reject it, and as up once a peer accepts its incarnation."""
     with fake_cluster(3) as nodes:
         for node in nodes:
             node.status = {
@@ -197,7 +197,7 @@ async def test_a_node_that_was_formatted_anew_is_down() -> None:
 
 
 async def test_what_is_saved_is_told_by_whoever_knows() -> None:
-    """One node was away when the backup was done, and another when the archive grew."""
+    """The report merges backup and archive progress from all nodes, because each may have missed an update."""
     before = RestoredFrom(cluster_id="e4c1" + "0" * 26 + "9a", slot=1_204_311, log_time_ms=1_700_000_000_000)
     with fake_cluster(3) as nodes:
         nodes[0].status = {"archived_through": 7_000, "restored_from": before}
@@ -218,8 +218,10 @@ async def test_what_is_saved_is_told_by_whoever_knows() -> None:
     ],
 )
 async def test_a_newcomer_may_be_far_behind(says: dict[str, Any], shown: str) -> None:
-    """While it fetches the state it applies nothing; that is no trouble, and neither is its way through the log. It is
-    told from the first question on: the first piece may take long."""
+    """A learner that is fetching a snapshot applies nothing, and the cluster is still healthy.
+
+    The fetch is shown from its first request on, because the first chunk may take long to arrive.
+    """
     with fake_cluster(3) as nodes:
         for node in nodes:
             node.status = {"membership_version": 2, "voters": ["n1", "n2"], "learners": ["n3"], "next_node": "n4"}
@@ -230,7 +232,7 @@ async def test_a_newcomer_may_be_far_behind(says: dict[str, Any], shown: str) ->
 
 
 async def test_a_node_of_another_cluster_at_a_members_address() -> None:
-    """The member is what is missing; the stranger is shown, and its cluster's other nodes are not."""
+    """If another cluster's node has a member's address, the member is down. Only that foreign node is listed."""
     with fake_cluster(3) as nodes, fake_cluster(3) as others:
         for other in others:
             other.cluster = "ff" * 16
@@ -250,7 +252,7 @@ async def test_a_node_of_another_cluster_at_a_members_address() -> None:
 
 
 async def test_addresses_that_were_mixed_up() -> None:
-    """n2 answers where n3 is said to be: n3 is what is missing."""
+    """If n2 answers at n3's address, n3 is reported as down."""
     with fake_cluster(3) as nodes:
         for node in nodes:
             node.members = {**node.members, nodes[2].number: nodes[1].address.replace("127.0.0.1", "localhost")}
@@ -260,7 +262,7 @@ async def test_addresses_that_were_mixed_up() -> None:
 
 
 async def test_most_nodes_say_which_cluster_is_meant() -> None:
-    """A wrong endpoint that is asked first does not make the right ones strangers."""
+    """Most of the answering nodes decide which cluster is meant, even if a wrong endpoint comes first."""
     with fake_cluster(3) as nodes, fake_cluster(1) as (other,):
         other.cluster = "ff" * 16
         report = await survey([other.address, nodes[0].address, nodes[1].address], timeout_s=5.0)
@@ -269,7 +271,7 @@ async def test_most_nodes_say_which_cluster_is_meant() -> None:
 
 
 async def test_a_second_look_tells_whether_a_node_moves() -> None:
-    """One that is behind in two looks, at the same slot, stands still; one that goes on does not."""
+    """A lagging node is stuck only if its applied slot is the same in two polls."""
     with fake_cluster(3) as nodes:
         nodes[1].status = {"applied_through": 7}
         nodes[2].status = {"applied_through": 7}
@@ -280,7 +282,7 @@ async def test_a_second_look_tells_whether_a_node_moves() -> None:
 
 
 async def test_what_the_nodes_hear_is_judged() -> None:
-    """The survey passes on what each node says of its links."""
+    """The survey includes each node's view of its peer links in the verdict."""
     with fake_cluster(3) as nodes:
         nodes[0].status = {"links": {"n2": "", "n3": "timed out"}}
         report = await survey([nodes[0].address], timeout_s=5.0)

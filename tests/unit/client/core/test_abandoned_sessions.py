@@ -22,7 +22,7 @@ from tests.unit.client.sessions import decoded
 def _asking(
     options: ClientOptions, call: Call, *, submission_bytes_max: int = 2**20, submissions: int = 1
 ) -> ClientProtocol:
-    """A client that has sent this call to a leader."""
+    """Return a client that has sent this call to a leader."""
     generator = random.Random(1)
     endpoints = Endpoints(["127.0.0.1:7101"], options, generator)
     client = ClientProtocol(lambda _over: None, lambda: bytes(16), endpoints, options, generator)
@@ -38,7 +38,10 @@ def _asking(
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_read_waits_for_a_command_whose_caller_has_gone(is_cancelled: bool) -> None:
-    """The client is still sending it: "not done" would be true, and it would be done after that."""
+    """A linearizable read waits for an abandoned command that is still in flight. A stale read does not.
+
+    Otherwise the read could show the command as not applied, and the command could be applied afterwards.
+    """
     call = Call((b"a",), 1.0)
     client = _asking(ClientOptions(), call)
     if is_cancelled:
@@ -54,14 +57,14 @@ def test_a_read_waits_for_a_command_whose_caller_has_gone(is_cancelled: bool) ->
 
 
 def test_a_read_waits_for_no_command_that_is_waited_for() -> None:
-    """Whoever asks beside it knows nothing of it."""
+    """A read does not wait for a command whose caller is still waiting, because the two calls are concurrent."""
     client = _asking(ClientOptions(), Call((b"a",), 9.0))
     client.read(Read(b"what is there?", 9.0, is_stale=False))
     assert len(client.take(0.0)) == 1
 
 
 def test_a_read_waits_for_nothing_that_was_given_up_after_it() -> None:
-    """A client whose other callers give up one after the other has its reads answered all the same."""
+    """A read waits only for commands that were abandoned before it, so later ones cannot starve it."""
     first, second = Call((b"a",), 9.0), Call((b"b",), 9.0)
     client = _asking(ClientOptions(), first)
     client.session.abandon_call(first)
@@ -75,7 +78,7 @@ def test_a_read_waits_for_nothing_that_was_given_up_after_it() -> None:
 
 
 def test_a_call_that_is_over_holds_back_nothing() -> None:
-    """It was told how it ended before its caller was cancelled; its number means nothing in the next session."""
+    """Abandoning a finished call delays no read. Its sequence number would mean nothing in the next session."""
     call = Call((b"a",), 9.0)
     client = _asking(ClientOptions(), call)
     client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 1.0)
@@ -85,7 +88,7 @@ def test_a_call_that_is_over_holds_back_nothing() -> None:
 
 
 def test_a_read_waits_for_what_was_taken_of_a_call_that_was_refused_in_part() -> None:
-    """The rest of it may be done after "not done" was said."""
+    """A read waits for the accepted part of a partly refused call, because that part may still be applied."""
     call = Call((b"a" * 600, b"b" * 600), 9.0)
     client = _asking(ClientOptions(), call, submission_bytes_max=1_000, submissions=2)
     client.on_messages([SubmissionRefused(7, 2, "overloaded", "no room")], 1.0)
@@ -97,7 +100,7 @@ def test_a_read_waits_for_what_was_taken_of_a_call_that_was_refused_in_part() ->
 
 
 def test_a_read_that_was_sent_before_leaves_first_over_the_next_link() -> None:
-    """It waits for nothing, whatever those behind it wait for."""
+    """After a reconnect, a read that was already sent is resent at once, even if later reads must wait."""
     call = Call((b"a",), 9.0)
     client = _asking(ClientOptions(), call)
     client.read(Read(b"what is there?", 9.0, is_stale=False))
@@ -114,7 +117,7 @@ def test_a_read_that_was_sent_before_leaves_first_over_the_next_link() -> None:
 
 
 def _asked_again(client: ClientProtocol, now_s: float) -> list[Submit]:
-    """What the client sends once more over its next link, after somebody asked whether it was done."""
+    """Reconnect, queue a linearizable read, and return the submissions that the client resends."""
     client.on_lost(None, now_s)
     client.connection.rest()
     client.connection.on_rested()
@@ -127,7 +130,10 @@ def _asked_again(client: ClientProtocol, now_s: float) -> list[Submit]:
 @pytest.mark.parametrize("code", ["overloaded", "storage_full", "malformed"])
 @pytest.mark.parametrize("is_asked_late", [False, True])
 def test_a_read_waits_for_a_command_that_no_node_takes_any_more(code: str, is_asked_late: bool) -> None:
-    """An earlier leader has it, and may have it chosen yet. Only the end of its session in the log lets the read go."""
+    """If an abandoned command's resend is refused, reads wait until its session is closed in the log.
+
+    An earlier leader has the command and may still commit it.
+    """
     call = Call((b"a",), 1.0)
     client = _asking(ClientOptions(), call)
     client.end_overdue(2.0)
@@ -149,7 +155,10 @@ def test_a_read_waits_for_a_command_that_no_node_takes_any_more(code: str, is_as
 
 
 def test_a_read_that_waits_for_ever_says_so() -> None:
-    """A client that has another name by now can't end the session that it had before; under the old one it can."""
+    """Linearizable reads fail with ``Refused`` if the client may not close the abandoned command's session.
+
+    This happens when the client's identity has changed. Under its old identity, the client can close the session.
+    """
     client = _asking(ClientOptions(), Call((b"a",), 1.0))
     client.end_overdue(2.0)
     (again,) = _asked_again(client, 2.0)

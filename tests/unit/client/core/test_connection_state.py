@@ -33,11 +33,11 @@ def greeted(connection: Connection, node: int = 1) -> Connection:
     return connection
 
 
-# --- the table ---
+# --- the state table ---
 
 
 def test_every_state_can_be_reached_and_left() -> None:
-    """No row of the table is dead, and only a client that was left stays where it is."""
+    """Every state is reachable, every event is used, and only ``CLOSED`` is terminal."""
     reached = {State.IDLE}
     while more := {after for state in reached for after in TRANSITIONS[state].values()} - reached:
         reached |= more
@@ -47,13 +47,13 @@ def test_every_state_can_be_reached_and_left() -> None:
 
 
 def test_every_state_can_be_left_for_good() -> None:
-    """The program may leave its client at any moment."""
+    """The program can close the client in every state."""
     assert all(moves[Event.LEFT] is State.CLOSED for moves in TRANSITIONS.values())
 
 
 @pytest.mark.parametrize("is_reached", [True, False])
 def test_what_was_under_way_may_end_after_the_client_was_left(connection: Connection, is_reached: bool) -> None:
-    """A dial, a link and a pause end when they do; nothing new is begun."""
+    """A dial, a connection or a backoff delay may finish after the client is closed, but no new dial starts."""
     connection.dial(0.0)
     connection.on_left()
     if is_reached:
@@ -70,16 +70,16 @@ def test_what_was_under_way_may_end_after_the_client_was_left(connection: Connec
 
 
 def test_what_the_table_does_not_know_is_a_mistake(connection: Connection) -> None:
-    """A link that was never made can't be lost."""
+    """An event that the table does not allow, such as losing a connection while idle, fails an assertion."""
     with pytest.raises(AssertionError, match="LOST in state IDLE"):
         connection.on_lost(None, 0.0)
 
 
-# --- where to go ---
+# --- choosing a node ---
 
 
 def test_a_redirect_is_followed_at_once_but_not_for_ever(connection: Connection) -> None:
-    """Nodes that disagree about who leads are asked with a pause between."""
+    """The client follows ``redirects_max`` redirects at once, and backs off before further ones."""
     pauses = []
     for _ in range(6):
         address = greeted(connection).address
@@ -92,7 +92,7 @@ def test_a_redirect_is_followed_at_once_but_not_for_ever(connection: Connection)
 
 
 def test_a_node_that_ends_link_after_link_is_dialled_less_and_less(connection: Connection) -> None:
-    """Whatever it says before; one that ends a link that has lasted is dialled again at once."""
+    """The backoff grows while connections are short-lived, even if they carry replies. A lasting one resets it."""
     pauses: list[float] = []
     now_s = 0.0
     for lasted_s in (0.01,) * 8 + (OPTIONS.redial_max_s,):
@@ -108,7 +108,7 @@ def test_a_node_that_ends_link_after_link_is_dialled_less_and_less(connection: C
 
 
 def test_a_node_that_refuses_reads_because_it_does_not_lead_is_of_no_use(connection: Connection) -> None:
-    """Two nodes that name each other are not gone to and fro between, whatever else they say with it."""
+    """A ``not_leader`` refusal of a read does not reset the backoff between nodes that redirect to each other."""
     pauses = []
     for _ in range(4 * OPTIONS.redirects_max):
         address = greeted(connection).address
@@ -121,7 +121,10 @@ def test_a_node_that_refuses_reads_because_it_does_not_lead_is_of_no_use(connect
 
 
 def test_a_leader_that_just_failed_is_not_gone_to(connection: Connection) -> None:
-    """Who says so has not heard of it yet; until it has, the client waits there."""
+    """The client ignores a redirect to a node that has just failed, and waits at the redirecting node.
+
+    That node may not have noticed the failure yet.
+    """
     connection.dial(0.0)
     failed = connection.address
     connection.on_unreached(OSError("gone"), 0.0)
@@ -133,7 +136,10 @@ def test_a_leader_that_just_failed_is_not_gone_to(connection: Connection) -> Non
 
 
 def test_a_leader_that_others_still_name_is_gone_to_again(connection: Connection) -> None:
-    """It may have been the link alone: soon after it failed it is tried again, before all the others have been."""
+    """After ``avoid_failed_s``, the client retries a failed leader that others still name, before any other node.
+
+    Only the connection may have failed.
+    """
     greeted(connection)
     leader = next(address for address in (A, B, C) if address != connection.address)
     connection._endpoints.note_failure(leader, "reset", 0.0)
@@ -147,7 +153,7 @@ def test_a_leader_that_others_still_name_is_gone_to_again(connection: Connection
 
 
 def test_who_was_cut_off_from_all_avoids_none_of_them() -> None:
-    """It was the way to them, not they: when one is reached again, so is the leader."""
+    """If all nodes failed and one answers again, the client avoids none: the network was the likely cause."""
     endpoints = Endpoints([A, B, C], OPTIONS, random.Random(1))
     for address in (A, B):
         endpoints.note_failure(address, "timed out", 10.0)
@@ -162,7 +168,7 @@ def test_who_was_cut_off_from_all_avoids_none_of_them() -> None:
 
 
 def test_a_node_that_knows_no_leader_is_left_after_a_while(connection: Connection) -> None:
-    """However often it says so."""
+    """The client leaves a leaderless node after ``leader_patience_s``. Repeated replies do not extend that time."""
     greeted(connection)
     for tenth in range(10):
         connection.on_not_leader(NotLeader(NodeId(0), ""), tenth / 10)
@@ -171,7 +177,7 @@ def test_a_node_that_knows_no_leader_is_left_after_a_while(connection: Connectio
 
 
 def test_a_silent_node_is_asked_and_then_left(connection: Connection) -> None:
-    """One that answers is only slow, and one that owes nothing may be silent."""
+    """The client pings a silent node and then leaves it, unless bytes arrive or no request is pending."""
     greeted(connection)
     assert connection.judge(Flow(10), 0.0, is_waiting=True) is Verdict.WAIT
     assert connection.judge(Flow(10), OPTIONS.ping_after_s, is_waiting=True) is Verdict.PING
@@ -184,7 +190,7 @@ def test_a_silent_node_is_asked_and_then_left(connection: Connection) -> None:
 
 
 def silence_borne_s(connection: Connection, begins_s: float) -> float:
-    """For how long the node at the other end may be silent."""
+    """Return how long the client tolerates silence before it leaves the node."""
     for step in range(10_000):
         passed_s = step * OPTIONS.watch_interval_s
         if connection.judge(Flow(10), begins_s + passed_s, is_waiting=True) is Verdict.LEAVE:
@@ -204,13 +210,16 @@ def left_and_met_again(connection: Connection, now_s: float) -> Connection:
 
 @pytest.fixture
 def alone() -> Connection:
-    """It knows one node."""
+    """Return a connection that knows only one node and is connected to it."""
     chance = random.Random(1)
     return greeted(Connection(Endpoints([A], OPTIONS, chance), OPTIONS, chance))
 
 
 def test_a_node_that_was_left_and_lives_is_borne_for_longer(alone: Connection) -> None:
-    """It runs a slow query: left after the same time again and again, it would never be heard to the end."""
+    """The silence timeout grows, up to a limit, for a node that timed out but accepts a new connection.
+
+    The node may be running a slow query, whose answer would never arrive with a fixed timeout.
+    """
     borne_s = [silence_borne_s(alone, 0.0)]
     for now_s in (1.0, 3.0, 9.0):
         borne_s.append(silence_borne_s(left_and_met_again(alone, now_s), now_s))
@@ -219,7 +228,7 @@ def test_a_node_that_was_left_and_lives_is_borne_for_longer(alone: Connection) -
 
 
 def test_a_node_that_is_not_slow_any_more_is_left_as_soon_as_ever(alone: Connection) -> None:
-    """What was needed once is remembered for a while, from the last time on."""
+    """The longer timeout expires ``PATIENT_S`` after it was last needed."""
     silence_borne_s(alone, 0.0)
     left_and_met_again(alone, 1.0)
     needed_s = 1.0 + PATIENT_S - 0.1
@@ -235,7 +244,7 @@ def test_a_node_that_is_not_slow_any_more_is_left_as_soon_as_ever(alone: Connect
 
 
 def test_who_was_never_left_is_given_the_ordinary_time(connection: Connection) -> None:
-    """That one node hung says nothing of another one."""
+    """One hung node does not lengthen the timeout for another node."""
     greeted(connection)
     silence_borne_s(connection, 0.0)
     left = connection.address
@@ -247,17 +256,17 @@ def test_who_was_never_left_is_given_the_ordinary_time(connection: Connection) -
 
 
 def test_a_member_with_no_address_is_not_learned() -> None:
-    """What a node says of the others is kept as far as it can be dialled."""
+    """The client learns only those member addresses that are valid."""
     endpoints = Endpoints([A], OPTIONS, random.Random(1))
     endpoints.learn(["", B, "nonsense", A])
     assert endpoints.addresses == [A, B]
 
 
-# --- pauses ---
+# --- backoff ---
 
 
 def test_pauses_double_up_to_a_limit_and_start_again() -> None:
-    """Each is cut by a random part of at most a half."""
+    """The delay doubles up to a limit and can be reset. Jitter shortens each delay by at most half."""
     backoff = Backoff(0.1, 0.5, random.Random(1))
     for whole_s in (0.1, 0.2, 0.4, 0.5, 0.5):
         assert whole_s / 2 <= backoff.next_s() <= whole_s
@@ -285,7 +294,7 @@ def asked(reads: Reads, now_s: float) -> list[Query]:
 
 
 def test_only_a_leader_is_asked_for_what_only_it_can_answer(reads: Reads) -> None:
-    """A stale read goes to any node at once."""
+    """A stale read is sent to any node at once, and a linearizable read waits for a leader."""
     reads.add(Read(b"b", 10.0, is_stale=True))
     (query,) = reads.take(0.0, is_accepting=False)
     assert isinstance(query, Query)
@@ -293,7 +302,10 @@ def test_only_a_leader_is_asked_for_what_only_it_can_answer(reads: Reads) -> Non
 
 
 def test_large_requests_do_not_leave_all_at_once(reads: Reads, woken: list[Parked]) -> None:
-    """A link would give up over them, again and again; the others leave as answers come."""
+    """The bytes of reads in flight are limited, and more reads are sent as answers arrive.
+
+    Sending all at once would overload the connection, and again after every reconnect.
+    """
     for _ in range(99):
         reads.add(Read(bytes(2**20), 10.0, is_stale=False))
     answered = 0
@@ -306,7 +318,7 @@ def test_large_requests_do_not_leave_all_at_once(reads: Reads, woken: list[Parke
 
 
 def test_a_node_that_names_itself_and_refuses_reads_is_asked_less_and_less(reads: Reads) -> None:
-    """As with commands: a deposed leader may do so for a while."""
+    """Reads back off, like commands, if a node claims to lead but refuses them. A deposed leader may do that."""
     now_s, attempts = 0.0, 0
     while now_s < 5.0:
         for query in asked(reads, now_s):
@@ -318,7 +330,7 @@ def test_a_node_that_names_itself_and_refuses_reads_is_asked_less_and_less(reads
 
 
 def test_a_read_that_is_refused_for_want_of_room_waits(reads: Reads, woken: list[Parked]) -> None:
-    """And is asked again by itself."""
+    """A read that is refused as ``overloaded`` is retried automatically after a delay."""
     (query,) = asked(reads, 0.0)
     reads.on_refused(QueryRefused(query.first_id, 1, "overloaded", "because"), 0.0)
     assert asked(reads, 0.0) == []
@@ -331,7 +343,7 @@ def test_a_read_that_is_refused_for_want_of_room_waits(reads: Reads, woken: list
 
 
 def test_a_read_that_nobody_waits_for_is_dropped(reads: Reads) -> None:
-    """A caller that was cancelled leaves nothing behind."""
+    """The read of a cancelled caller is dropped and never sent."""
     read = Read(b"b", 10.0, is_stale=False)
     reads.add(read)
     read.leave()

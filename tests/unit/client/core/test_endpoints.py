@@ -13,7 +13,10 @@ def endpoints() -> Endpoints:
 
 
 def test_members_of_a_later_version_take_the_place_of_those_before() -> None:
-    """A client that lives for years does not go through everybody who ever belonged; what it was given stays."""
+    """A newer membership replaces the learned addresses, and the configured ones stay.
+
+    A long-lived client therefore does not keep trying former members.
+    """
     found = endpoints()
     found.learn(["b:1", "c:1"], 1)
     found.note_failure("c:1", "is gone", 0.0)
@@ -25,7 +28,7 @@ def test_members_of_a_later_version_take_the_place_of_those_before() -> None:
 
 
 def test_what_a_node_says_that_is_behind_changes_nothing() -> None:
-    """It may have been removed itself."""
+    """The client ignores an older membership. The node that reports it may itself have been removed."""
     found = endpoints()
     found.learn(["d:1"], 3)
     found.learn(["c:1"], 2)

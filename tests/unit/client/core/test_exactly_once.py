@@ -1,8 +1,7 @@
-"""Whatever happens between a session and the log, every command runs at most once, every receipt is right, and whoever
-asks what became of a command hears what stays true.
+"""Under any faults, each command runs at most once, each receipt is correct, and a read of an outcome stays true.
 
-The connection loses, delays and repeats submissions as changes of leader do: what was under way on an old connection
-may be ordered at any time later, or never. A refusal is true: what a leader refused is not in the log.
+The connection loses, delays and repeats submissions, as leader changes do. A submission that was in flight on an old
+connection may be committed at any later time, or never. Refusals are truthful: a refused submission is not in the log.
 """
 
 from __future__ import annotations
@@ -50,18 +49,18 @@ def calls_of(record: Call | CallGroup) -> Sequence[Call]:
 
 
 class Story:
-    """A bench, the wire to its leader, and what old connections still hold."""
+    """One test scenario: a ``Bench``, the submissions in flight (``wire``) and those on old connections (``limbo``)."""
 
     def __init__(self, options: SessionOptions | None = None) -> None:
         self.bench = Bench(options)
-        self.bench.session.submission_bytes_max = 90  # a few commands: calls are cut into several submissions
+        self.bench.session.submission_bytes_max = 90  # small, so calls are split into several submissions
         self.wire: list[Submit] = []
         self.limbo: list[Submit] = []
         self.records: list[Call | CallGroup] = []
         self.asked: list[tuple[CommandPosition, list[bytes]]] = []
-        """Reads that wait, and the commands that they ask about."""
+        """The waiting reads, each with the commands that it asks about."""
         self.told: list[tuple[bytes, int]] = []
-        """How often a command had been done, when a read was let go that asked about it."""
+        """How often each command had been applied when a read that asked about it was released."""
         self._names = self._unique()
 
     def _unique(self) -> Iterator[bytes]:
@@ -71,7 +70,7 @@ class Story:
             yield b"command%03d" % number
 
     def act(self, name: str, argument: Any) -> None:
-        """One thing happens; then those reads are answered that wait for nothing any more."""
+        """Perform one action, then answer the reads that no longer have to wait."""
         self._act(name, argument)
         waiting = []
         for place, payloads in self.asked:
@@ -82,7 +81,7 @@ class Story:
         self.asked = waiting
 
     def _ask(self) -> None:
-        """A linearizable read, by whoever had no answer."""
+        """Start a linearizable read about every command that was abandoned or has an unknown outcome."""
         calls = [call for each in self.records for call in ([each] if isinstance(each, Call) else each.calls)]
         gone = [call for call in calls if call.is_abandoned or isinstance(call.error, OutcomeUnknown)]
         payloads = [payload for call in gone for payload in call.payloads]
@@ -119,7 +118,7 @@ class Story:
             case "late" if self.limbo:
                 answers = list(bench.answers)
                 bench.order(self.limbo.pop(argument % len(self.limbo)))
-                bench.answers = type(bench.answers)(answers)  # nobody is connected where it was sent
+                bench.answers = type(bench.answers)(answers)  # the old connection is gone, so its replies are lost
             case "abandon" if self.records:
                 calls = calls_of(self.records[argument % len(self.records)])
                 bench.session.abandon_call(calls[argument % len(calls)])
@@ -129,7 +128,7 @@ class Story:
                 bench.time_ms += argument
 
     def end(self) -> None:
-        """A healthy leader, then everything late; what was acknowledged must stay what it was."""
+        """Finish with a healthy leader, then commit the delayed submissions. No reported outcome may change."""
         self.bench.answer()
         for message in self.wire:
             self.bench.order(message)
@@ -147,7 +146,7 @@ class Story:
 
     @property
     def commands(self) -> list[bytes]:
-        """All that were ever asked for."""
+        """The payloads of all calls so far."""
         return [payload for call in self.calls for payload in call.payloads]
 
     def check_told(self) -> None:
@@ -184,7 +183,7 @@ class Story:
 def test_every_command_runs_once_and_every_receipt_is_right(
     actions: list[tuple[str, Any]], replies_kept_max: int
 ) -> None:
-    """Lost, late, repeated and refused submissions in any order, however few replies are kept for the client."""
+    """Submissions are lost, delayed, repeated and refused in any order, with reply caches of several sizes."""
     story = Story(SessionOptions(replies_kept_max=replies_kept_max))
     for name, argument in actions:
         story.act(name, argument)
@@ -198,7 +197,7 @@ def test_every_command_runs_once_and_every_receipt_is_right(
 def test_a_session_that_expires_never_lets_a_command_run_twice(
     actions: list[tuple[str, Any]], replies_kept_max: int
 ) -> None:
-    """With sessions that die young, what is not known to be done is said to be unknown."""
+    """With sessions that expire quickly, no command runs twice, and every call that succeeds ran exactly once."""
     story = Story(SessionOptions(session_idle_max_s=1, replies_kept_max=replies_kept_max))
     for name, argument in actions:
         story.act(name, argument)
@@ -213,7 +212,7 @@ def test_a_session_that_expires_never_lets_a_command_run_twice(
 
 
 def test_the_stories_reach_what_they_are_about() -> None:
-    """Random stories do repeat, refuse and move commands; else they would show nothing."""
+    """Random scenarios do resend commands and open new sessions. Otherwise the tests above would prove little."""
     weights = {
         "call": 3,
         "group": 3,
@@ -241,7 +240,7 @@ def test_the_stories_reach_what_they_are_about() -> None:
 
 
 def test_who_asks_hears_what_stays_true() -> None:
-    """Among refusals and changes of leader: "not done" is said only of what will never be done."""
+    """Despite refusals and leader changes, a command that a read shows as not applied is never applied later."""
     weights = {
         "call": 1,
         "group": 1,

@@ -16,7 +16,7 @@ FOR_EVER_S = 60.0
 
 
 def left_after_s(flow_at: Callable[[float], Flow]) -> float:
-    """How long a node is borne that says nothing, when what it is asked goes its way like this."""
+    """Return how long the client tolerates a silent node, given the connection's byte counters over time."""
     silence = IdleDetector(OPTIONS, AdaptiveTimeout(OPTIONS))
     silence.on_heard(0, 0.0)
     for step in range(round(FOR_EVER_S / STEP_S)):
@@ -26,7 +26,7 @@ def left_after_s(flow_at: Callable[[float], Flow]) -> float:
 
 
 def test_a_large_command_may_take_long_over_a_slow_uplink() -> None:
-    """The question whether the node lives stands behind it: the time to answer begins when that has arrived."""
+    """The timeout starts only when a large command has been delivered, because the ping is queued behind it."""
     command_bytes, bytes_a_second = 800_000, 100_000
 
     def flow_at(now_s: float) -> Flow:
@@ -38,13 +38,16 @@ def test_a_large_command_may_take_long_over_a_slow_uplink() -> None:
 
 
 def test_what_a_machine_takes_for_a_process_that_hangs_is_no_sign_of_life() -> None:
-    """However many callers go on asking."""
+    """Bytes that the kernel acknowledges for a hung process are no sign of life, however many requests follow."""
     assert left_after_s(lambda now_s: Flow(0, round(1000 * now_s))) == pytest.approx(OPTIONS.hung_after_s)
     assert left_after_s(lambda now_s: Flow(0, round(1000 * now_s), 30)) <= 2 * OPTIONS.hung_after_s
 
 
 def test_where_nothing_arrives_there_is_time_to_send_it_again() -> None:
-    """The kernel does so after a fifth of a second at the earliest; on a way that was slow before it takes longer."""
+    """If no bytes are delivered, the client allows time for a TCP retransmission.
+
+    The kernel retransmits after 200 ms at the earliest, and later on a link that was slow before.
+    """
     assert left_after_s(lambda _: Flow(0, 0, 100)) == pytest.approx(2 * OPTIONS.hung_after_s)
     cut_s = 1.0
     borne_s = left_after_s(lambda now_s: Flow(0, round(1000 * min(now_s, cut_s)), 5000)) - cut_s
@@ -52,7 +55,10 @@ def test_where_nothing_arrives_there_is_time_to_send_it_again() -> None:
 
 
 def test_one_last_piece_that_a_stopped_machine_takes_is_no_slow_way() -> None:
-    """Its kernel has room for some more of a large command; a way is slow where what was said goes on arriving."""
+    """One last acknowledgement from a stopped node's kernel is not mistaken for a slow link.
+
+    That kernel has buffer space for a little more of a large command. On a slow link, bytes keep being delivered.
+    """
     stopped = ((0.0, 2_500_596), (0.09, 4_579_369), (0.312, 4_614_185))
 
     def flow_at(now_s: float) -> Flow:
@@ -63,7 +69,7 @@ def test_one_last_piece_that_a_stopped_machine_takes_is_no_slow_way() -> None:
 
 
 def test_patience_that_is_over_does_not_come_back() -> None:
-    """A client that met a slow node once, and a short silence hours later, leaves one that hangs as soon as ever."""
+    """Once the longer timeout has expired, a short silence much later does not restore it."""
     patience = AdaptiveTimeout(OPTIONS)
     for now_s in (1.0, 2.0):
         patience.on_left("a:1")

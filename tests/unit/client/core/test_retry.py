@@ -7,8 +7,10 @@ from replog.client.core.retry import Resending
 
 
 def test_a_refusal_further_on_keeps_what_is_held_back() -> None:
-    """A probe was sent, and the rest held back; then an older copy of a later command was refused. Only what comes from
-    there on was sent again, and what lies between had no answer while the link lasted (seed 12684)."""
+    """A refusal of a later command does not skip the commands that are held back behind a probe.
+
+    Resending only from the refused command would leave those before it unanswered until a reconnect (seed 12684).
+    """
     resending = Resending()
     resending.held_from = 11
     resending.ask_again(20)
@@ -18,8 +20,10 @@ def test_a_refusal_further_on_keeps_what_is_held_back() -> None:
 
 
 def test_what_was_withdrawn_makes_no_answer_old() -> None:
-    """A command that nobody waited for any more was taken back before it left. What a node then said of those sent
-    before it was taken for old, and they were not sent again (seed 22408)."""
+    """Withdrawing an unsent resend does not make gap reports about earlier resends look outdated.
+
+    If the session ignored such a report, it would not resend the missing commands (seed 22408).
+    """
     pending, resending = Pending(), Resending()
     pending.next_sequence = 11
     pending.calls = dict.fromkeys(range(4, 11))  # type: ignore[assignment]  # only their numbers are looked at

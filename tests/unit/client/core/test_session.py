@@ -37,7 +37,7 @@ def bench() -> Bench:
 
 @pytest.fixture
 def opened() -> Bench:
-    """A bench whose session is open, with nothing under way."""
+    """Return a bench with an open session and nothing in flight."""
     bench = Bench()
     bench.call(b"first")
     bench.open()
@@ -55,7 +55,7 @@ def test_nothing_is_sent_for_nobody(bench: Bench) -> None:
 
 
 def test_one_opening_is_sent_however_often_it_is_asked(bench: Bench) -> None:
-    """Everything waits for the session; it is opened once."""
+    """The session sends one ``OpenSession``, however many calls are waiting."""
     bench.call(b"a")
     (opening,) = bench.take()
     assert isinstance(decoded(opening), OpenSession)
@@ -64,7 +64,7 @@ def test_one_opening_is_sent_however_often_it_is_asked(bench: Bench) -> None:
 
 
 def test_a_lost_opening_is_repeated_with_its_key(bench: Bench) -> None:
-    """A new connection asks for the same session again, so that it is opened once."""
+    """A new connection resends ``OpenSession`` with the same key, so only one session is opened."""
     bench.call(b"a")
     (first,) = bench.take()
     (second,) = bench.reconnect()
@@ -75,7 +75,7 @@ def test_a_lost_opening_is_repeated_with_its_key(bench: Bench) -> None:
 
 
 def test_another_clients_opening_is_ignored(bench: Bench) -> None:
-    """Only the answer to the own key opens the session."""
+    """The session ignores a ``SessionOpened`` for another key."""
     bench.call(b"a")
     bench.take()
     bench.session.on_message(SessionOpened(b"another", 99), 0.0)
@@ -83,7 +83,7 @@ def test_another_clients_opening_is_ignored(bench: Bench) -> None:
 
 
 def test_what_waits_together_leaves_as_one_submission(opened: Bench) -> None:
-    """Numbers are consecutive, in the order of the calls, and say what was acknowledged."""
+    """Queued calls share one submission, with consecutive sequence numbers in call order and an acknowledgement."""
     opened.call(b"a")
     opened.call(b"b", b"c")
     (message,) = opened.take()
@@ -105,7 +105,10 @@ def test_receipts_name_the_place_in_the_log(opened: Bench) -> None:
 
 
 def test_a_command_is_found_in_the_log_by_its_session_and_number(opened: Bench) -> None:
-    """Its offset is no place among the commands there: a session that is opened has one as well."""
+    """A receipt's session and sequence number identify the command in the log.
+
+    Its offset is not an index into the slot's commands, because an ``OpenSession`` takes an offset too.
+    """
     call = opened.call(b"a")
     (message,) = opened.take()
     secret = b"another client's"
@@ -120,7 +123,7 @@ def test_a_command_is_found_in_the_log_by_its_session_and_number(opened: Bench) 
 
 
 def test_acknowledgement_never_passes_what_is_unanswered(opened: Bench) -> None:
-    """The log keeps every reply that the client does not have."""
+    """The session never acknowledges an unanswered command, so the replicas keep every reply that it lacks."""
     opened.call(b"a")
     (first,) = opened.take()
     opened.call(b"b")
@@ -133,11 +136,14 @@ def test_acknowledgement_never_passes_what_is_unanswered(opened: Bench) -> None:
     assert commands(third).acknowledged_below == commands(third).first_sequence
 
 
-# --- who leads ---
+# --- finding the leader ---
 
 
 def test_nothing_new_gets_a_number_before_somebody_leads(opened: Bench) -> None:
-    """What a follower is sent would be doubtful: whoever waits while nobody leads can be told that it is not done."""
+    """The session sends no new command before it knows that the node leads.
+
+    A command sent to a follower would have an unknown outcome. An unsent one can fail with ``Unavailable``.
+    """
     opened.session.on_disconnected()
     opened.session.on_connected(2, is_leading=False)
     call = opened.call(b"a", deadline_s=1.0)
@@ -149,7 +155,7 @@ def test_nothing_new_gets_a_number_before_somebody_leads(opened: Bench) -> None:
 
 
 def test_a_session_that_was_forgotten_while_it_did_nothing_is_replaced() -> None:
-    """The first command after a long rest is run like any other, whichever node is asked first."""
+    """After an idle session has expired, the next command runs in a new one, even if no leader is known yet."""
     bench = Bench(SessionOptions(session_idle_max_s=1))
     bench.call(b"a")
     forgotten = bench.open()
@@ -164,7 +170,7 @@ def test_a_session_that_was_forgotten_while_it_did_nothing_is_replaced() -> None
 
 
 def test_an_open_session_goes_on_at_a_node_that_leads_after_all(opened: Bench) -> None:
-    """It asks for the session that it has, and goes on with the next number."""
+    """If the new node turns out to lead, the session keeps its id and continues."""
     number = opened.session.number
     opened.session.on_disconnected()
     opened.session.on_connected(2, is_leading=False)
@@ -174,7 +180,10 @@ def test_an_open_session_goes_on_at_a_node_that_leads_after_all(opened: Bench) -
 
 
 def test_a_session_of_another_name_is_left_where_nothing_of_it_is_under_way(opened: Bench) -> None:
-    """The client's certificate was replaced: nodes open its session for nobody any more, and commands need not fail."""
+    """An idle session that nodes refuse as ``not_yours`` is replaced without failing a command.
+
+    This happens when the client's certificate is replaced by one with another name.
+    """
     opened.session.on_disconnected()
     opened.session.on_connected(2, "client/new", is_leading=False)
     call = opened.call(b"a")
@@ -186,11 +195,11 @@ def test_a_session_of_another_name_is_left_where_nothing_of_it_is_under_way(open
     assert again.secret != asked.secret
 
 
-# --- cutting ---
+# --- size and in-flight limits ---
 
 
 def test_what_no_leader_takes_is_refused_when_that_is_known(bench: Bench) -> None:
-    """A client that has met nobody yet knows no limit; those whose commands are smaller don't hear of it."""
+    """An oversized call fails as soon as the client learns the size limit. Smaller calls are unaffected."""
     too_large, fits = bench.call(b"x" * 1_000), bench.call(b"y")
     bench.session.limit(500)
     assert isinstance(too_large.error, CommandTooLarge)
@@ -200,7 +209,7 @@ def test_what_no_leader_takes_is_refused_when_that_is_known(bench: Bench) -> Non
 
 
 def test_a_refusal_for_its_size_ends_one_call(opened: Bench) -> None:
-    """Those behind it may be small."""
+    """A ``too_large`` refusal fails only one call, because later calls in the submission may be small."""
     too_large, fits = opened.call(b"x" * 1_000), opened.call(b"y")
     (message,) = opened.take()
     opened.refuse(message, "too_large")
@@ -211,7 +220,7 @@ def test_a_refusal_for_its_size_ends_one_call(opened: Bench) -> None:
 
 
 def test_submissions_are_cut_by_bytes(opened: Bench) -> None:
-    """No submission is above what the leader said it takes."""
+    """No submission exceeds the leader's size limit."""
     opened.session.submission_bytes_max = 1_000
     call = opened.call(*(b"%03d" % number * 100 for number in range(10)))
     messages = opened.take()
@@ -226,7 +235,7 @@ def test_submissions_are_cut_by_bytes(opened: Bench) -> None:
 
 
 def test_a_command_of_the_largest_size_fits(opened: Bench) -> None:
-    """The envelope that is allowed for is enough for the largest numbers."""
+    """The 64 bytes reserved for the envelope are enough for the largest session ids and sequence numbers."""
     opened.session.submission_bytes_max = 70_000
     opened.session.identity.number = 2**63
     opened.session._pending.next_sequence = 2**50
@@ -236,13 +245,13 @@ def test_a_command_of_the_largest_size_fits(opened: Bench) -> None:
 
 
 def test_submissions_are_cut_by_count(opened: Bench) -> None:
-    """One submission never makes a turn of a replica long."""
+    """The number of commands in a submission is limited, so that one submission cannot stall a replica."""
     opened.call(*[b""] * (PIECE_COMMANDS_MAX + 1))
     assert [len(commands(message).payloads) for message in opened.take()] == [PIECE_COMMANDS_MAX, 1]
 
 
 def test_the_window_bounds_what_is_under_way(opened: Bench) -> None:
-    """What is beyond it waits until answers come."""
+    """Commands beyond ``in_flight_commands_max`` wait until replies arrive."""
     for _ in range(3):
         opened.call(*[b""] * OPTIONS.in_flight_commands_max)
     messages = opened.take()
@@ -255,18 +264,18 @@ def test_the_window_bounds_what_is_under_way(opened: Bench) -> None:
 
 
 def test_too_many_waiting_are_refused_at_once() -> None:
-    """A program that produces faster than the cluster takes hears of it."""
+    """A full queue raises ``Overloaded`` at once, as backpressure on a program that outpaces the cluster."""
     session = ClientSession(lambda _call: None, lambda: b"")
     session.add(Call([b""] * OPTIONS.waiting_commands_max, 0.0))
     with pytest.raises(Overloaded):
         session.add(Call([b""], 0.0))
 
 
-# --- again ---
+# --- resending ---
 
 
 def test_a_new_connection_repeats_the_same_numbers(opened: Bench) -> None:
-    """What was lost is sent again and runs once, and the reply is the first one's."""
+    """A resent command keeps its sequence number, runs once, and gets the original reply."""
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.order(message)
@@ -279,7 +288,7 @@ def test_a_new_connection_repeats_the_same_numbers(opened: Bench) -> None:
 
 
 def test_only_the_unanswered_is_repeated(opened: Bench) -> None:
-    """Holes in what is unanswered are holes in what is sent again."""
+    """A resend skips the commands that already have a reply."""
     calls = [opened.call(payload) for payload in (b"a", b"b", b"c")]
     session = opened.session
     opened.take()
@@ -292,7 +301,7 @@ def test_only_the_unanswered_is_repeated(opened: Bench) -> None:
 
 
 def test_a_gap_is_closed_by_sending_from_there(opened: Bench) -> None:
-    """A submission that was lost on the way is found missing by the log."""
+    """When the log reports a gap from a lost submission, the session resends from the missing command."""
     opened.call(b"a")
     opened.take()
     call = opened.call(b"b")
@@ -309,7 +318,10 @@ def test_a_gap_is_closed_by_sending_from_there(opened: Bench) -> None:
 
 
 def test_a_gap_told_about_an_older_copy_calls_for_none() -> None:
-    """Each copy on its way is answered with a gap; if each of these called for another copy, it would never end."""
+    """A gap report about an older copy of a submission triggers no resend.
+
+    Every copy in flight gets a gap report, so resending for each report would never end.
+    """
     bench = Bench(SessionOptions(replies_kept_max=1))
     call = bench.call(b"a", b"b", b"c")
     bench.open()
@@ -328,7 +340,10 @@ def test_a_gap_told_about_an_older_copy_calls_for_none() -> None:
 
 @pytest.mark.parametrize("replies_kept_max", [1, 7, 100])
 def test_what_is_run_piece_by_piece_is_not_sent_whole_for_each(replies_kept_max: int) -> None:
-    """The log has room for a few commands a slot: some more than that leave each time, and new ones wait behind."""
+    """If a small reply cache admits only a few commands per slot, the session does not resend its whole window.
+
+    It resends a few more commands than fit, and new commands wait behind them.
+    """
     bench = Bench(SessionOptions(replies_kept_max=replies_kept_max))
     calls = [bench.call(b"%03d" % number) for number in range(400)]
     bench.open()
@@ -341,7 +356,7 @@ def test_what_is_run_piece_by_piece_is_not_sent_whole_for_each(replies_kept_max:
 
 
 def test_replies_that_went_astray_are_asked_for_before_there_is_room_for_more() -> None:
-    """The log has run three commands and keeps their replies, which an earlier link had; there is no room for more."""
+    """The session fetches replies that were lost with a connection, so that a full reply cache can drain."""
     bench = Bench(SessionOptions(replies_kept_max=3))
     bench.call(b"first")
     bench.open()
@@ -357,7 +372,7 @@ def test_replies_that_went_astray_are_asked_for_before_there_is_room_for_more() 
 
 
 def test_a_gap_behind_one_that_was_closed_meanwhile_is_closed_too(opened: Bench) -> None:
-    """What was asked for first has been answered by a copy that was under way; what is asked for next is sent."""
+    """After a copy in flight has closed one gap, a report of the next gap still triggers a resend."""
     call = opened.call(b"a", b"b")
     (message,) = opened.take()
     number, first = opened.session.number, commands(message).first_sequence
@@ -373,8 +388,10 @@ def test_a_gap_behind_one_that_was_closed_meanwhile_is_closed_too(opened: Bench)
 
 
 def test_a_session_that_a_node_calls_malformed_is_given_up(opened: Bench) -> None:
-    """What waits for an answer is unknown, since it may be in the log, which is to end the session; what comes next has
-    another secret."""
+    """After a ``malformed`` refusal of the session, the client closes it and opens one with a new secret.
+
+    Commands in flight may already be in the log, so they fail with ``OutcomeUnknown``.
+    """
     call, secret = opened.call(b"a"), opened.sent[0].secret
     (message,) = opened.take()
     opened.session.on_message(SubmissionRefused(message.session, 0, "malformed", "because"), 0.0)
@@ -389,7 +406,7 @@ def test_a_session_that_a_node_calls_malformed_is_given_up(opened: Bench) -> Non
 
 
 def test_replies_that_come_twice_wake_once(opened: Bench) -> None:
-    """A repeated reply finds nobody waiting."""
+    """A duplicate reply does not wake the caller again."""
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.order(message)
@@ -399,7 +416,7 @@ def test_replies_that_come_twice_wake_once(opened: Bench) -> None:
 
 
 def test_replies_of_another_session_are_nobodys(opened: Bench) -> None:
-    """A late reply to an earlier session's number is not taken for this one's."""
+    """The session ignores a reply for another session, even if the sequence number matches."""
     call = opened.call(b"a")
     opened.take()
     opened.session.on_replies(Replies(opened.session.number + 1, 2, opened.slot, 0, [b"x"]))  # type: ignore[arg-type]
@@ -410,7 +427,7 @@ def test_replies_of_another_session_are_nobodys(opened: Bench) -> None:
 
 
 def test_an_abandoned_call_that_was_never_sent_is_dropped(opened: Bench) -> None:
-    """It takes no number, so it can't leave a gap."""
+    """An abandoned call that was never sent gets no sequence number, so it leaves no gap."""
     opened.call(b"a").abandon()
     opened.call(b"b")
     (message,) = opened.take()
@@ -419,7 +436,7 @@ def test_an_abandoned_call_that_was_never_sent_is_dropped(opened: Bench) -> None
 
 
 def test_an_abandoned_call_is_not_kept_while_nobody_can_be_reached(opened: Bench) -> None:
-    """However long that lasts, it takes no memory, and nobody is looked for on its behalf."""
+    """An abandoned call is freed during an outage, and the client does not keep dialling for it."""
     opened.session.on_disconnected()
     opened.session.abandon_call(opened.call(b"a"))
     opened.session.end_overdue(0.0)
@@ -427,7 +444,7 @@ def test_an_abandoned_call_is_not_kept_while_nobody_can_be_reached(opened: Bench
 
 
 def test_an_abandoned_call_that_was_sent_keeps_its_number(opened: Bench) -> None:
-    """The log has no gaps: it is repeated like any other until it is answered."""
+    """An abandoned call that was sent is resent until it is answered, because sequence numbers allow no gaps."""
     opened.call(b"a").abandon()
     call = opened.call(b"b")
     call.abandon()
@@ -447,7 +464,7 @@ def test_an_abandoned_call_that_was_sent_keeps_its_number(opened: Bench) -> None
 
 
 def test_a_command_that_raises_fails_its_own_call_alone(opened: Bench) -> None:
-    """Its neighbours in the same submission have their replies."""
+    """A command that raises does not fail the other calls in its submission."""
     bad, good = opened.call(b"!no"), opened.call(b"a")
     opened.run()
     assert isinstance(bad.error, CommandFailed)
@@ -456,7 +473,7 @@ def test_a_command_that_raises_fails_its_own_call_alone(opened: Bench) -> None:
 
 
 def test_the_one_of_many_that_raised_is_named(opened: Bench) -> None:
-    """A call of several ends when all have run, with the first failure."""
+    """All commands of a call run even if some raise, and the call's error names the first failure."""
     call = opened.call(b"a", b"!no", b"b", b"!again")
     opened.run()
     assert isinstance(call.error, CommandFailed)
@@ -465,7 +482,7 @@ def test_the_one_of_many_that_raised_is_named(opened: Bench) -> None:
 
 
 def idle_too_long() -> Bench:
-    """A session that the log forgets with whatever comes next."""
+    """Return a bench whose session expires after one idle second of log time."""
     bench = Bench(SessionOptions(session_idle_max_s=1))
     bench.call(b"first")
     bench.open()
@@ -474,7 +491,10 @@ def idle_too_long() -> Bench:
 
 
 def test_what_was_sent_once_runs_in_a_new_session_when_the_old_one_is_gone() -> None:
-    """The first command after a long pause was surely not done, so nobody need hear of the expired session."""
+    """If the session has expired, a command that was sent only once moves to a new session without an error.
+
+    That command was definitely not applied.
+    """
     bench = idle_too_long()
     old = bench.session.number
     sent = bench.call(b"a", b"b")
@@ -491,7 +511,10 @@ def test_what_was_sent_once_runs_in_a_new_session_when_the_old_one_is_gone() -> 
 
 
 def test_what_was_sent_twice_has_an_unknown_outcome_when_the_session_is_gone() -> None:
-    """An earlier leader may have run it before the session went; what was not sent with it runs in a new session."""
+    """If the session has expired, a resent command fails, because an earlier leader may have applied it.
+
+    Commands that were not yet sent run in a new session.
+    """
     bench = idle_too_long()
     sent = bench.call(b"a")
     bench.take()
@@ -507,7 +530,10 @@ def test_what_was_sent_twice_has_an_unknown_outcome_when_the_session_is_gone() -
 
 
 def test_what_a_deposed_leader_was_sent_has_an_unknown_outcome_when_the_session_is_gone() -> None:
-    """It may have come into the log elsewhere since, and its answer went to nobody."""
+    """If the session has expired, a command that was sent to a deposed leader fails with ``SessionExpired``.
+
+    Another leader may have committed the command, and its reply would have been lost.
+    """
     bench = idle_too_long()
     sent = bench.call(b"a")
     (message,) = bench.take()
@@ -519,7 +545,7 @@ def test_what_a_deposed_leader_was_sent_has_an_unknown_outcome_when_the_session_
 
 
 def test_an_earlier_link_on_which_all_was_answered_does_no_harm() -> None:
-    """An idle client whose link was closed meanwhile comes back, and its command runs in a new session."""
+    """A reconnect with nothing in flight does not keep the next command from moving to a new session."""
     bench = idle_too_long()
     assert bench.reconnect() == []
     sent = bench.call(b"a")
@@ -532,7 +558,7 @@ def test_an_earlier_link_on_which_all_was_answered_does_no_harm() -> None:
 
 
 def test_a_session_that_is_gone_again_and_again_is_not_a_hot_loop() -> None:
-    """The first time the commands move at once; where that is in vain, they pause."""
+    """Commands move to a new session at once after the first ``SessionGone``, and back off after the second."""
     bench = idle_too_long()
     call = bench.call(b"a")
     bench.take()
@@ -547,7 +573,7 @@ def test_a_session_that_is_gone_again_and_again_is_not_a_hot_loop() -> None:
 
 
 def test_anothers_expiry_is_ignored(opened: Bench) -> None:
-    """Only the own session's end matters."""
+    """The session ignores a ``SessionGone`` for another session."""
     call = opened.call(b"a")
     opened.take()
     opened.session.on_message(SessionGone(opened.session.number + 1), 0.0)
@@ -558,7 +584,7 @@ def test_anothers_expiry_is_ignored(opened: Bench) -> None:
 
 
 def test_a_refused_command_moves_to_a_new_session(opened: Bench) -> None:
-    """It was definitely not done: it gets a number in a new session, the old one is closed in the log."""
+    """A refused command was definitely not applied, so it moves to a new session. The old session is closed."""
     old = opened.session.number
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -574,7 +600,7 @@ def test_a_refused_command_moves_to_a_new_session(opened: Bench) -> None:
 
 
 def test_what_was_taken_before_a_refusal_is_waited_for(opened: Bench) -> None:
-    """The old session lives until everything it still has is answered."""
+    """The old session stays open until the commands that were accepted before the refusal are answered."""
     taken = opened.call(b"a")
     (first,) = opened.take()
     refused = opened.call(b"b")
@@ -591,7 +617,7 @@ def test_what_was_taken_before_a_refusal_is_waited_for(opened: Bench) -> None:
 
 
 def test_everything_behind_a_refused_one_moves_with_it(opened: Bench) -> None:
-    """What the leader took behind it meets a gap and never runs under its old number."""
+    """Commands after a refused one move to the new session too. In the old one they hit a gap and never run."""
     opened.call(b"a")
     (first,) = opened.take()
     opened.call(b"b")
@@ -603,7 +629,7 @@ def test_everything_behind_a_refused_one_moves_with_it(opened: Bench) -> None:
 
 
 def test_a_call_of_which_a_part_was_taken_never_runs_again(opened: Bench) -> None:
-    """Its first part is in the log: sending the whole of it anew would run that part twice."""
+    """A partly accepted call fails with ``OutcomeUnknown``, because resending it would run its first part twice."""
     opened.session.submission_bytes_max = 1_000
     call = opened.call(*(b"%03d" % number * 100 for number in range(6)))
     first, second = opened.take()
@@ -619,7 +645,7 @@ def test_a_call_of_which_a_part_was_taken_never_runs_again(opened: Bench) -> Non
 
 @pytest.mark.parametrize(("code", "error"), [("storage_full", StorageFull), ("too_large", CommandTooLarge)])
 def test_a_refusal_that_waiting_does_not_help_ends_the_call(opened: Bench, code: str, error: type[Exception]) -> None:
-    """The caller hears at once, and the next command goes through."""
+    """A refusal that a retry cannot fix fails the call at once, and the next call succeeds."""
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message, code)
@@ -632,7 +658,7 @@ def test_a_refusal_that_waiting_does_not_help_ends_the_call(opened: Bench, code:
 
 
 def test_a_refused_opening_is_sent_again(bench: Bench) -> None:
-    """Overload goes by; the commands wait for it."""
+    """An ``OpenSession`` that is refused as ``overloaded`` is retried, and the queued calls wait for it."""
     call = bench.call(b"a")
     (opening,) = bench.take()
     bench.refuse(opening)
@@ -642,7 +668,7 @@ def test_a_refused_opening_is_sent_again(bench: Bench) -> None:
 
 
 def test_an_opening_that_a_full_disk_refuses_ends_those_who_wait(bench: Bench) -> None:
-    """A client that comes to a full cluster hears why at once, not at its deadline."""
+    """If ``OpenSession`` is refused as ``storage_full``, queued calls fail at once instead of at their deadline."""
     call = bench.call(b"a")
     (opening,) = bench.take()
     bench.refuse(opening, "storage_full")
@@ -651,7 +677,7 @@ def test_an_opening_that_a_full_disk_refuses_ends_those_who_wait(bench: Bench) -
 
 
 def test_a_refused_repetition_is_repeated_later(opened: Bench) -> None:
-    """It may be in the log already, so it keeps its number, and is not forgotten either."""
+    """A refused resend keeps its sequence number and is retried, because the first copy may be in the log."""
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.order(message)
@@ -664,7 +690,10 @@ def test_a_refused_repetition_is_repeated_later(opened: Bench) -> None:
 
 
 def test_a_refused_repetition_that_is_settled_says_nothing_of_what_was_sent_behind_it(opened: Bench) -> None:
-    """The log has the first copy, so the leader that refused the second one takes what comes next: it leaves no gap."""
+    """A refusal of an already answered command's resend does not move later commands to a new session.
+
+    The log has the first copy, so there is no gap and the later commands run under their own sequence numbers.
+    """
     old = opened.call(b"a")
     (message,) = opened.take()
     (again,) = opened.reconnect()
@@ -682,7 +711,10 @@ def test_a_refused_repetition_that_is_settled_says_nothing_of_what_was_sent_behi
 
 
 def test_a_repetition_is_repeated_though_something_behind_it_moves(opened: Bench) -> None:
-    """A full leader refuses the old and the new; when it has room, the old is still sent, then the new session."""
+    """If a resend and a new command are both refused, each still runs exactly once.
+
+    The resend is retried in the old session, and the new command then moves to a new one.
+    """
     old = opened.call(b"a")
     opened.take()
     (again,) = opened.reconnect()
@@ -698,7 +730,7 @@ def test_a_repetition_is_repeated_though_something_behind_it_moves(opened: Bench
 
 
 def test_a_refusal_for_a_session_that_is_gone_is_ignored(opened: Bench) -> None:
-    """A late word about an old session moves nobody."""
+    """A late refusal for a previous session is ignored."""
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message)
@@ -711,7 +743,7 @@ def test_a_refusal_for_a_session_that_is_gone_is_ignored(opened: Bench) -> None:
 
 
 def test_a_call_that_nobody_waits_for_is_not_moved(opened: Bench) -> None:
-    """Refused and abandoned: it was definitely not done, and nobody wants it done."""
+    """A call that is both refused and abandoned is dropped instead of moved to the new session."""
     call = opened.call(b"a")
     (message,) = opened.take()
     call.abandon()
@@ -721,11 +753,11 @@ def test_a_call_that_nobody_waits_for_is_not_moved(opened: Bench) -> None:
     assert opened.count(b"a") == 0
 
 
-# --- asking less and less ---
+# --- backoff ---
 
 
 def refused_for_long(bench: Bench, *, times: int) -> list[int]:
-    """How many commands were sent with each attempt while a leader refuses everything."""
+    """Refuse every submission for ``times`` attempts, and return the number of commands in each attempt."""
     counts = []
     for _ in range(times):
         bench.rest()
@@ -738,7 +770,7 @@ def refused_for_long(bench: Bench, *, times: int) -> list[int]:
 
 
 def test_what_is_refused_again_goes_alone_and_less_and_less_often(opened: Bench) -> None:
-    """A leader that has no room is not sent the whole window each time."""
+    """While a leader is overloaded, the session backs off and sends one submission instead of the whole window."""
     opened.session.submission_bytes_max = 1_000
     for number in range(100):
         opened.call(b"%03d" % number * 100)
@@ -754,7 +786,7 @@ def test_what_is_refused_again_goes_alone_and_less_and_less_often(opened: Bench)
 
 
 def test_what_was_never_taken_goes_alone_into_its_new_session(opened: Bench) -> None:
-    """The new session begins with one call, and the others follow when it is answered."""
+    """After a refusal, the new session sends one call as a probe, and the others once it is answered."""
     calls = [opened.call(b"%03d" % number) for number in range(100)]
     (message,) = opened.take()
     opened.refuse(message)
@@ -777,7 +809,10 @@ def test_what_was_never_taken_goes_alone_into_its_new_session(opened: Bench) -> 
 
 
 def test_what_is_refused_and_wanted_by_nobody_is_forgotten(opened: Bench) -> None:
-    """Its callers have given up, so the session ends instead of sending it for ever; what comes next has another."""
+    """If all callers of refused resends have timed out, the session is closed instead of resending forever.
+
+    The next call opens a new session.
+    """
     old = opened.session.number
     for number in range(10):
         opened.call(b"%03d" % number, deadline_s=1.0)
@@ -797,7 +832,10 @@ def test_what_is_refused_and_wanted_by_nobody_is_forgotten(opened: Bench) -> Non
 
 
 def test_a_node_that_names_itself_and_takes_nothing_is_asked_less_and_less(opened: Bench) -> None:
-    """A leader that stepped down may name itself for a while: everything is sent again once, then a probe."""
+    """If a node claims to lead but accepts nothing, the session resends everything once and then backs off.
+
+    A leader that has stepped down may name itself as the leader for a while.
+    """
     for number in range(100):
         opened.call(b"%03d" % number)
     opened.take()
@@ -815,7 +853,7 @@ def test_a_node_that_names_itself_and_takes_nothing_is_asked_less_and_less(opene
 
 
 def test_a_node_that_leads_after_all_is_sent_everything_at_once(opened: Bench) -> None:
-    """It did not know who leads, and now does: nobody waits longer than for that."""
+    """When a leaderless node becomes the leader, the session resends its commands without a delay."""
     opened.call(b"a")
     opened.take()
     opened.session.on_message(NotLeader(NodeId(0), ""), 0.0)
@@ -829,7 +867,10 @@ def test_a_node_that_leads_after_all_is_sent_everything_at_once(opened: Bench) -
 
 
 def test_whether_a_call_was_sent_decides_what_it_is_told(opened: Bench) -> None:
-    """Maybe done, or definitely not; and each caller is woken once, though its command is answered later."""
+    """At its deadline, a sent call gets ``OutcomeUnknown`` and an unsent call gets ``Unavailable``.
+
+    A reply that arrives later does not wake the caller again.
+    """
     sent, late = opened.call(b"a", deadline_s=1.0), opened.call(b"b", deadline_s=1.0)
     (message,) = opened.take()
     opened.session.on_disconnected()
@@ -847,7 +888,7 @@ def test_whether_a_call_was_sent_decides_what_it_is_told(opened: Bench) -> None:
 
 
 def test_a_call_that_waited_behind_a_refusal_is_told_of_it(opened: Bench) -> None:
-    """It was not sent because the leader has no room: slow down, then retry."""
+    """A call that times out unsent because the leader is overloaded gets ``Overloaded``, so the caller slows down."""
     opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message)
@@ -870,7 +911,7 @@ def test_calls_that_wait_behind_a_full_disk_are_not_told_to_slow_down(opened: Be
 
 
 def test_whoever_drives_it_no_longer_ends_every_call(opened: Bench) -> None:
-    """Sent or not, nobody waits for ever."""
+    """``end_all`` fails every call, sent or not, so no caller waits forever."""
     sent = opened.call(b"a")
     opened.take()
     waiting = opened.call(b"b")
@@ -880,7 +921,7 @@ def test_whoever_drives_it_no_longer_ends_every_call(opened: Bench) -> None:
 
 
 def test_what_nobody_waits_for_takes_no_place(opened: Bench) -> None:
-    """Callers that gave up without being sent do not fill the queue."""
+    """Abandoned calls that were never sent do not count towards the queue limit."""
     opened.session.on_disconnected()
     for _ in range(4):
         opened.session.abandon_call(opened.call(*[b""] * (OPTIONS.waiting_commands_max // 4)))
@@ -891,11 +932,11 @@ def test_what_nobody_waits_for_takes_no_place(opened: Bench) -> None:
     assert opened.count(b"") == 0
 
 
-# --- what came of each command ---
+# --- per-command results ---
 
 
 def test_a_command_that_fails_leaves_the_results_of_the_others(opened: Bench) -> None:
-    """Each has its own: a receipt, or an error that says where it stands and what was raised."""
+    """Each command has its own result: a receipt, or an error with its slot, offset and exception text."""
     call = opened.call(b"a", b"!no", b"b")
     opened.run()
     first, failed, last = call.results
@@ -907,7 +948,10 @@ def test_a_command_that_fails_leaves_the_results_of_the_others(opened: Bench) ->
 
 
 def test_a_client_outlives_a_cluster_that_was_set_back() -> None:
-    """The log expects a number that the client has had answered: it goes on in a new session."""
+    """If the cluster was rolled back and expects an already answered sequence number, the client opens a new session.
+
+    The call in flight fails with ``OutcomeUnknown``.
+    """
     bench = Bench()
     bench.call(b"kept")
     bench.run()

@@ -14,8 +14,9 @@ _KILLED = 77
 
 
 def killed_at_each_step(work: Callable[[], object], folder: Path) -> Iterator[int]:
-    """Run ``work`` in a child that exits before its first step in ``folder``, then before its second, and so on. The
-    last child completes, and is not yielded.
+    """Run ``work`` in a child that exits before its first step in ``folder``, then before its second, and so on.
+
+    Yield the step number after each interrupted run. The last child completes, and is not yielded.
     """
     for step in count(1):
         child = os.fork()

@@ -32,7 +32,10 @@ def restored(path: Path, archive: Path) -> Restored:
 
 
 def test_the_archive_of_another_log_leads_nowhere(quick_path: Path) -> None:
-    """Two clusters of the same name have the same id; at the backup's slot the second one was at another moment."""
+    """A restore refuses an archive whose entry at the backup's slot has another log time.
+
+    Two clusters with the same name have the same id, so the id cannot tell their archives apart.
+    """
     life = lived(quick_path / "life")
     path = quick_path / "a.backup"
     facts = save(life, path)
@@ -47,7 +50,7 @@ def test_the_archive_of_another_log_leads_nowhere(quick_path: Path) -> None:
 
 
 def test_another_state_has_more_than_one_cause(quick_path: Path) -> None:
-    """The right state machine was given, and the log led elsewhere all the same: the sentence says why that may be."""
+    """If the replayed digest differs, the error names both causes: another state machine, or another log."""
     life = lived(quick_path / "life")
     path = quick_path / "a.backup"
     save(life, path)

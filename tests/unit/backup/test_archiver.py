@@ -34,7 +34,7 @@ FOUNDERS = (NodeId(1),)
 
 
 class Generous(Ledger):
-    """A later version, say: it runs every command, and answers otherwise."""
+    """A changed state machine that applies the same commands but returns different replies."""
 
     def apply(self, state: State, command: Command) -> bytes:
         return super().apply(state, command) + b"!"
@@ -42,7 +42,7 @@ class Generous(Ledger):
 
 @asynccontextmanager
 async def archived(cluster: LocalCluster, folder: Path, **options: object) -> AsyncIterator[list[Segment]]:
-    """The archive grows while the block lasts, and has everything when it ends."""
+    """Run an archiver during the block. On exit, wait until it has archived every applied slot."""
     found: list[Segment] = []
     troubles: list[str] = []
     settings = ArchiveOptions(**{"segment_bytes": 2_000, "segment_s": 0.5, **options})  # type: ignore[arg-type]
@@ -59,7 +59,7 @@ async def archived(cluster: LocalCluster, folder: Path, **options: object) -> As
 
 
 def counted(directory: Path) -> int:
-    """How many commands the restored state has run."""
+    """Return how many commands the restored state has applied."""
     store = LmdbStateStore.open(directory / "state", map_step_bytes=2**20)
     try:
         return int(store.get(b"total") or b"0")
@@ -68,7 +68,10 @@ def counted(directory: Path) -> int:
 
 
 async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
-    """One command a slot, so the state says by itself where it stands; the end of the archive is the last command."""
+    """A backup and an archive restore to the end of the archive, to a slot or to a time.
+
+    Each slot has one command, so the command count shows which slot was restored.
+    """
     folder = tmp_path / "archive"
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         async with archived(cluster, folder) as segments:
@@ -100,7 +103,7 @@ async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
 
 
 async def test_who_came_later_is_told(tmp_path: Path) -> None:
-    """Of the archive that goes on though none of the members is left that it began with."""
+    """The archiver keeps running and reports its progress to new members after all original members are replaced."""
     options = ArchiveOptions(segment_s=0.5)
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         archiver = Archiver(cluster.endpoints, tmp_path / "archive", options, lambda _: None, lambda _: None)
@@ -118,7 +121,7 @@ async def test_who_came_later_is_told(tmp_path: Path) -> None:
 
 @pytest.mark.long
 async def test_it_goes_on_behind_an_outage(tmp_path: Path) -> None:
-    """It is a service: nobody starts it again when the last node has come back."""
+    """The archiver reports an outage and resumes by itself, because nobody restarts it when the nodes return."""
     troubles: list[str] = []
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         options = ArchiveOptions(segment_s=0.5)
@@ -142,8 +145,11 @@ async def test_it_goes_on_behind_an_outage(tmp_path: Path) -> None:
 
 
 async def test_what_is_broken_is_said_while_the_cluster_lives(tmp_path: Path) -> None:
-    """A segment that was deleted, and one that was damaged, end the archiver when it begins; one that goes while it
-    runs ends it at the next segment."""
+    """The archiver raises ``Damaged`` while the cluster is still there to be backed up again.
+
+    It finds a deleted or corrupt segment at startup. It finds a segment that is deleted while it runs when it writes
+    the next one.
+    """
     folder = tmp_path / "archive"
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         async with archived(cluster, folder) as segments:
@@ -168,7 +174,7 @@ async def test_what_is_broken_is_said_while_the_cluster_lives(tmp_path: Path) ->
 
 
 async def test_an_old_segment_that_goes_bad_is_found(tmp_path: Path) -> None:
-    """One bit, long after the segment was written, while the archiver has nothing to write."""
+    """An idle archiver finds a flipped bit in an old segment."""
     folder = tmp_path / "archive"
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         async with archived(cluster, folder) as segments:
@@ -179,15 +185,17 @@ async def test_an_old_segment_that_goes_bad_is_found(tmp_path: Path) -> None:
             async with archived(cluster, folder, look_every_s=0.01):
                 await trio.sleep(0.5)
                 last = old.read_bytes()[-1]
-                with old.open("r+b") as file:  # in place: the archiver may look at any moment
+                with old.open("r+b") as file:  # in place: the archiver may read it at any moment
                     file.seek(-1, os.SEEK_END)
                     file.write(bytes([last ^ 1]))
                 await trio.sleep(30)
 
 
 async def test_a_cluster_that_was_begun_anew_is_another_one(tmp_path: Path) -> None:
-    """It has the old one's name and id: its log is no continuation, neither while it is shorter nor once it is longer,
-    and the archive is left as it was."""
+    """The archiver refuses a recreated cluster with the same name and id, and leaves the archive unchanged.
+
+    It does so whether the new log is shorter or longer than the archive.
+    """
     folder = tmp_path / "archive"
     for life in ("first", "second"):
         membership = Membership(version=1, voters=FOUNDERS)
@@ -220,8 +228,7 @@ async def test_a_cluster_that_was_begun_anew_is_another_one(tmp_path: Path) -> N
 
 
 async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
-    """As an operator runs it: `--command` carries them away, a signal ends it with all that there is, and the next run
-    goes on behind that."""
+    """``replog archive --command`` ships every segment, exits cleanly on SIGTERM, and resumes on the next run."""
     store = tmp_path / "store"
     store.mkdir()
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
@@ -253,7 +260,7 @@ async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
 
 
 def test_a_log_of_which_nothing_comes_is_told_once() -> None:
-    """One that does not grow, or comes slowly, is as it should be."""
+    """A stall is reported once, when the archive is behind and makes no progress. An idle or slow log is no stall."""
     standstill = StallDetector()
     looks = [(7, 7), (7, 7), (7, 9), (8, 12), (8, 12), (8, 13), (13, 13), (13, 20), (13, 13), (13, 20), (13, 20)]
     assert [standstill.is_new(*look) for look in looks] == [False] * 4 + [True] + [False] * 5 + [True]

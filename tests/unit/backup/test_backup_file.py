@@ -18,7 +18,7 @@ from .saved import lived, save
 
 
 def test_what_was_saved_comes_back(quick_path: Path) -> None:
-    """Every row of both trees, at the slot that the first page names."""
+    """Loading a backup restores every row and every internal record, at the slot in its header."""
     life = lived(quick_path / "state")
     facts = save(life, quick_path / "one.backup")
     store = LmdbStateStore.open(quick_path / "again", map_step_bytes=2**20)
@@ -32,7 +32,7 @@ def test_what_was_saved_comes_back(quick_path: Path) -> None:
 
 
 def test_a_bit_that_flips_anywhere_is_found_and_named(quick_path: Path) -> None:
-    """In the page, in what pads it, and in every byte of the state; cut off and drawn out as well."""
+    """A flipped bit in the header, its padding or the state is detected. So is a truncated or extended file."""
     path = quick_path / "one.backup"
     save(lived(quick_path / "state"), path)
     sound = path.read_bytes()
@@ -54,7 +54,7 @@ def test_a_bit_that_flips_anywhere_is_found_and_named(quick_path: Path) -> None:
 
 
 def test_damage_stops_a_restore(quick_path: Path) -> None:
-    """Nothing takes the place of a state that is there."""
+    """Loading a corrupt backup raises ``Damaged`` and installs nothing in the store."""
     path = quick_path / "one.backup"
     save(lived(quick_path / "state"), path, change=lambda data: data)
     damaged = bytearray(path.read_bytes())
@@ -67,7 +67,7 @@ def test_damage_stops_a_restore(quick_path: Path) -> None:
 
 
 def test_an_interrupted_backup_leaves_nothing_under_its_name(quick_path: Path) -> None:
-    """What it left beside it is written over; two at once don't meet."""
+    """A writer replaces a leftover partial file, excludes a second writer, and removes the file if unfinished."""
     partial = quick_path / "one.backup.partial"
     partial.write_bytes(b"half of one, left by a process that was killed" * 1000)
     writer = BackupWriter(partial)
@@ -80,7 +80,7 @@ def test_an_interrupted_backup_leaves_nothing_under_its_name(quick_path: Path) -
 
 
 def test_a_full_disk_is_named() -> None:
-    """The system says only that there is no space; somebody has to find out where."""
+    """The error for a full disk names the file, which the operating system's error does not."""
     descriptor = os.open("/dev/full", os.O_WRONLY)
     try:
         with pytest.raises(OSError, match=r"No space left on device \(in pwrite\): '/backups/new'"):
@@ -90,7 +90,10 @@ def test_a_full_disk_is_named() -> None:
 
 
 def test_nobody_reads_a_backup_through_a_file_that_was_there_before(quick_path: Path) -> None:
-    """A backup is all of the state, and its folder may be anybody's."""
+    """The writer creates a new private file instead of reusing one that another user may have open.
+
+    A backup contains the whole state, and its directory may be shared.
+    """
     partial = quick_path / "one.backup.partial"
     partial.touch()
     partial.chmod(0o666)

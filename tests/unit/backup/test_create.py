@@ -18,7 +18,7 @@ from .saved import Life, lived
 
 
 def state_of(life: Life) -> StatePiece:
-    """As a node gives it, all in one piece."""
+    """Return the replica's snapshot as one chunk, as a node would send it."""
     life.flush()
     snapshot = life.store.open_snapshot()
     try:
@@ -29,8 +29,10 @@ def state_of(life: Life) -> StatePiece:
 
 
 def test_what_nobody_knows_to_be_chosen_yet_is_in_it(quick_path: Path) -> None:
-    """All nodes have just started and know of three slots; the fourth was acknowledged, and whoever comes to lead finds
-    it."""
+    """A backup includes an acknowledged slot that no node knows to be chosen yet.
+
+    All nodes have just started and know of three slots. The fourth was acknowledged, and the new leader recovers it.
+    """
     life = lived(quick_path / "state", commands=2)
     states = [state_of(life)]
     life.slot(life.commands(3, b"acknowledged"))
@@ -53,7 +55,7 @@ def test_what_nobody_knows_to_be_chosen_yet_is_in_it(quick_path: Path) -> None:
 
 
 def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is given up in time, and leaves nothing behind."""
+    """Without a leader, the backup times out and leaves no backup file."""
     monkeypatch.setattr(create, "COMPARE_TIMEOUT_S", 0.3)
     with fake_cluster(2) as nodes:
         nodes[0].status = {"role": "follower"}
@@ -63,7 +65,7 @@ def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, m
 
 
 def test_a_node_that_does_not_go_on_is_left_for_the_next(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that is cut off comes last though it is a learner; one that stands still without a reason costs seconds."""
+    """The backup skips a node that does not catch up, and tries disconnected nodes last, even a learner."""
     monkeypatch.setattr(create, "READY_S", 0.3)
     life = lived(quick_path / "state", commands=2)
     state = state_of(life)

@@ -36,7 +36,7 @@ NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
 async def order(cluster: LocalCluster, acknowledged: dict[bytes, int], name: str) -> None:
-    """One caller; what it is told is written down with its slot."""
+    """Submit commands forever, and record the slot of each acknowledged one."""
     number = 0
     async with connect(cluster.endpoints) as client:
         while True:
@@ -46,7 +46,10 @@ async def order(cluster: LocalCluster, acknowledged: dict[bytes, int], name: str
 
 
 async def lost_cluster(folder: Path, *early: str, replicas: int) -> dict[bytes, int]:
-    """Some nodes die early, one after the other, and the rest at once; returns what was acknowledged, by its slot."""
+    """Under load, kill the ``early`` nodes one by one and then the rest at once.
+
+    Return the slot of each acknowledged command.
+    """
     acknowledged: dict[bytes, int] = {}
     async with local_cluster(state_machine=MACHINE, replicas=replicas, data_dir=folder) as cluster:
         async with trio.open_nursery() as nursery:
@@ -69,7 +72,7 @@ async def lost_cluster(folder: Path, *early: str, replicas: int) -> dict[bytes, 
 
 
 def ran(directory: Path, payloads: dict[bytes, int]) -> set[bytes]:
-    """Which of them the recovered state has run, each once."""
+    """Return the payloads that the recovered state has applied, and assert that none was applied twice."""
     store = LmdbStateStore.open(directory / "state", map_step_bytes=2**20)
     try:
         counts = {payload: store.get(b"n/" + payload) for payload in payloads}
@@ -80,7 +83,7 @@ def ran(directory: Path, payloads: dict[bytes, int]) -> set[bytes]:
 
 
 async def test_every_pattern_of_survivors(quick_path: Path) -> None:
-    """All five alone, and all ten pairs. What the plan calls sure is there; what is lost stood where it says."""
+    """Recovery from any one or two of five nodes keeps every command through the plan's ``chosen_through``."""
     folder = quick_path / "lost"
     acknowledged = await lost_cluster(folder, "n5", "n4", replicas=5)
     with pytest.raises(Refused, match="are a quorum"):
@@ -104,7 +107,7 @@ async def test_every_pattern_of_survivors(quick_path: Path) -> None:
 
 
 def tear_within_a_sector(directory: Path) -> None:
-    """Where the journal's next record was to begin, as a disk would that does not write 512 bytes whole."""
+    """Write garbage where the journal's next record would begin, as a disk without atomic sector writes could."""
     path = directory / LOG_FOLDER / JOURNAL_FILE
     with open_pinned_log(directory / LOG_FOLDER) as log:
         mark = log.position().journal
@@ -116,7 +119,10 @@ def tear_within_a_sector(directory: Path) -> None:
 
 
 async def test_there_is_a_way_back_where_every_journal_was_torn_within_a_sector(quick_path: Path) -> None:
-    """No node votes any more, so none can rejoin. Together their directories have all that was acknowledged."""
+    """Recovery keeps every acknowledged command even if all journals are torn.
+
+    Every node then abstains, so there is no quorum for any of them to rejoin.
+    """
     folder = quick_path / "torn"
     acknowledged = await lost_cluster(folder, replicas=3)
     directories = [folder / name for name in NAMES[:3]]
@@ -132,8 +138,10 @@ async def test_there_is_a_way_back_where_every_journal_was_torn_within_a_sector(
 
 @pytest.mark.long
 async def test_a_witness_leads_on_from_a_backup(quick_path: Path) -> None:
-    """Both nodes that keep a state are lost. The witness joined late, so its log begins behind slots that only the
-    backup has, and has what was chosen since."""
+    """A backup and a witness's log are enough to recover after both nodes with a state are lost.
+
+    The witness joined late, so only the backup has the early slots and only the witness has the later ones.
+    """
     folder = quick_path / "lost"
     acknowledged: dict[bytes, int] = {}
     async with local_cluster(state_machine=MACHINE, replicas=2, data_dir=folder) as cluster:
@@ -158,7 +166,7 @@ async def test_a_witness_leads_on_from_a_backup(quick_path: Path) -> None:
 
 
 async def greeted(endpoint: str, lost: Path) -> str:
-    """What a node says to one that was lost and comes back: why it is refused."""
+    """Send the handshake of the lost node to ``endpoint``, and return the refusal."""
     identity = read_identity(lost)
     assert identity is not None
     link = Link(await connected_socket(*split_address(endpoint)), frozenset(Kind))
@@ -170,8 +178,11 @@ async def greeted(endpoint: str, lost: Path) -> str:
 
 
 async def test_the_recovered_cluster_lives(quick_path: Path) -> None:
-    """From a copy of one directory of three: verified, started, joined by a second node; a lost node that comes back is
-    refused; what was left stays as it was, and once somebody has written to it the plan is over."""
+    """A cluster recovered from a copy of one of three directories verifies, starts and accepts a new member.
+
+    It refuses a lost node that returns. Recovery does not modify the surviving directory, and the plan becomes invalid
+    once that directory changes.
+    """
     folder = quick_path / "lost"
     acknowledged = await lost_cluster(folder, replicas=3)
     left = [quick_path / "copy-of-n2"]

@@ -12,6 +12,6 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 async def test_the_money_is_right_to_the_cent(quick_path: Path) -> None:
-    """Backup under load, everything destroyed, restored to a slot between two orders."""
+    """The drill backs up under load, destroys the cluster, and restores the exact totals of a chosen slot."""
     counted = await drill(quick_path, orders=300)
     assert counted.totals.currencies[0].revenue_minor > 0

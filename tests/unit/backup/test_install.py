@@ -35,7 +35,7 @@ BALLOT = Ballot(1, N3)
 
 @pytest.fixture
 def backup(quick_path: Path) -> Path:
-    """At slot 4."""
+    """Return a backup at slot 4."""
     life = lived(quick_path / "other")
     save(life, quick_path / "one.backup")
     life.store.close()
@@ -43,7 +43,7 @@ def backup(quick_path: Path) -> Path:
 
 
 def formatted(path: Path, cluster: bytes = CLUSTER, membership: Membership = ALONE, node: NodeId = N3) -> Path:
-    """With an empty log."""
+    """Format a data directory with an empty log."""
     format_directory(path, node=node, cluster=cluster, membership=membership)
     return path
 
@@ -57,7 +57,10 @@ def logged(
     node: NodeId = N3,
     first: int = 1,
 ) -> Path:
-    """With the log of such a life, which began so much later, from the slot ``first`` on; its state is not there."""
+    """Format a data directory that has no state and the log of ``lived``, from slot ``first`` on.
+
+    ``later_ms`` shifts the log times, which makes it the log of another cluster with the same id.
+    """
     life = lived(path.with_name(f"life of {path.name}"), commands, later_ms)
     life.store.close()
     records = tuple(
@@ -80,7 +83,7 @@ def log_of(path: Path) -> Iterator[LogStore]:
 
 @pytest.mark.parametrize("state", ["none", "another", "damaged"])
 def test_the_node_goes_on_from_the_state_of_the_backup(quick_path: Path, backup: Path, state: str) -> None:
-    """Whatever it had, and though its log begins at the first slot; what that says chosen below it goes."""
+    """The backup replaces a missing, different or corrupt state, and the log is compacted through its slot."""
     directory = logged(quick_path / "n3")
     if state != "none":
         life = lived(directory / "state", commands=9)
@@ -102,7 +105,7 @@ def test_the_node_goes_on_from_the_state_of_the_backup(quick_path: Path, backup:
 
 
 def test_what_does_not_fit_changes_nothing(quick_path: Path, backup: Path) -> None:
-    """Another cluster's state, a node that runs, a damaged backup."""
+    """The install refuses another cluster's backup, a running node and a corrupt backup, and keeps the state."""
     with pytest.raises(Refused, match="belongs to"):
         install_backup(backup, formatted(quick_path / "other_cluster", bytes(16)))
     directory = logged(quick_path / "n3")
@@ -127,7 +130,7 @@ def test_what_does_not_fit_changes_nothing(quick_path: Path, backup: Path) -> No
 def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
     quick_path: Path, backup: Path, commands: int, later_s: int
 ) -> None:
-    """One that was begun anew has the same id; the state of the other would wipe what was acknowledged since."""
+    """The install refuses a backup of a recreated cluster with the same id. It would erase acknowledged commands."""
     directory = logged(quick_path / "n3", commands=commands, later_ms=later_s * SECOND_MS)
     with pytest.raises(Refused, match=r"differs from .* at slot"):
         install_backup(backup, directory)
@@ -135,7 +138,7 @@ def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
 
 
 def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None:
-    """No stamp speaks against it; the first command does, which both know."""
+    """The genesis reveals another cluster's backup even when its log times are plausible."""
     life = lived(quick_path / "other", commands=15, began_later_ms=3_600 * SECOND_MS)
     save(life, quick_path / "other.backup")
     life.store.close()
@@ -147,8 +150,11 @@ def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None
 def test_a_state_without_a_log_is_not_dropped_for_another_clusters(
     quick_path: Path, backup: Path, is_told: bool
 ) -> None:
-    """Right after a state came from a peer the log has no slot that could tell. A release before left no word of how
-    the cluster began: then nothing is sure, and nothing is done."""
+    """With no slot in the log, the install compares the backup's genesis with that of the node's state.
+
+    The log is empty right after a node has received a snapshot. If the state has no genesis because an older release
+    wrote it, the install is refused as well.
+    """
     directory = logged(quick_path / "n3", commands=1)
     life = lived(directory / "state", commands=1, began_later_ms=SECOND_MS)
     if not is_told:
@@ -165,7 +171,7 @@ def test_a_state_without_a_log_is_not_dropped_for_another_clusters(
 def test_a_node_that_lost_its_state_still_knows_how_its_cluster_began(
     quick_path: Path, backup: Path, is_its_own: bool
 ) -> None:
-    """Its log begins behind the backup, and says nothing of what was before."""
+    """If the node has no state and its log starts after the backup's slot, the genesis file decides."""
     directory = logged(quick_path / "n3")
     with log_of(directory) as log:
         log.install_floor(Slot(4), ALONE)
@@ -180,13 +186,13 @@ def test_a_node_that_lost_its_state_still_knows_how_its_cluster_began(
 
 
 def test_a_node_without_a_log_is_told_to_join(quick_path: Path, backup: Path) -> None:
-    """Nothing in there says which of two clusters of one name it belongs to."""
+    """The install refuses an empty directory, which cannot show which of two same-named clusters it belongs to."""
     with pytest.raises(Refused, match="Start the node"):
         install_backup(backup, formatted(quick_path / "n3"))
 
 
 def test_a_witness_is_refused(quick_path: Path, backup: Path) -> None:
-    """The state would take the place of records that nobody else may have."""
+    """The install refuses a witness, because the state would replace log entries that no other node may have."""
     described = (Member(N3, is_witness=True),)
     membership = Membership(version=1, voters=(NodeId(1), NodeId(2), N3), described=described)
     with pytest.raises(Refused, match="belongs to a witness"):
@@ -194,7 +200,10 @@ def test_a_witness_is_refused(quick_path: Path, backup: Path) -> None:
 
 
 def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, backup: Path) -> None:
-    """A lone node would wait for ever for the slots between, and its only state would be gone."""
+    """The install refuses a backup that is older than the log's compaction point.
+
+    A single node would lose its only state and wait forever for the missing slots.
+    """
     directory = logged(quick_path / "n3")
     with log_of(directory) as log:
         log.install_floor(Slot(5), ALONE)
@@ -204,7 +213,7 @@ def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, b
 
 @pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 200_000])
 def test_a_disk_without_room_is_left_as_it_was(quick_path: Path, backup: Path, left_bytes: int) -> None:
-    """Wherever it ends; no other folder would do, and what a state left behind would take room from the node."""
+    """If the disk fills up at any stage, the install is refused and leaves no partial state that would use space."""
     with small_disk(quick_path / "disk", "16m") as disk:
         directory = logged(disk / "n3")
         life = lived(directory / "state", commands=9)

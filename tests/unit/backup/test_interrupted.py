@@ -20,7 +20,7 @@ from .saved import lived, save
 
 
 def refusal_of(directory: Path) -> str:
-    """Why no node starts from it; empty: one does."""
+    """Return why a node cannot start from the directory, or an empty string if it can."""
     try:
         open_directory(directory).close()
     except Refused as refusal:
@@ -29,7 +29,7 @@ def refusal_of(directory: Path) -> str:
 
 
 def test_a_restore_that_is_killed_anywhere(quick_path: Path) -> None:
-    """Until it is done no node starts from the directory, and the same command begins anew; then it is a node's."""
+    """No node starts from a partly restored directory, and repeating the command completes the restore."""
     backup, directory = quick_path / "one.backup", quick_path / "n1"
     life = lived(quick_path / "state")
     save(life, backup)
@@ -49,7 +49,7 @@ def test_a_restore_that_is_killed_anywhere(quick_path: Path) -> None:
 
 
 def test_a_backup_that_is_killed_anywhere(quick_path: Path) -> None:
-    """Its name is that of the old one until the new one is whole."""
+    """A backup appears under its final name only when it is complete."""
     life = lived(quick_path / "state")
     life.flush()
     life.store.close()
@@ -71,7 +71,7 @@ def test_a_backup_that_is_killed_anywhere(quick_path: Path) -> None:
 
 
 def test_a_segment_that_is_killed_anywhere(quick_path: Path) -> None:
-    """It is in the archive as a whole or not at all, and what was begun is written over."""
+    """A segment is in the archive completely or not at all, and a retry overwrites the partial file."""
 
     def write() -> None:
         if not chains(quick_path):

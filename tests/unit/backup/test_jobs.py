@@ -103,7 +103,7 @@ async def test_a_stopped_archiver_writes_and_ships_its_open_segment(tmp_path: Pa
 
 
 async def test_a_backup_passes_through_pipes(tmp_path: Path) -> None:
-    """The nodes count only a backup that the pipe took."""
+    """A backup can be created to stdout and restored from stdin. The nodes record it only if the write succeeded."""
     environment = os.environ | {"TMPDIR": str(tmp_path)}
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         slot = (await client.submit(b"a")).slot

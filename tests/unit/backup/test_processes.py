@@ -24,12 +24,12 @@ FOUNDERS = (NodeId(1), NodeId(2), NodeId(3))
 
 
 def three_ports() -> int:
-    """The first of three in a row that are free."""
+    """Return the first of three consecutive free ports."""
     return next(port for port in free_ports(100) if is_free(port + 1) and is_free(port + 2))
 
 
 def restored_folder(backup: Path, folder: Path) -> Path:
-    """Three founders from one backup."""
+    """Restore the data directories of three founders from one backup."""
     folder.mkdir()
     cluster = b""
     for node in FOUNDERS:
@@ -52,7 +52,7 @@ async def stay_connected(
 
 
 async def counts_of(cluster: LocalCluster, payloads: Iterable[bytes]) -> list[int]:
-    """How often each of them has been run."""
+    """Return how often each payload has been applied."""
     async with cluster.client() as client:
         return [int(found) for found in (await client.query(b" ".join(payloads))).split()]
 
@@ -60,7 +60,7 @@ async def counts_of(cluster: LocalCluster, payloads: Iterable[bytes]) -> list[in
 async def is_refused(
     endpoints: Sequence[str], is_restored: trio.Event, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """A client that lives through it all."""
+    """Keep a client open across the restore, and check that its later calls raise ``ClusterReplaced``."""
     async with connect(endpoints) as client:
         await client.submit(b"met")
         task_status.started()
@@ -72,8 +72,10 @@ async def is_refused(
 
 
 async def test_a_cluster_comes_back_from_its_backup(tmp_path: Path, nursery: trio.Nursery) -> None:
-    """All that was acknowledged before the backup was asked for is there once; the old client hears why it is refused;
-    the new cluster can be saved and changed like any other."""
+    """A restored cluster has every command that was acknowledged before the backup began, exactly once.
+
+    It refuses a client of the old cluster with the reason. It can be backed up and can add a member like any other.
+    """
     port = three_ports()
     async with local_cluster(state_machine=MACHINE, base_port=port) as cluster:
         async with load(cluster) as the_load:
@@ -101,8 +103,11 @@ async def test_a_cluster_comes_back_from_its_backup(tmp_path: Path, nursery: tri
 
 
 async def test_what_was_under_way_runs_once_or_nobody_knows(tmp_path: Path, nursery: trio.Nursery) -> None:
-    """Every node dies in the middle of the load, and a restored cluster answers at the same addresses: it runs nobody's
-    last command, and whoever hears that his was definitely not done finds that true of the old cluster, too."""
+    """A cluster that is restored at the same addresses runs none of the old cluster's in-flight commands.
+
+    All old nodes are killed under load. A command that is reported as not done was not applied by the old cluster
+    either.
+    """
     port = three_ports()
     ended: dict[bytes, ReplogError] = {}
 
@@ -140,7 +145,7 @@ async def test_what_was_under_way_runs_once_or_nobody_knows(tmp_path: Path, nurs
 
 
 async def test_founders_need_the_same_backup(tmp_path: Path) -> None:
-    """Two states in one cluster would contradict each other from its first slot on."""
+    """All founders must be restored from the same backup. Otherwise their states would differ from the start."""
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         backups = []
         for payload in (b"first", b"second"):
@@ -153,7 +158,7 @@ async def test_founders_need_the_same_backup(tmp_path: Path) -> None:
 
 
 async def test_whoever_is_left_can_still_be_saved(tmp_path: Path) -> None:
-    """Without a quorum nobody can be compared with, and nobody catches up: the newest state is taken, and says so."""
+    """Without a quorum, a backup takes the surviving node's state and is marked as not compared."""
     async with local_cluster(state_machine=MACHINE) as cluster:
         async with cluster.client() as client:
             slot = (await client.submit(b"saved")).slot
@@ -166,7 +171,10 @@ async def test_whoever_is_left_can_still_be_saved(tmp_path: Path) -> None:
 
 
 async def test_a_state_is_read_in_its_directory(tmp_path: Path) -> None:
-    """On the node's machine, with all that was acknowledged; nobody else's directory is taken for it, and no copy."""
+    """A backup can be read from a running node's data directory, and includes every acknowledged command.
+
+    The directory must belong to the requested node and cluster.
+    """
     data = tmp_path / "data"
     async with local_cluster(state_machine=MACHINE, data_dir=data) as cluster, cluster.client() as client:
         slot = (await client.submit(b"saved")).slot

@@ -23,7 +23,7 @@ from .test_salvage import FIVE
 
 @pytest.fixture
 def left(quick_path: Path) -> Path:
-    """Of five nodes, without a state: slots 7 to 10, and how the log began."""
+    """Return the only surviving directory of five nodes. It has slots 7 to 10 and the genesis, but no state."""
     directory = logged(quick_path / "n3", membership=FIVE)
     note_genesis(directory, read_genesis_of(directory))
     with log_of(directory) as log:
@@ -32,7 +32,7 @@ def left(quick_path: Path) -> Path:
 
 
 def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
-    """A backup of such a life that stands at ``slot``."""
+    """Write a backup of ``lived`` at ``slot``."""
     life = lived(path.with_name(f"life of {path.name}"), slot - 1, later_ms)
     save(life, path)
     life.store.close()
@@ -41,7 +41,7 @@ def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
 
 @pytest.mark.parametrize(("slot", "through"), [(6, 10), (8, 10), (10, 10), (12, 12)])
 def test_the_logs_follow_on_the_backup(quick_path: Path, left: Path, slot: int, through: int) -> None:
-    """Wherever it stands in them, or beyond."""
+    """Recovery replays the surviving slots on a backup that lies before, within or beyond them."""
     backup = saved(quick_path / "one.backup", slot)
     plan = make_plan([left], backup=backup)
     assert (plan.begins_with, plan.chosen_through, plan.through) == (str(backup), through, through)
@@ -55,7 +55,10 @@ def test_the_logs_follow_on_the_backup(quick_path: Path, left: Path, slot: int, 
 
 
 def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Path, left: Path) -> None:
-    """Called right, a state without what they had acknowledged was taken for the whole one."""
+    """The archive's digests reveal a recovery with the wrong state machine.
+
+    Without them, a state that lacks acknowledged writes could pass as complete.
+    """
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
     life = lived(quick_path / "whole", 7)
     write_archive(quick_path / "log", life.log, {Slot(8): life.applier.digest.hex()})
@@ -79,7 +82,7 @@ def test_the_archive_of_another_cluster_compares_nothing(quick_path: Path, left:
 def test_another_python_than_the_backups_is_refused(
     quick_path: Path, left: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """How deep a command may recurse depends on it."""
+    """Recovery refuses another Python version than the backup's, because a command's recursion limit depends on it."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
     monkeypatch.setattr(offline_replay, "python_tag", lambda: "cpython-399")
     with pytest.raises(Refused, match="cpython-399 might compute a different state"):
@@ -87,7 +90,7 @@ def test_another_python_than_the_backups_is_refused(
 
 
 def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) -> None:
-    """The plan says which one would lead on."""
+    """If slots are missing after the backup, recovery stops there, and the plan says which backup would help."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 4))
     assert plan.through == 4
     assert "Slots 5 to 6 were committed" in plan.says[-2]
@@ -95,13 +98,13 @@ def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) 
 
 
 def test_a_state_that_leads_on_needs_no_backup(quick_path: Path) -> None:
-    """It is what the node had."""
+    """The plan does not use the backup if the node's own data is enough."""
     directory = logged(quick_path / "n3", membership=FIVE)
     assert not make_plan([directory], backup=saved(quick_path / "one.backup", 8)).begins_with
 
 
 def test_a_quorum_goes_on_whatever_the_backup(quick_path: Path) -> None:
-    """Alone it would be a new cluster for nothing."""
+    """Recovery is refused if a quorum survives, even with a backup, because no new cluster is needed."""
     backup = saved(quick_path / "one.backup", 8)
     with pytest.raises(Refused, match="are a quorum"):
         make_plan([logged(quick_path / "n3")], backup=backup)
@@ -109,21 +112,24 @@ def test_a_quorum_goes_on_whatever_the_backup(quick_path: Path) -> None:
 
 @pytest.mark.parametrize("later_s", [3_600, -3_600])
 def test_a_backup_of_another_cluster_is_refused(quick_path: Path, left: Path, later_s: int) -> None:
-    """One that was begun anew under the same name has the same id; a state would be made of the commands of both."""
+    """Recovery refuses a backup of a recreated cluster with the same id. It would mix the commands of both."""
     backup = saved(quick_path / "other.backup", 8, later_s * SECOND_MS)
     with pytest.raises(Refused, match="is from another cluster"):
         make_plan([left], backup=backup)
 
 
 def test_a_backup_of_which_nothing_is_known_is_refused(quick_path: Path, left: Path) -> None:
-    """A release before noted nothing, and the log begins behind the backup."""
+    """Recovery refuses a backup that it cannot match to the log.
+
+    The log starts after the backup's slot, and a directory from an older release has no genesis file.
+    """
     (left / GENESIS_FILE).unlink()
     with pytest.raises(Refused, match="use a later backup"):
         make_plan([left], backup=saved(quick_path / "one.backup", 6))
 
 
 def test_a_damaged_backup_is_no_beginning(quick_path: Path, left: Path) -> None:
-    """It is said before anybody relies on the plan."""
+    """A corrupt backup is reported when the plan is made, before anybody relies on the plan."""
     backup = saved(quick_path / "one.backup", 8)
     data = bytearray(backup.read_bytes())
     data[-40] ^= 4

@@ -25,7 +25,7 @@ DAY_MS = 86_400_000
 
 
 def reborn(life: Life) -> Life:
-    """The same store, in its new life."""
+    """Start a new timeline on the same store, as a restore does."""
     life.flush()
     begin_new_timeline(life.store, CLUSTER)
     life.restart()
@@ -33,7 +33,10 @@ def reborn(life: Life) -> Life:
 
 
 def test_a_retry_is_answered_or_nobody_knows(quick_path: Path) -> None:
-    """What the state has run is told again; what came after it, in the life before, is never run a second time."""
+    """A retry of a command in the backup gets its cached reply. Later commands of that session never run.
+
+    The old cluster may already have applied them.
+    """
     life = lived(quick_path, commands=3)
     life = reborn(life)
     (again,) = life.slot(life.commands(2, b"a"))
@@ -48,7 +51,7 @@ def test_a_retry_is_answered_or_nobody_knows(quick_path: Path) -> None:
 
 
 def test_numbers_go_on_far_above(quick_path: Path) -> None:
-    """Slots, and the sessions that are named after them; a new session is a session like any other."""
+    """Slots resume ``GAP_SLOTS`` after the backup, so new session ids, which derive from slots, are higher too."""
     life = reborn(lived(quick_path))
     old, stood = life.session, life.applier.restored
     assert stood is not None
@@ -59,7 +62,7 @@ def test_numbers_go_on_far_above(quick_path: Path) -> None:
 
 
 def test_it_begins_with_a_batch_of_its_own(quick_path: Path) -> None:
-    """Two clusters that were restored from one backup under one name are two."""
+    """A restored cluster gets a new genesis, so two restores of one backup under one name can be told apart."""
     life = lived(quick_path)
     first = life.store.get_record(GENESIS_KEY)
     assert first == genesis_of(life.log[Slot(1)])
@@ -71,7 +74,10 @@ def test_it_begins_with_a_batch_of_its_own(quick_path: Path) -> None:
 
 
 def test_nobody_was_idle_while_the_log_stood_still(quick_path: Path) -> None:
-    """The cluster was away for a day; an hour later its sessions go as they always do, on a restarted replica too."""
+    """A day of downtime before a restore expires no session. Afterwards sessions expire as usual.
+
+    A replica that has restarted expires them like one that has not.
+    """
     life = reborn(lived(quick_path))
     later_ms = MADE_AT_MS + DAY_MS
     (again,) = life.slot(life.commands(1, b"a"), time_ms=later_ms)
@@ -88,7 +94,7 @@ def test_nobody_was_idle_while_the_log_stood_still(quick_path: Path) -> None:
 
 
 def test_the_members_are_others(quick_path: Path) -> None:
-    """Those of the cluster that was saved have no part in the new one, which counts its own changes from the first."""
+    """A restore drops the old membership, so the new cluster starts with its own members and versions."""
     life = lived(quick_path)
     slot = Slot(life.applier.applied_through + 1)
     life.applier.apply(slot, encode_value(Membership(2, (NodeId(4),))))
@@ -98,13 +104,13 @@ def test_the_members_are_others(quick_path: Path) -> None:
 
 
 def test_what_never_began_is_not_brought_back(quick_path: Path) -> None:
-    """An empty state is a sign that the wrong thing was saved."""
+    """A restore refuses an empty state, which suggests that the wrong data was backed up."""
     with pytest.raises(Refused, match="had not applied any slot"):
         begin_new_timeline(LmdbStateStore.open(quick_path, map_step_bytes=2**20), CLUSTER)
 
 
 def test_a_repeated_opening_finds_the_old_session(quick_path: Path) -> None:
-    """It is told as it was, and runs nothing: its client opens another."""
+    """A repeated ``OpenSession`` returns the old session, but new commands in it get ``SessionGone``."""
     life = reborn(lived(quick_path))
     (opened,) = life.slot(OpenSession(KEY))
     assert opened == SessionOpened(KEY, life.session)

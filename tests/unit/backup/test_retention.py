@@ -18,7 +18,7 @@ NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
 
 @pytest.fixture
 def is_all_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There are names alone, and whatever they stand for is as it was written."""
+    """Treat every backup as intact, for tests that have only names and no files."""
     monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
 
 
@@ -33,7 +33,7 @@ def at(log_time: datetime, made: datetime, name: str, cluster_id: str = "c", slo
 
 @pytest.mark.usefixtures("is_all_whole")
 def test_of_each_period_the_newest_stays() -> None:
-    """Two a day for a year: seven days, four weeks, twelve months, where one may stand for several."""
+    """``7d4w12m`` keeps the newest backup of each of 7 days, 4 weeks and 12 months. One may count for several."""
     backups = every(12, 730)
     gone, _ = surplus(backups, parse_keep("7d4w12m"))
     kept = [backup.made for backup in backups if backup not in gone]
@@ -43,21 +43,24 @@ def test_of_each_period_the_newest_stays() -> None:
 
 
 def test_the_newest_always_stays() -> None:
-    """Also where nothing is said of its period."""
+    """A policy never deletes the only backup."""
     (only,) = every(1, 1)
     assert surplus([only], parse_keep("1y")) == ([], [])
 
 
 @pytest.mark.usefixtures("is_all_whole")
 def test_each_cluster_has_its_own() -> None:
-    """Two that save into one folder: a newer one of the other cluster is no reason to delete."""
+    """If two clusters share a directory, the policy applies to each cluster separately."""
     gone, _ = surplus([*every(1, 3, "a"), *every(2, 3, "b")], parse_keep("1d"))
     assert [backup.path.name for backup in gone] == ["a1218T11", "a1218T10", "b1218T10", "b1218T08"]
 
 
 @pytest.mark.usefixtures("is_all_whole")
 def test_a_clock_that_was_ahead_costs_no_backup() -> None:
-    """Of the machine that made one: what came after it is newer all the same, and it goes when it is its turn."""
+    """Backups are ordered by log time, so one from a machine with a fast clock displaces no newer backup.
+
+    The backup of a recreated cluster is kept although its slot is lower.
+    """
     ahead = at(NOON - timedelta(days=2), NOON + timedelta(days=1800), "ahead")
     backups = [ahead, *every(24, 2)]
     assert surplus(backups, parse_keep("1d"))[0] == [backups[2], ahead]
@@ -66,7 +69,7 @@ def test_a_clock_that_was_ahead_costs_no_backup() -> None:
 
 
 def test_nothing_goes_for_one_that_is_damaged(tmp_path: Path) -> None:
-    """Neither for one that is short, or empty, nor for one that is damaged somewhere in the middle."""
+    """A truncated, empty or corrupt backup does not count as kept, so it displaces no intact one."""
     life = lived(tmp_path / "state", 200)
     paths = [place_of(tmp_path, int((NOON - timedelta(hours=hours)).timestamp() * 1000), 9) for hours in range(5)]
     for path in paths:
@@ -83,7 +86,7 @@ def test_nothing_goes_for_one_that_is_damaged(tmp_path: Path) -> None:
 
 
 def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may be a hundred gigabytes behind a slow link."""
+    """Retention reads each backup at most once, because a backup may be 100 GB behind a slow link."""
     life = lived(tmp_path / "state")
     paths = [place_of(tmp_path, int((NOON - timedelta(days=days)).timestamp() * 1000), 9) for days in range(5)]
     for path in paths:
@@ -102,19 +105,22 @@ def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, mon
 
 @pytest.mark.parametrize("text", ["", "7", "d7", "7d7d", "0d", "7x", "-1d", "7d 4w", "\u0661d"])
 def test_what_keeps_nothing_is_refused(text: str) -> None:
-    """A slip of the keyboard must not empty the shelf."""
+    """A malformed policy or a zero count is refused, so that a typo cannot delete every backup."""
     with pytest.raises(ConfigError, match="7d4w12m"):
         parse_keep(text)
 
 
 def test_a_folder_that_nobody_made_is_made(tmp_path: Path) -> None:
-    """Else the backup of today would take the place of yesterday's, under the folder's name."""
+    """A missing destination is created as a directory unless its name ends in ``.backup``.
+
+    Otherwise each backup would overwrite the previous one under the directory's name.
+    """
     assert retention.checked(tmp_path / "daily" / "shop").is_dir()
     assert not retention.checked(tmp_path / "one.backup").exists()
 
 
 def test_one_with_a_name_is_shown_and_never_pruned(tmp_path: Path) -> None:
-    """Somebody wanted just this one; the newest of the folder it may be all the same."""
+    """A backup with a custom name is listed but never pruned."""
     life = lived(tmp_path / "state", 10)
     save(life, named := tmp_path / "before-the-move.backup")
     for days in range(3):
@@ -127,7 +133,7 @@ def test_one_with_a_name_is_shown_and_never_pruned(tmp_path: Path) -> None:
 
 
 def test_names_tell_the_order(tmp_path: Path) -> None:
-    """Whatever else is in the folder is left alone."""
+    """Backups are listed newest first by their file names, and other files are ignored."""
     (tmp_path / "notes.txt").touch()
     partial_of(tmp_path).touch()
     for days in (1, 2, 0):

@@ -27,7 +27,7 @@ TRIO = Membership(version=2, voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_logs_of_two_clusters_with_the_same_name_are_told_apart(quick_path: Path) -> None:
-    """One that was begun anew has the same id; a state would be made of the commands of both."""
+    """The survey refuses logs of two clusters with the same id. Recovery would mix the commands of both."""
     short, long = (
         logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands)
         for node, commands in ((1, 3), (2, 9))
@@ -40,7 +40,7 @@ def test_logs_of_two_clusters_with_the_same_name_are_told_apart(quick_path: Path
 
 
 def test_two_clusters_are_no_quorum(quick_path: Path) -> None:
-    """Whoever started these nodes, as a quorum is told to do, would mix them."""
+    """Directories of two clusters are not reported as a quorum. The advice to start them would mix the clusters."""
     three = Membership(version=1, voters=tuple(map(NodeId, range(1, 4))))
     both = [
         logged(quick_path / f"n{node}", membership=three, node=NodeId(node), commands=commands, later_ms=later_ms)
@@ -51,7 +51,7 @@ def test_two_clusters_are_no_quorum(quick_path: Path) -> None:
 
 
 def test_what_fills_a_gap_does_not_tell_two_logs_from_one(quick_path: Path) -> None:
-    """It is the same in every log, so what stands before it is compared; the beginning of neither is there."""
+    """A no-op is the same in every log, so the survey compares the slot before it. Both logs are compacted."""
     both = []
     for node, later_ms in ((1, 0), (2, SECOND_MS)):
         both.append(logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), later_ms=later_ms))
@@ -63,7 +63,7 @@ def test_what_fills_a_gap_does_not_tell_two_logs_from_one(quick_path: Path) -> N
 
 
 def test_log_time_tells_two_logs_that_have_no_slot_in_common(quick_path: Path) -> None:
-    """It never falls, so the shorter log can't be the later one."""
+    """Log time never decreases, so a lower slot with a later time belongs to another cluster."""
     long = logged(quick_path / "n1", membership=FIVE, node=NodeId(1), commands=299)
     with log_of(long) as log:
         log.install_floor(Slot(20), FIVE)
@@ -73,7 +73,7 @@ def test_log_time_tells_two_logs_that_have_no_slot_in_common(quick_path: Path) -
 
 
 def test_a_state_says_with_which_command_its_cluster_began(quick_path: Path) -> None:
-    """Where the logs have no slot in common, and the longer one is the later one, too."""
+    """The genesis in a state tells two clusters apart when their logs share no slot and have plausible times."""
     both = []
     for node, commands, later_ms in ((1, 3, 0), (2, 30, 3_600 * SECOND_MS)):
         both.append(
@@ -89,7 +89,7 @@ def test_a_state_says_with_which_command_its_cluster_began(quick_path: Path) -> 
 
 
 def test_logs_whose_beginning_is_gone_are_told_apart(quick_path: Path) -> None:
-    """By what each node has noted beside its log: the shorter one is the older one, so no stamp speaks against it."""
+    """The genesis files tell two clusters apart when both logs are compacted and have plausible times."""
     both = [
         logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands, later_ms=later_ms)
         for node, commands, later_ms in ((1, 3, 0), (2, 30, 3_600 * SECOND_MS))
@@ -103,7 +103,7 @@ def test_logs_whose_beginning_is_gone_are_told_apart(quick_path: Path) -> None:
 
 
 def fill(path: Path, *values: bytes) -> None:
-    """Have these chosen behind the ten slots of a log."""
+    """Append these values as chosen slots after slot 10."""
     records = tuple(AcceptedSlot(Slot(slot), BALLOT, crc32c(value), value) for slot, value in enumerate(values, 11))
     with log_of(path) as log:
         log.write([LogWrite(None, records, records[-1].slot)])
@@ -112,7 +112,10 @@ def fill(path: Path, *values: bytes) -> None:
 @pytest.mark.parametrize("left_ms", [0, 1], ids=["barriers", "barriers and what an older ballot left"])
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_an_idle_cluster_is_one(quick_path: Path, left_ms: int, is_compacted: bool) -> None:
-    """Each change of leader leaves a slot without a time. Whoever left out one of two for it would lose commands."""
+    """A log that ends in many slots without a timestamp is not mistaken for another cluster's.
+
+    Each leader change leaves such a slot. An operator who then left out one of the directories could lose commands.
+    """
     short, long = (logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node)) for node in (1, 2))
     fill(long, encode_value(Batch(left_ms, [])), *[encode_value(FIVE)] * (STAMPS_SLOTS - 1))
     if is_compacted:
@@ -123,14 +126,17 @@ def test_an_idle_cluster_is_one(quick_path: Path, left_ms: int, is_compacted: bo
 
 
 def test_a_log_that_lacks_its_first_slot_is_of_no_other_cluster(quick_path: Path) -> None:
-    """The second command is not the one that the cluster began with."""
+    """If a log lacks slot 1, the survey does not take its second slot for the genesis."""
     whole = logged(quick_path / "n1", membership=FIVE, node=NodeId(1))
     lacking = logged(quick_path / "n2", membership=FIVE, node=NodeId(2), first=2)
     assert survey([whole, lacking], lambda _text: None).through == 10
 
 
 def test_a_change_that_may_have_been_chosen_is_told(quick_path: Path) -> None:
-    """n1 has accepted that n3 votes, too; whether n2 and n3 have gone on since it can't say."""
+    """The plan reports a membership change that was accepted and may have been chosen.
+
+    n1 accepted n3 as a voter and cannot know whether n2 and n3 continued without it, so the plan is incomplete.
+    """
     directory = logged(quick_path / "n1", membership=PAIR, node=NodeId(1))
     change = encode_value(TRIO)
     with log_of(directory) as log:
@@ -141,7 +147,10 @@ def test_a_change_that_may_have_been_chosen_is_told(quick_path: Path) -> None:
 
 
 def test_a_state_may_know_newer_members_than_its_log(quick_path: Path) -> None:
-    """Until the next start after it came from a backup, or from a peer."""
+    """The survey uses the state's membership if it is newer than the log's.
+
+    That is the case until the next start after a state came from a backup or a peer.
+    """
     directory = logged(quick_path / "n1", membership=PAIR, node=NodeId(1))
     life = lived(directory / "state", commands=30)
     life.store.put_record(MEMBERSHIP_KEY, encode_value(TRIO))
@@ -154,7 +163,7 @@ def test_a_state_may_know_newer_members_than_its_log(quick_path: Path) -> None:
     ("state", "through"), [(None, 0), (4, 4), (10, None)], ids=["no state", "a state below the logs", "a whole state"]
 )
 def test_votes_alone_are_no_cluster(quick_path: Path, state: int | None, through: int | None) -> None:
-    """A quorum is left, and its logs begin behind what nobody has: it would wait for ever."""
+    """A surviving quorum needs recovery if no state reaches the start of its logs. It would otherwise wait forever."""
     both = [logged(quick_path / f"n{node}", membership=PAIR, node=NodeId(node)) for node in (1, 2)]
     for path in both:
         with log_of(path) as log:

@@ -21,7 +21,7 @@ def value(slot: int) -> bytes:
 
 
 def written(folder: Path, first: int, count: int, *, size: int = 10, previous: Segment | None = None) -> list[Segment]:
-    """So many segments, one behind the other."""
+    """Write ``count`` consecutive segments of ``size`` slots, starting at slot ``first``."""
     folder.mkdir(exist_ok=True)
     found: list[Segment] = []
     for begin in range(first, first + count * size, size):
@@ -33,7 +33,7 @@ def written(folder: Path, first: int, count: int, *, size: int = 10, previous: S
 
 
 def test_slots_come_back_in_their_order(tmp_path: Path) -> None:
-    """From the middle of a segment on, through all that follow."""
+    """Slots are read in order from the middle of one segment through all later ones."""
     segments = written(tmp_path, 5, 3)
     assert chains(tmp_path) == [segments]
     assert list(slots_after(segments, Slot(12))) == [(slot, value(slot)) for slot in range(13, 35)]
@@ -45,7 +45,10 @@ def test_slots_come_back_in_their_order(tmp_path: Path) -> None:
 
 
 def test_the_end_of_an_archive_is_like_no_other_logs(tmp_path: Path) -> None:
-    """Slots without a stamp stand in every log, so it begins before them, in an earlier segment if need be."""
+    """``end_of`` goes back to the last slot with a timestamp, even into an earlier segment.
+
+    Slots without a timestamp are the same in every log, so they cannot identify one.
+    """
     segments = written(tmp_path, 1, 2)
     assert end_of(segments) == {20: value(20)}
     writer = SegmentWriter(tmp_path, CLUSTER_ID, segments[-1])
@@ -55,7 +58,7 @@ def test_the_end_of_an_archive_is_like_no_other_logs(tmp_path: Path) -> None:
 
 
 def test_a_gap_is_found_by_the_pages_alone(tmp_path: Path) -> None:
-    """One that was deleted in the middle, and one of another chain in its place; the oldest may go."""
+    """The segment headers reveal a missing or substituted segment. Deleting the oldest segment is allowed."""
     segments = written(tmp_path, 1, 4)
     kept = segments[1].path.read_bytes()
     segments[1].path.unlink()
@@ -71,14 +74,14 @@ def test_a_gap_is_found_by_the_pages_alone(tmp_path: Path) -> None:
 
 
 def test_a_chain_may_begin_anew(tmp_path: Path) -> None:
-    """Somebody said so; what lies between them is in neither."""
+    """A segment without a predecessor starts a new chain, and the gap before it is no error."""
     first, second = written(tmp_path, 1, 2), written(tmp_path, 50, 2)
     assert chains(tmp_path) == [first, second]
     assert chain_from(tmp_path, CLUSTER_ID, Slot(55)) == second
 
 
 def test_a_bit_that_flips_anywhere_is_found_and_named(tmp_path: Path) -> None:
-    """Before any slot of it is given to anybody."""
+    """A flipped bit anywhere in a segment raises an error that names the file, before any slot is returned."""
     (segment,) = written(tmp_path, 1, 1)
     sound = segment.path.read_bytes()
     told = len(sound[:PAGE_BYTES].rstrip())

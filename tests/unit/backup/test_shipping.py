@@ -43,7 +43,7 @@ async def test_a_child_of_the_command_is_killed_even_if_it_ignores_sigterm(tmp_p
 
 
 async def test_a_daemon_that_inherits_stderr_does_not_delay_success(tmp_path: Path) -> None:
-    """ssh leaves one behind with ControlPersist."""
+    """The command succeeds without waiting for a daemon that holds its stderr, as ssh's ControlPersist leaves."""
     pid_file = tmp_path / "pid"
     with trio.fail_after(PATIENT_S):
         assert await run_shipping_command(["sh", "-c", f"sleep 100 & echo $! >{pid_file}"], 2 * PATIENT_S) is None

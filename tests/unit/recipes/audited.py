@@ -1,4 +1,4 @@
-"""The recipes inside a service that keeps its own books, so that the simulator can check their promises.
+"""A service that wraps the recipes and records their results, so that the simulator can check their guarantees.
 
 replog sim --state-machine tests.unit.recipes.audited:Audited --seeds 0:200
 """
@@ -21,7 +21,7 @@ LEASE = timedelta(milliseconds=500)
 
 @attrs.frozen
 class Grant:
-    """What a client was told: it holds a lock from ``start`` until ``end``, in log time."""
+    """A lock grant as the client saw it: valid from ``start`` until ``end``, in log time."""
 
     owner: str
     token: int
@@ -30,7 +30,7 @@ class Grant:
 
 
 class Audited(replog.Service):
-    # The underscores keep the simulator from calling the parts directly, which would bypass the books.
+    # The underscores keep the simulator from calling the parts directly, which would bypass the records.
     _locks = Locks()
     _queue = Queue[int](lease=LEASE, attempts_max=3, backoff=timedelta(milliseconds=100))
 

@@ -190,12 +190,16 @@ def test_who_is_interrupted_while_waiting_leaves_nothing_to_the_next_call() -> N
     def interrupt(_number: int, _frame: object) -> None:
         raise KeyboardInterrupt
 
+    def wait_until_left() -> str:
+        signal.setitimer(signal.ITIMER_REAL, 0.05)
+        is_left.wait(10)
+        return "left"
+
     is_left = threading.Event()
     before = signal.signal(signal.SIGALRM, interrupt)
     try:
-        signal.setitimer(signal.ITIMER_REAL, 0.05)
         with pytest.raises(KeyboardInterrupt):
-            call_in_thread(lambda: is_left.wait(10) and "left")
+            call_in_thread(wait_until_left)
     finally:
         signal.signal(signal.SIGALRM, before)
         is_left.set()

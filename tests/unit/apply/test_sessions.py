@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import timeit
 from collections.abc import Iterator
 from typing import Any
@@ -138,8 +139,8 @@ def test_what_is_acknowledged_or_closed_is_kept_no_more() -> None:
 
 
 def look_s(sessions: Sessions) -> float:
-    """Return the time of 100 checks for idle sessions. The applier runs that check in every slot."""
-    return min(timeit.repeat(lambda: sessions.expire(0), number=100, repeat=5))
+    """Return the CPU time of 100 checks for idle sessions. The applier runs that check in every slot."""
+    return min(timeit.repeat(lambda: sessions.expire(0), timer=time.thread_time, number=100, repeat=5))
 
 
 def test_sessions_that_have_gone_together_cost_nothing_afterwards() -> None:

@@ -301,7 +301,7 @@ def test_what_is_only_in_the_working_directory_is_found(tmp_path: Path) -> None:
     words = ("sim", "--seeds", "0:1", "--state-machine", "counter:Counter")
     done = subprocess.run([sys.executable, "-m", "replog", *words], cwd=tmp_path, env=environment, capture_output=True)
     assert done.returncode != ExitCode.OK
-    assert b"counter" in done.stderr
+    assert b"SystemExit: 99" in done.stderr
 
 
 INTERRUPTED = {

@@ -24,8 +24,8 @@ from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
 from replog.state_machine import Command, State, StateView
 from replog.storage.state.memory_store import MemoryStateStore
-from replog.wire.client_messages import Follow, Ping, Query, StatusRequest, Submit
-from replog.wire.codec import Hello, Kind, encode_frame
+from replog.wire.client_messages import Follow, Ping, Query, QueryAnswers, StatusRequest, Submit
+from replog.wire.codec import Hello, Kind, decode_payload, encode_frame
 
 from .machines import Ledger
 from .stage import DEADLINE_S, Member, eventually, stage
@@ -300,6 +300,10 @@ async def test_a_query_can_not_end_a_node(tmp_path: Path) -> None:
     async with stage(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(1, True, [b"exit", b"memory", b"disk"])]))
+        answers: list[QueryAnswers] = []
+        while sum(len(message.failed) for message in answers) < 3:
+            for kind, payload in await link.receive():
+                answers += [one for one in decode_payload(kind, payload, list) if isinstance(one, QueryAnswers)]
         assert cluster[1].node.query_between_turns(b"exit") == (b"SystemExit: 3", True, ANY)
         assert cluster[1].node.query_between_turns(b"disk") == (b"StorageError: of its own", True, ANY)
         assert await is_serving(cluster[1])

@@ -167,10 +167,9 @@ def test_6_a_retried_request_is_not_a_second_order() -> None:
 
 def test_6_ids_and_dates_are_the_same_on_every_server() -> None:
     """Two replicas that apply the same log store identical bytes: dates come from the log, and ids from the client."""
-    one, other = ShopUnderTest(), ShopUnderTest()
+    one, other = stocked_shop(), stocked_shop()
     for shop in (one, other):
-        for command in (FIRST, SECOND):
-            shop.do_bytes(command)
+        assert isinstance(shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 1)])), OrderPlaced)
     assert dict(one.store.scan(b"", None)) == dict(other.store.scan(b"", None))
     assert one.applier.digest == other.applier.digest
 
@@ -297,14 +296,16 @@ def test_11_no_error_is_swallowed_in_the_shop() -> None:
 
 
 def test_11_the_log_holds_no_password_and_a_stranger_no_vote() -> None:
-    """No command has a field for a secret, and a Prepare from a non-member does not disturb the leader."""
+    """Commands carry a password only as a hash, and a Prepare from a non-member does not disturb the leader."""
     fields = {
         field.lower()
         for kind in vars(shop_sm.commands).values()
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct)
         for field in kind.__struct_fields__
     }
-    assert not {field for field in fields if "pass" in field.split("_") or "secret" in field or "token" in field}
+    assert {field for field in fields if any(word in field for word in ("pass", "secret", "token"))} == {
+        "password_hash"
+    }
     trio = Trio()
     trio.run(1.0)
     before, stranger = trio.leader(), NodeId(9)

@@ -379,6 +379,7 @@ async def test_a_member_that_was_formatted_anew_is_refused(tmp_path: Path, numbe
 
             others = [member for member in cluster.members if member is not wiped]
             await eventually(lambda: all(member.node.transport.counts["refused"] for member in cluster.members))
+            assert told()
             assert all("has another incarnation" in reason for _, reason in told())
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
         assert wiped.node.applied_through == 0

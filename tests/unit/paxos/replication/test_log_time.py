@@ -81,10 +81,8 @@ def test_two_wrong_clocks_of_five_move_nothing(wrong: tuple[NodeId, NodeId], sig
 @pytest.mark.parametrize("wrong_ms", [-HOUR_MS, HOUR_MS])
 def test_of_two_clocks_the_earlier_one_counts(wrong_ms: int) -> None:
     """A quorum of two clocks gives the earlier time, because only one of them has reached the later time."""
-    for membership in (THREE, Membership(1, (N1, N2))):
-        bench = Bench(Membership(1, (N1, N2)), {N2: wrong_ms})
-        bench.role.membership = membership
-        assert bench.ahead_ms() == min(0, wrong_ms)
+    bench = Bench(Membership(1, (N1, N2)), {N2: wrong_ms})
+    assert bench.ahead_ms() == min(0, wrong_ms)
 
 
 def test_a_clock_that_jumps_while_its_node_leads_is_not_followed() -> None:

@@ -48,7 +48,7 @@ from tests.unit.paxos.build import (
 from tests.unit.paxos.replication.test_proposer import leading, promise, proposed, proposer
 from tests.unit.paxos.test_replica import Trio
 
-from .shop_under_test import ShopUnderTest, stocked_shop
+from .shop_under_test import stocked_shop
 
 FIRST = encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", 1)]))
 SECOND = encode_command(PlaceOrder("o-2", "bob", [Wanted("pot", 1)]))

@@ -26,7 +26,7 @@ from replog.errors import (
 )
 
 
-def test_every_ending_is_on_the_page() -> None:
+def test_every_client_error_is_documented() -> None:
     """The page names exactly the errors that a client raises on purpose, and the client's docstrings name them too."""
     page = (Path(__file__).parents[2] / "docs" / "guide" / "client.md").read_text()
     raised = {

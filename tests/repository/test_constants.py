@@ -24,7 +24,7 @@ def _constants(path: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("program", ["replog", "shop_sm", "bench"])
-def test_a_name_has_one_value(program: str) -> None:
+def test_constants_with_the_same_name_have_the_same_value(program: str) -> None:
     """Equally named constants are equal, so grep finds the real limit and two sides of a protocol cannot disagree."""
     values: defaultdict[str, dict[str, str]] = defaultdict(dict)
     for path in files(program):

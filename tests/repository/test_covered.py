@@ -23,14 +23,14 @@ def failed(measured: Mapping[str, Mapping[str, int]]) -> list[str]:
     return [row.name for row in rows(measured) if not row.is_enough]
 
 
-def test_every_part_is_there() -> None:
+def test_every_path_in_the_coverage_check_exists() -> None:
     """Every path in ``PARTS`` exists. Otherwise a moved or renamed file would silently drop out of the check."""
     assert all((ROOT / path).exists() for paths in PARTS.values() for path in paths)
     assert failed(good()) == []
 
 
 @pytest.mark.parametrize("low", [counted(covered=PERCENT_MIN - 1), counted(branches=PERCENT_MIN - 1)])
-def test_no_part_hides_behind_another(low: dict[str, int]) -> None:
+def test_coverage_is_checked_separately_for_each_part(low: dict[str, int]) -> None:
     """A part fails if either its statement or its branch coverage is too low, regardless of the other parts."""
     assert failed({**good(), "replog/node/driver/driver.py": low}) == ["the driver"]
     session = dict.fromkeys(PARTS["the client's session"], low)
@@ -42,7 +42,7 @@ def test_no_part_hides_behind_another(low: dict[str, int]) -> None:
     assert failed({**good(), "replog/node/driver/driver.py": enough}) == []
 
 
-def test_what_was_not_measured_is_not_covered() -> None:
+def test_an_empty_coverage_report_fails_every_part() -> None:
     """An empty coverage report fails every part."""
     assert failed({}) == list(PARTS)
     assert str(rows({})[0].branches) == "nothing was measured"

@@ -47,7 +47,7 @@ def test_the_architecture_page_shows_the_enforced_layers() -> None:
     assert [tuple(layer.split()) for layer in reversed(drawn)] == list(LAYERS[:-1])
 
 
-def test_every_version_of_a_format_has_its_row() -> None:
+def test_every_format_version_constant_is_documented() -> None:
     rows = re.findall(r"^\|[^|]+\| `(\w+)` in `([\w/.]+)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
     constants = {
         (name, str(path.relative_to(ROOT)))

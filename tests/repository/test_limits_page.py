@@ -91,12 +91,12 @@ def limit_of(what: str) -> str:
         ("Slots retained for catch-up", f"`[node] log_tail_slots`, {CONFIG.node.log_tail_slots:,}"),
     ],
 )
-def test_the_page_has_the_numbers_of_the_code(what: str, limit: str) -> None:
+def test_documented_limits_match_the_code(what: str, limit: str) -> None:
     """Each limit on the page equals the constant or default in the code."""
     assert limit_of(what) == limit
 
 
-def test_the_times_of_the_page_follow_from_the_defaults() -> None:
+def test_documented_time_limits_follow_from_the_defaults() -> None:
     """The page's time limits follow from the defaults.
 
     The limit for ``apply`` is the election rounds minus one. The limit for ``query`` is how long a client waits.
@@ -138,7 +138,7 @@ class Writer(replog.StateMachine):
         return bytes(int(request))
 
 
-async def test_what_a_command_may_do_ends_where_the_page_says(tmp_path: Path) -> None:
+async def test_command_limits_are_enforced_at_the_documented_values(tmp_path: Path) -> None:
     """A command at each limit succeeds. A command beyond it fails, and the replica keeps running."""
     (port,) = free_ports(1)
     members = {"n1": f"127.0.0.1:{port}"}

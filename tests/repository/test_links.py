@@ -34,7 +34,7 @@ def exists(target: str, page: Path) -> bool:
 
 
 @each_page
-def test_every_link_leads_somewhere(page: Path) -> None:
+def test_every_link_target_exists(page: Path) -> None:
     assert not [target for target in links(page) if not exists(target, page)]
 
 

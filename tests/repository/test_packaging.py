@@ -35,7 +35,7 @@ def metadata(wheel: zipfile.ZipFile) -> email.message.Message:
     return email.message_from_string(about(wheel, "METADATA"))
 
 
-def test_the_wheel_has_all_of_the_library_and_nothing_of_its_workshop(wheel: zipfile.ZipFile) -> None:
+def test_the_wheel_has_the_whole_library_and_no_tests_or_benchmarks(wheel: zipfile.ZipFile) -> None:
     """The wheel has every module, ``py.typed`` and the demo data, and no tests or benchmarks."""
     names = set(wheel.namelist())
     modules = {str(path.relative_to(ROOT)) for room in ("replog", "shop_sm") for path in (ROOT / room).rglob("*.py")}
@@ -49,14 +49,14 @@ def test_the_wheel_has_its_licence(wheel: zipfile.ZipFile, metadata: email.messa
     assert metadata["License-Expression"] == "MIT"
 
 
-def test_an_index_can_sort_it(metadata: email.message.Message) -> None:
+def test_the_metadata_has_keywords_and_classifiers(metadata: email.message.Message) -> None:
     """The metadata has keywords, and classifiers for the operating system, the framework and type annotations."""
     classifiers = set(metadata.get_all("Classifier", []))
     assert {"Operating System :: POSIX :: Linux", "Framework :: Trio", "Typing :: Typed"} <= classifiers
     assert metadata["Keywords"]
 
 
-def test_an_extra_that_is_offered_installs_something_that_runs(metadata: email.message.Message) -> None:
+def test_the_wheel_declares_exactly_the_expected_extras(metadata: email.message.Message) -> None:
     """The extras are tracing, pytest fixtures, TLS and the web shop. The benchmarks are not in the wheel."""
     assert metadata.get_all("Provides-Extra", []) == ["otel", "pytest", "tls", "web"]
 
@@ -68,7 +68,7 @@ def test_both_commands_and_the_pytest_plugin_are_installed(wheel: zipfile.ZipFil
     ]  # fmt: skip
 
 
-def test_the_front_page_needs_no_file_beside_it(metadata: email.message.Message) -> None:
+def test_the_package_description_has_no_pictures_or_relative_links(metadata: email.message.Message) -> None:
     """The package description keeps the README's text, without pictures or relative links that break on an index."""
     page = str(metadata.get_payload())
     assert "<picture>" not in page

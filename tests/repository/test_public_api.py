@@ -62,7 +62,7 @@ def _told(name: str) -> str:
     return text
 
 
-def test_everything_listed_is_there() -> None:
+def test_every_exported_name_resolves_and_is_listed_by_dir() -> None:
     """Every name in ``__all__`` resolves, and ``dir`` lists it before its module is lazily imported."""
     program = "import replog; print(*dir(replog))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
@@ -98,14 +98,14 @@ def test_an_alias_is_the_original_object(modules: list[str], name: str, alias: s
         assert getattr(module, alias).__name__ == name
 
 
-def test_is_transient_reads_and_writes_may_pass() -> None:
+def test_is_transient_is_an_alias_of_may_pass() -> None:
     error = replog.Unavailable("")
     assert [error.is_transient, error.passing().is_transient] == [False, True]
     error.is_transient = False
     assert not error.may_pass
 
 
-def test_a_function_is_there_though_its_module_has_the_same_name() -> None:
+def test_a_submodule_does_not_shadow_the_function_of_the_same_name() -> None:
     """``replog.local_cluster`` stays callable, although importing the submodule of that name replaces the attribute."""
     names = {
         name for name in replog.__all__ if (ROOT / f"replog/{name}").exists() or (ROOT / f"replog/{name}.py").exists()
@@ -118,7 +118,7 @@ def test_a_function_is_there_though_its_module_has_the_same_name() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_type_checkers_are_told_the_same() -> None:
+def test_type_checking_imports_match_the_lazy_import_table() -> None:
     """The ``TYPE_CHECKING`` imports match ``_HOMES``, the table used for lazy imports at run time."""
     (told,) = [
         statement
@@ -144,7 +144,7 @@ def test_the_typed_program_uses_every_name() -> None:
     assert set(replog.__all__) <= used
 
 
-def test_the_version_is_that_of_what_is_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_version_matches_the_installed_package(monkeypatch: pytest.MonkeyPatch) -> None:
     """``__version__`` is the installed version, or "unknown" if the package is not installed."""
     assert replog.__version__ == importlib.metadata.version("replog")
     monkeypatch.setattr(sys, "path", [])
@@ -152,7 +152,7 @@ def test_the_version_is_that_of_what_is_installed(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("name", CALLABLES)
-def test_every_parameter_is_told(name: str) -> None:
+def test_every_parameter_is_documented(name: str) -> None:
     """Each parameter is documented in the docstring of the callable or of its class."""
     function, _ = CALLABLES[name]
     untold = [
@@ -170,7 +170,7 @@ def _names(text: str, parameter: str) -> bool:
 
 
 @pytest.mark.parametrize("name", CALLABLES)
-def test_what_is_raised_is_told(name: str) -> None:
+def test_every_directly_raised_exception_is_documented(name: str) -> None:
     """A callable's documentation has a ``Raises`` section that names each exception it raises directly."""
     function, _ = CALLABLES[name]
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
@@ -188,7 +188,7 @@ def test_what_is_raised_is_told(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CLASSES)
-def test_every_field_is_told(name: str) -> None:
+def test_every_public_field_is_documented(name: str) -> None:
     """Each public field is documented in the class docstring or in a docstring of its own."""
     told, own = CLASSES[name].__doc__ or "", _fields_told(CLASSES[name])
     assert told

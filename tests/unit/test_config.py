@@ -57,14 +57,14 @@ def problems(file: Path, text: str, overrides: Mapping[str, object] = {}) -> lis
 # --- valid settings ----------------------------------------------------------------------------------------
 
 
-def test_a_small_file_is_enough(file: Path) -> None:
+def test_only_data_dir_and_members_are_required(file: Path) -> None:
     """Only ``data_dir`` and ``members`` are required. Every other setting has a default."""
     config = loaded(file, TOP + MEMBERS)
     assert config.members == {NodeId(1): "10.0.0.1:7101", NodeId(2): "10.0.0.2:7101", NodeId(3): "10.0.0.3:7101"}
     assert config == ReplicaConfig(data_dir=file.parent / "data", members=config.members)
 
 
-def test_members_may_be_one_line_and_are_put_in_order(file: Path) -> None:
+def test_members_may_be_an_inline_table_and_are_sorted_by_node_id(file: Path) -> None:
     """``members`` may be an inline table, and its entries are sorted by node id."""
     config = loaded(file, TOP + 'members = {n2 = "b:1", n1 = "[::1]:1"}\n')
     assert list(config.members.items()) == [(1, "[::1]:1"), (2, "b:1")]
@@ -81,7 +81,9 @@ def test_every_setting_can_be_set_in_the_file(file: Path) -> None:
     assert loaded(file, "\n".join([TOP + MEMBERS, *lines])) == default
 
 
-def test_later_wins(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_caller_overrides_the_environment_which_overrides_the_file(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The environment overrides the file, and the caller overrides both. An override of None is ignored."""
     text = TOP + 'bind = "0.0.0.0:1"\nstate_machine = "file:File"\n' + MEMBERS
     monkeypatch.setenv("REPLOG_BIND", "0.0.0.0:2")
@@ -90,7 +92,7 @@ def test_later_wins(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert (config.bind, config.state_machine) == ("0.0.0.0:3", "env:Env")
 
 
-def test_every_setting_has_a_variable(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_setting_has_an_environment_variable(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every setting has an environment variable, and numbers, paths and tables are parsed from their variables."""
     monkeypatch.setenv("REPLOG_DATA_DIR", "elsewhere")
     monkeypatch.setenv("REPLOG_MEMBERS", "n1=h:1, n2=h:2")
@@ -105,7 +107,7 @@ def test_every_setting_has_a_variable(file: Path, monkeypatch: pytest.MonkeyPatc
     assert sorted(environment_variables().values()) == sorted(setting_values(config))
 
 
-def test_a_node_that_is_named_twice_has_no_address(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_duplicate_node_in_members_is_an_error(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that appears twice in ``members`` is an error, both in the file and in the environment."""
     assert problems(file, TOP + 'members = {n1 = "h:1", 1 = "h:2"}') == [
         "replica.toml: members names n1 twice; name each node once."
@@ -114,13 +116,13 @@ def test_a_node_that_is_named_twice_has_no_address(file: Path, monkeypatch: pyte
     assert problems(file, TOP) == ["REPLOG_MEMBERS: members names n1 twice; name each node once."]
 
 
-def test_a_caller_may_set_anything(file: Path) -> None:
+def test_an_override_may_be_a_dotted_key_or_a_nested_table(file: Path) -> None:
     """An override may be a dotted key or a nested table."""
     config = loaded(file, TOP + MEMBERS, {"paxos.window_slots": 8, "node": {"apply_slots_max": 3}})
     assert (config.paxos.window_slots, config.node.apply_slots_max) == (8, 3)
 
 
-def test_a_relative_directory_belongs_to_the_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_relative_data_dir_is_resolved_against_the_config_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A relative ``data_dir`` in the file is resolved against the file's directory, not the working directory.
 
     An absolute path is unchanged. A relative override is resolved against the working directory.
@@ -130,7 +132,7 @@ def test_a_relative_directory_belongs_to_the_file(file: Path, monkeypatch: pytes
     assert loaded(file, TOP + MEMBERS, {"data_dir": Path("here")}).data_dir == Path("here").absolute()
 
 
-def test_origins_tell_file_from_environment(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_setting_origins_names_the_file_or_environment_variable(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``setting_origins`` names the file or the environment variable that each value came from."""
     file.write_text(TOP + MEMBERS + "[paxos]\nwindow_slots = 8\nelection_rounds = 4\n")
     monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOTS", "9")
@@ -173,7 +175,7 @@ def test_origins_tell_file_from_environment(file: Path, monkeypatch: pytest.Monk
         ("[log]\nbytes_max = 5", "[log] bytes_max must be at least 4194304, not 5."),
     ],
 )
-def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem: str) -> None:
+def test_an_error_in_a_table_names_the_key(file: Path, text: str, problem: str) -> None:
     """The error for an unknown, misplaced, mistyped or out-of-range key names the key and the fix."""
     assert problems(file, TOP + MEMBERS + text) == [f"replica.toml: {problem}"]
 
@@ -219,7 +221,7 @@ def test_a_mistake_in_a_table_is_named_by_its_key(file: Path, text: str, problem
         (TOP + "paxos = 3\n" + MEMBERS, "[paxos] must be a table: a [heading] followed by key = value lines."),
     ],
 )
-def test_a_mistake_at_the_top_is_named_by_its_key(file: Path, text: str, problem: str) -> None:
+def test_a_top_level_error_names_the_key(file: Path, text: str, problem: str) -> None:
     """The error for a missing key includes an example line, and addresses are validated when the file is loaded."""
     assert problems(file, text) == [f"replica.toml: {problem}"]
 
@@ -240,7 +242,7 @@ def test_settings_that_contradict_each_other_are_both_named(file: Path, text: st
     assert all(name in problem for name in named), problem
 
 
-def test_every_mistake_is_named_at_once(file: Path) -> None:
+def test_all_mistakes_are_reported_in_one_error(file: Path) -> None:
     """One error lists every mistake, so that the user need not fix them one restart at a time."""
     text = TOP + "colour = 3\n" + MEMBERS
     text += "[paxos]\nwindow_slots = 0\nelection_rounds = 0\n[log]\nmap_step_bytes = 'big'\n"
@@ -252,7 +254,9 @@ def test_every_mistake_is_named_at_once(file: Path) -> None:
     ]
 
 
-def test_a_mistake_in_a_variable_or_a_flag_is_blamed_on_it(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_names_the_variable_or_override_with_the_bad_value(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The error names the variable or override that holds the bad value, and not the file."""
     monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOTS", "many")
     assert sorted(problems(file, TOP + MEMBERS, {"data_dir": "", "node.idle_timeout_s": -1})) == [
@@ -271,7 +275,7 @@ def test_a_mistake_in_a_variable_or_a_flag_is_blamed_on_it(file: Path, monkeypat
         ({1: 2}, "--1: 1 is not a setting"),
     ],
 )
-def test_an_override_that_fits_nowhere_is_named(file: Path, overrides: dict[str, object], said: str) -> None:
+def test_an_invalid_override_is_reported_by_name(file: Path, overrides: dict[str, object], said: str) -> None:
     """An invalid override is reported by name, even if it collides with a table or with another override."""
     text = TOP + MEMBERS + "[paxos]\nwindow_slots = 5\n"
     assert any(line.startswith(said) for line in problems(file, text, overrides))
@@ -280,7 +284,7 @@ def test_an_override_that_fits_nowhere_is_named(file: Path, overrides: dict[str,
 @pytest.mark.parametrize(
     ("arguments", "named"), [((None,), "path"), (("",), "path"), (("a", None), "overrides"), (("a", "b"), "overrides")]
 )
-def test_what_is_no_path_or_no_mapping_is_named(arguments: tuple[Any, ...], named: str) -> None:
+def test_load_config_checks_its_argument_types(arguments: tuple[Any, ...], named: str) -> None:
     """``load_config`` checks the types of its arguments before it reads anything."""
     with pytest.raises(TypeError, match=named):
         load_config(*arguments)
@@ -294,7 +298,7 @@ def test_a_file_saved_on_windows_gives_the_same_settings(file: Path, encoding: s
     assert load_config(file) == expected
 
 
-def test_a_file_that_is_none_is_named(file: Path) -> None:
+def test_a_missing_or_unparsable_file_is_reported_with_the_reason(file: Path) -> None:
     """The error for a missing file, invalid TOML, invalid UTF-8 or a directory gives the reason."""
     with pytest.raises(ConfigError, match=r"replica\.toml does not exist; name the configuration file"):
         load_config(file)
@@ -327,13 +331,13 @@ class Demanding(Echo):
         self.needed = needed
 
 
-def test_a_state_machine_is_made_by_its_name() -> None:
+def test_a_state_machine_is_instantiated_from_its_import_path() -> None:
     """``module:Class`` is imported and instantiated."""
     assert type(load_state_machine(f"{__name__}:Echo")) is Echo
 
 
 @pytest.mark.parametrize("key", [key for key, kind in settings() if kind in (int, int | None)])
-def test_a_number_beyond_all_numbers_is_refused(file: Path, key: str) -> None:
+def test_a_huge_integer_is_rejected_at_load_time(file: Path, key: str) -> None:
     """A huge integer is rejected by its key at load time, before it can overflow in C code when the node starts."""
     table, _, name = key.rpartition(".")
     (said,) = problems(file, f"{TOP}{MEMBERS}[{table}]\n{name} = 1{'0' * 400}\n")
@@ -355,7 +359,7 @@ def test_a_number_beyond_all_numbers_is_refused(file: Path, key: str) -> None:
         (f"{__name__}:StateMachine", "can't be instantiated without arguments"),
     ],
 )
-def test_what_is_no_state_machine_is_refused_by_name(name: str, reason: str) -> None:
+def test_an_invalid_state_machine_gets_a_specific_error(name: str, reason: str) -> None:
     """A wrong name, a class of the wrong type and a constructor that needs arguments each get their own error."""
     with pytest.raises(ConfigError, match=reason):
         load_state_machine(name)

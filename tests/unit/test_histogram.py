@@ -30,17 +30,17 @@ def test_a_quantile_is_off_by_four_percent_at_most(some: list[int], quantile: fl
 
 
 @given(st.integers(VALUE_MAX + 1, 2**70))
-def test_what_is_beyond_its_range_counts_as_its_largest_value(value: int) -> None:
+def test_a_value_above_the_range_counts_as_the_maximum(value: int) -> None:
     """A value above the histogram's fixed range is counted as the maximum value instead of being dropped."""
     assert abs(histogram_of([value]).quantiles().at(0.5) - VALUE_MAX) <= ERROR_MAX * VALUE_MAX
 
 
-def test_nothing_has_no_quantile() -> None:
+def test_an_empty_histogram_reports_zero_for_a_quantile() -> None:
     """An empty histogram reports 0 for a quantile."""
     assert Histogram().quantiles().at(0.99) == 0
 
 
-def test_what_was_read_stands() -> None:
+def test_returned_quantiles_are_unchanged_by_later_additions() -> None:
     """The result of ``quantiles`` is a snapshot that later additions do not change."""
     histogram = histogram_of([1])
     before = histogram.quantiles()

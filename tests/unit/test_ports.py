@@ -12,7 +12,7 @@ import pytest
 from replog.ports import free_ports, held, is_free
 
 
-def test_programs_that_are_seeded_alike_choose_different_ports() -> None:
+def test_programs_with_the_same_seed_choose_different_ports() -> None:
     """Programs with the same random seed, such as parallel tests, get different ports.
 
     ``free_ports`` does not change the state of the global random generator.
@@ -26,7 +26,7 @@ def test_programs_that_are_seeded_alike_choose_different_ports() -> None:
     assert chosen[0] != chosen[1]
 
 
-def test_a_port_is_held_for_whoever_is_to_listen_there() -> None:
+def test_a_reserved_port_can_be_listened_on_but_not_reserved_again() -> None:
     """A server can listen on a reserved port, but the port is not free and cannot be reserved a second time."""
     (port,) = free_ports(1)
     with held(port):
@@ -41,7 +41,7 @@ def test_a_port_is_held_for_whoever_is_to_listen_there() -> None:
     assert is_free(port)
 
 
-def test_a_child_that_stays_holds_no_port() -> None:
+def test_a_forked_child_does_not_keep_a_port_reservation() -> None:
     """A forked child does not keep its parent's reservation, so the port can be reserved again while it lives."""
     (port,) = free_ports(1)
     here, there = socket.socketpair()

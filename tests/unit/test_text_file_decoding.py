@@ -43,7 +43,7 @@ def test_blank_lines_are_dropped_only_at_the_end() -> None:
     assert split(chunks, may_be_binary=True) == [b"a ", b" ", b"", b"", b"b"]
 
 
-def test_joined_files_lose_every_byte_order_mark() -> None:
+def test_every_byte_order_mark_is_stripped_from_concatenated_files() -> None:
     assert list(read_lines(io.BytesIO("a\n".encode("utf-8-sig") * 2))) == ["a", "a"]
 
 

@@ -40,7 +40,7 @@ def promtool(*words: object) -> None:
 
 
 @pytest.mark.parametrize("name", ["alerts.yml", "alerts_test.yml", "dashboard.json"])
-def test_they_speak_of_metrics_that_there_are(name: str) -> None:
+def test_monitoring_files_name_only_existing_metrics(name: str) -> None:
     """A metric that is renamed takes its alerts and its panels along."""
     known = {metric.name for metric in METRICS}
     known |= {
@@ -49,7 +49,7 @@ def test_they_speak_of_metrics_that_there_are(name: str) -> None:
     assert set(NAME.findall((FOLDER / name).read_text())) <= known
 
 
-def test_the_dashboard_is_one() -> None:
+def test_dashboard_panels_have_a_query_a_title_and_a_distinct_position() -> None:
     """Every panel asks something, and none lies on another."""
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     places = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in panels]
@@ -57,7 +57,7 @@ def test_the_dashboard_is_one() -> None:
     assert all(panel["targets"] and panel["title"] for panel in panels)
 
 
-def test_stat_panels_show_the_present() -> None:
+def test_stat_panels_use_instant_queries() -> None:
     """With a range query, a stat panel keeps the last value of a cluster that is down."""
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     stats = [panel for panel in panels if panel["type"] == "stat"]
@@ -71,7 +71,7 @@ def test_every_alert_fires_in_a_test() -> None:
 
 
 @needs_promtool
-def test_the_dashboard_asks_what_prometheus_understands(tmp_path: Path) -> None:
+def test_prometheus_accepts_every_dashboard_query(tmp_path: Path) -> None:
     """Each expression of each panel, with what Grafana puts in for its variables."""
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     asked = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
@@ -82,7 +82,7 @@ def test_the_dashboard_asks_what_prometheus_understands(tmp_path: Path) -> None:
 
 
 @needs_promtool
-def test_the_rules_pass_their_own_tests() -> None:
+def test_the_alert_rules_pass_their_unit_tests() -> None:
     """Each alert fires when it should, and no other does."""
     promtool("test", "rules", FOLDER / "alerts_test.yml")
 
@@ -210,7 +210,7 @@ def expected(minute: int, alerts: dict[str, int]) -> dict[str, object]:
 @needs_promtool
 @pytest.mark.processes
 @pytest.mark.xdist_group("processes")
-async def test_the_rules_see_a_kill(tmp_path: Path) -> None:
+async def test_alerts_fire_when_the_leader_is_killed(tmp_path: Path) -> None:
     """What three real nodes say before, while and after the leader is dead, through the real rules."""
     settings = {"admin": {"address": "127.0.0.1:0"}}
     async with local_cluster(state_machine=MACHINE, settings=settings) as cluster:
@@ -237,7 +237,7 @@ async def test_the_rules_see_a_kill(tmp_path: Path) -> None:
 @pytest.mark.processes
 @pytest.mark.network_namespace
 @pytest.mark.xdist_group("processes")
-def test_the_rules_see_a_partition(tmp_path: Path, network: Network) -> None:
+def test_alerts_fire_during_a_partition(tmp_path: Path, network: Network) -> None:
     """Nodes on machines of their own, which hear nobody for a while."""
 
     async def program() -> None:
@@ -268,7 +268,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 @needs_promtool
 @pytest.mark.processes
 @pytest.mark.xdist_group("processes")
-async def test_the_rules_see_a_full_disk(tmp_path: Path, small_disk: Path) -> None:
+async def test_alerts_fire_when_the_disk_is_full(tmp_path: Path, small_disk: Path) -> None:
     """Somebody else fills it, and leaves."""
     filler = small_disk / "filler"
     settings = {"admin": {"address": "127.0.0.1:0"}, "log": {"reserve_bytes": 8 * 2**20}}

@@ -30,7 +30,7 @@ def _can_be_apart() -> bool:
 @pytest.mark.timeout(900)  # a person's first hour; on a machine that does something else besides, for long
 @pytest.mark.xdist_group("processes")
 @pytest.mark.parametrize("page", [*QUICK, *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES)])
-def test_a_page_does_what_it_says(page: str, tmp_path: Path) -> None:
+def test_the_code_blocks_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
     """From its first block to its last; what needs a package that is not here is compiled, and said."""
     command = [sys.executable, "-m", "tests.repository.pages.lesson", str(ROOT / page), str(tmp_path / "lesson")]
     done = subprocess.run(
@@ -42,14 +42,14 @@ def test_a_page_does_what_it_says(page: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("page", LESSONS)
-def test_a_page_has_blocks_that_run_and_no_others(page: str) -> None:
+def test_a_page_has_only_supported_kinds_of_code_block(page: str) -> None:
     """A block of another kind would never be tried."""
     found = list(blocks((ROOT / page).read_text()))
     assert len(found) * 2 == (ROOT / page).read_text().count("```")
     assert {block.kind for block in found} <= {"python", "toml", "console", "terminal", "pycon", "sh"}
 
 
-def test_a_block_is_compared_with_what_is_printed() -> None:
+def test_expected_output_is_matched_with_wildcards() -> None:
     """Three dots stand for anything, nothing for whatever comes."""
     (block,) = blocks("a\n```console\n$ ls\nx ... z\n$ true\n```\n")
     assert block == Block("console", "$ ls\nx ... z\n$ true\n", 2)
@@ -60,6 +60,6 @@ def test_a_block_is_compared_with_what_is_printed() -> None:
     assert not is_as_told("a", "ab")
 
 
-def test_a_package_that_is_not_there_is_named() -> None:
+def test_a_missing_package_is_reported_by_its_top_level_name() -> None:
     """By its top level."""
     assert missing_packages("import os, replog\nfrom surely_not_here.x import y") == {"surely_not_here"}

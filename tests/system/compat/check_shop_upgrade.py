@@ -19,7 +19,7 @@ WITH_VERSION_1 = RELEASES[1]
 
 
 @pytest.mark.timeout(1800)
-def test_the_shop_upgrades_under_load_and_is_right_to_the_cent(
+def test_the_shop_upgrades_under_load_and_keeps_exact_totals(
     tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
     old = tree_of(WITH_VERSION_1)

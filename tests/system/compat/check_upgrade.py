@@ -100,7 +100,7 @@ def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
 
 
 @pytest.mark.timeout(1800)
-def test_replog_rolls_forward_and_back_and_then_python_rolls(
+def test_rolling_upgrade_and_rollback_of_replog_then_a_python_change(
     tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
     previous, other = tree_of(PREVIOUS), Tree(ROOT, other_python())

@@ -24,7 +24,7 @@ def test_replog_cli_offers_the_command_line_utilities() -> None:
     assert not hasattr(replog.cli, "no_such_name")
 
 
-def test_text_can_be_printed_by_keyword(capsys: pytest.CaptureFixture[str]) -> None:
+def test_print_text_and_note_accept_text_as_a_keyword(capsys: pytest.CaptureFixture[str]) -> None:
     replog.cli.print_text(text="data")
     replog.cli.note(text="remark")
     assert capsys.readouterr() == ("data\n", "remark\n")

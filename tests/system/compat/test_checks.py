@@ -50,7 +50,7 @@ def test_a_signature_may_only_accept_more(new: Callable[..., object], is_breakin
         (json_keys("x", {"slots": [{"key": 1}]}), json_keys("x", {"slots": [{"key": 1}, {"nonce": 1}]})),
     ],
 )
-def test_offering_less_is_breaking_and_offering_more_is_not(less: Interface, more: Interface) -> None:
+def test_narrowing_an_interface_is_breaking_and_extending_it_is_not(less: Interface, more: Interface) -> None:
     assert not breaking_changes(less, more)
     assert len(breaking_changes(more, less)) == 1
 

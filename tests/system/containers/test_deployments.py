@@ -119,7 +119,7 @@ async def operate(engine: Engine, *words: str) -> str:
     return done.stdout.decode()
 
 
-def test_the_compose_file_founds_a_cluster_and_survives_a_restart(run: Run) -> None:
+def test_the_compose_file_bootstraps_a_cluster_and_survives_a_restart(run: Run) -> None:
     async def scenario(engine: Engine) -> None:
         engine.start(2)
         await engine.logged(2, "bootstrap_waiting", "needs every founder")
@@ -139,7 +139,7 @@ def test_the_compose_file_founds_a_cluster_and_survives_a_restart(run: Run) -> N
     run(compose_containers(), scenario)
 
 
-def test_the_stateful_set_founds_a_cluster_with_its_probes(run: Run) -> None:
+def test_the_stateful_set_bootstraps_a_cluster_with_its_probes(run: Run) -> None:
     async def scenario(engine: Engine) -> None:
         create_secrets(engine)
         engine.start(1, 2)
@@ -156,7 +156,7 @@ def test_the_stateful_set_founds_a_cluster_with_its_probes(run: Run) -> None:
     run([replica_pod(ordinal) for ordinal in FOUNDERS], scenario)
 
 
-def test_a_leader_whose_volume_is_wiped_under_load_votes_again(run: Run) -> None:
+def test_a_leader_wiped_under_load_rejoins_as_a_voter_with_a_new_id(run: Run) -> None:
     async def scenario(engine: Engine) -> None:
         await founded(engine)
         async with loaded(engine):
@@ -225,7 +225,7 @@ def test_two_lost_volumes_wait_for_an_operator(run: Run) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_names", [True, False], ids=["host-names", "ip-addresses"])
-def test_every_ip_address_changes(run: Run, has_names: bool) -> None:
+def test_the_cluster_recovers_after_every_ip_address_changes(run: Run, has_names: bool) -> None:
     def pods(first: int) -> list[Container]:
         founders = ",".join(f"replog-{index}={address(first + index)}:{PORT}" for index in FOUNDERS)
         return [pod if has_names else with_variables(pod, REPLOG_BOOTSTRAP_FOUNDERS=founders) for pod in ledger_pods(3)]
@@ -272,7 +272,7 @@ def test_scaling_from_three_to_five_and_back(run: Run) -> None:
 
 
 @pytest.mark.long
-def test_empty_founders_do_not_found_a_cluster_beside_another_member(run: Run) -> None:
+def test_empty_founders_do_not_bootstrap_while_another_member_exists(run: Run) -> None:
     async def scenario(engine: Engine) -> None:
         await founded(engine)
         engine.start(3)

@@ -45,13 +45,15 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("row", list(chosen()), ids=lambda row: row.what)
-def test_a_command_says_what_is_wrong(row: Row, templates: Path, tmp_path: Path) -> None:
+def test_a_failing_command_prints_a_message_and_a_documented_exit_code(
+    row: Row, templates: Path, tmp_path: Path
+) -> None:
     """The command prints a message and exits with a documented code, without a traceback."""
     ended = run_row(row, templates, tmp_path)
     assert not ended.fault, f"{ended.fault}: {ended.sentence}"
 
 
-def test_a_defect_is_told() -> None:
+def test_the_checker_detects_bad_exit_codes_and_bad_output() -> None:
     """The matrix's checker detects bad exit codes, missing messages, tracebacks and control characters."""
     from .stage import _fault
 

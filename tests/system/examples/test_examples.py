@@ -37,7 +37,7 @@ def test_every_example_is_tested() -> None:
     assert EXAMPLES == ["accounts_v1", "accounts_v2", "counter", "feature_flags", "orders_api", "scheduler", "script"]
 
 
-def test_the_counter_counts_through_a_closed_replica_that_comes_back() -> None:
+def test_the_counter_example_continues_across_a_replica_restart() -> None:
     """Totals in the order of the log, on two of three replicas too, and on the third once it has caught up."""
     lines = lines_of("counter")
     assert lines[0].startswith("5 makes 5, in slot ")
@@ -50,7 +50,7 @@ def test_the_counter_counts_through_a_closed_replica_that_comes_back() -> None:
     ]
 
 
-def test_the_orders_api_answers_a_repeated_request_as_the_first_time() -> None:
+def test_the_orders_api_deduplicates_a_repeated_request() -> None:
     """One order for two equal requests, a refusal with its reason, and a bad request that harms nobody."""
     lines = lines_of("orders_api")
     assert lines[0] == lines[1] == 'PUT /orders/o-1: 200 {"order": "o-1", "total_minor": 500, "currency": "EUR"}'

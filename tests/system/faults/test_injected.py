@@ -81,7 +81,7 @@ def traced(
 @pytest.mark.injected
 @pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(10, COUNT, 10))])
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_storage_call_that_fails_ends_the_process_and_loses_nothing(
+def test_a_failed_storage_call_exits_and_loses_no_acknowledged_write(
     quick_path: Path, storage_calls: list[str], words: tuple[str, ...], fault: str, first: int
 ) -> None:
     """A failed storage call makes the process exit with code 5, or 3 for a full disk.

@@ -16,9 +16,7 @@ ROUNDS = 24
 
 
 @pytest.mark.parametrize("words", [(), ("--journal",)], ids=["lmdb", "journal"])
-def test_nothing_acknowledged_is_lost_when_the_process_is_killed_again_and_again(
-    quick_path: Path, words: tuple[str, ...]
-) -> None:
+def test_repeated_sigkills_lose_no_acknowledged_write(quick_path: Path, words: tuple[str, ...]) -> None:
     """After each SIGKILL, all acknowledged records and promises survive, and the state matches its applied slot."""
     directory = formatted(quick_path / "node")
     chance = random.Random(3)

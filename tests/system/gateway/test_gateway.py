@@ -94,7 +94,7 @@ def test_an_error_has_the_format_of_etcd(gateway: Endpoint) -> None:
         ("POST", "/v3/watch", '{"create_request": {}} {"create_request": {}}', 501, "several requests"),
     ],
 )
-def test_an_unsupported_request_is_named(
+def test_the_error_for_an_unsupported_request_names_the_feature(
     gateway: Endpoint, method: str, path: str, body: Any, status: int, name: str
 ) -> None:
     actual_status, error = gateway.send(path, body, method)
@@ -178,7 +178,7 @@ def test_a_watch_resumes_from_a_revision_on_another_gateway(gateways: Gateways, 
         assert revisions(results, 3) == [*missed, live]
 
 
-async def test_a_silent_watch_reports_its_progress_if_asked(
+async def test_an_idle_watch_sends_progress_notifications_on_request(
     gateways: Gateways, gateway: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watch, "PROGRESS_INTERVAL_S", 0.2)

@@ -48,7 +48,7 @@ def put_op(key: bytes, lease: int = 0) -> m.RequestOp:
     return m.RequestOp(request_put=m.PutRequest(key, lease=lease))
 
 
-def test_a_lease_lives_for_its_ttl_after_each_renewal_and_takes_its_keys_in_one_revision() -> None:
+def test_a_lease_expires_a_ttl_after_renewal_and_deletes_keys_atomically() -> None:
     sandbox = Sandbox(Store())
     lease = m.LeaseRequest(sandbox.call(Store.grant, m.LeaseRequest(ttl=10)).id)
     sandbox.call(Store.txn, m.TxnRequest(success=tuple(put_op(key, lease.id) for key in (b"c", b"b", b"a"))))
@@ -116,7 +116,7 @@ def test_a_request_beyond_a_limit_changes_nothing(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("longest", [b"k" * 400, b"\0" * 200])
-def test_a_longer_key_is_refused_but_can_be_asked_for(longest: bytes) -> None:
+def test_an_oversized_key_is_refused_in_a_put_but_allowed_in_a_range(longest: bytes) -> None:
     sandbox = Sandbox(Store())
     sandbox.call(Store.put, m.PutRequest(longest))
     assert refusal(sandbox, Store.put, m.PutRequest(longest + b"k"))[0] == Code.INVALID_ARGUMENT

@@ -91,7 +91,7 @@ async def test_the_shop_keeps_its_rows_and_replays_to_the_same_ones(old: Path) -
     assert [rows_of(folder / name) for name in ("n1", "n2", "n3")] == [expected] * 3
 
 
-async def test_a_node_with_other_rows_is_stopped_after_the_migration(old: Path) -> None:
+async def test_a_node_with_diverged_state_stops_after_the_migration(old: Path) -> None:
     folder = old / "killed"
     shutil.copy(old / "compacted" / "n3" / "state" / "data.mdb", folder / "n3" / "state")  # other stamps in its rows
     with trio.fail_after(PATIENCE_S):

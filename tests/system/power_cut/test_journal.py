@@ -47,7 +47,7 @@ def is_open(directory: Path) -> bool:
         return log.position().journal.is_open
 
 
-def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
+def test_acknowledged_writes_survive_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
     """The crash images cover journal writes, checkpoints, ring wraparound, compaction and oversized records."""
     formatted(power_cut)
     assert work(power_cut, 3, "--journal").returncode == 0
@@ -66,7 +66,7 @@ def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: Pow
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_cut_during_an_opening_that_takes_a_journal_over_loses_nothing(
+def test_a_power_cut_during_journal_recovery_loses_nothing(
     power_cut: PowerCut, quick_path: Path, seed: int | None
 ) -> None:
     """The power fails, and then fails again at each storage call of the next start (J13)."""
@@ -83,9 +83,7 @@ def test_a_cut_during_an_opening_that_takes_a_journal_over_loses_nothing(
         check(directory, max(before, said, key=lambda one: one.slot))
 
 
-def test_a_cut_during_the_first_start_or_a_clean_stop_leaves_either_state(
-    power_cut: PowerCut, quick_path: Path
-) -> None:
+def test_a_power_cut_during_first_start_or_clean_stop_is_recoverable(power_cut: PowerCut, quick_path: Path) -> None:
     """The node creates the journal before the log refers to it (J1).
 
     The node marks the journal closed only after the log has all its records (J19).
@@ -101,7 +99,7 @@ def test_a_cut_during_the_first_start_or_a_clean_stop_leaves_either_state(
 
 
 @pytest.mark.parametrize("words", [("--journal",), ()], ids=["journal", "no journal"])
-def test_a_cut_while_the_format_is_raised_leaves_either(
+def test_a_power_cut_during_a_format_upgrade_is_recoverable(
     power_cut: PowerCut, quick_path: Path, words: tuple[str, ...]
 ) -> None:
     """The upgrade changes the identity and position records in one transaction (J19).
@@ -136,9 +134,7 @@ def test_a_cut_while_the_format_is_raised_leaves_either(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_a_killed_process_left_unsynced_in_its_journal_is_settled_before_it_is_answered_on(
-    power_cut: PowerCut, seed: int | None
-) -> None:
+def test_unsynced_journal_records_are_fsynced_before_the_node_replies(power_cut: PowerCut, seed: int | None) -> None:
     """A starting node fsyncs the journal before it answers (P1).
 
     A process that is killed during a write can leave a record that is readable but not durable.
@@ -154,7 +150,7 @@ def test_what_a_killed_process_left_unsynced_in_its_journal_is_settled_before_it
     assert check_log(power_cut.node, Acknowledged(slot=6), JOURNALED) == answered
 
 
-def test_a_journal_without_syncs_is_caught(power_cut: PowerCut, quick_path: Path) -> None:
+def test_the_harness_detects_a_journal_without_fsync(power_cut: PowerCut, quick_path: Path) -> None:
     """The harness detects lost acknowledged writes when journal writes are not synchronous."""
     formatted(power_cut)
     assert work(power_cut, 3, "--journal").returncode == 0

@@ -43,7 +43,7 @@ def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]
         yield folder / str(number), Acknowledged.read(said)
 
 
-def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
+def test_acknowledged_writes_survive_a_power_cut_at_any_moment(power_cut: PowerCut, quick_path: Path) -> None:
     """Acknowledged acceptances, promises and flushes survive a power cut after any storage call."""
     formatted(power_cut)
     assert work(power_cut, 3).returncode == 0  # preallocates blocks, which takes many small writes on this disk
@@ -61,7 +61,7 @@ def test_what_was_acknowledged_survives_a_power_cut_at_any_moment(power_cut: Pow
     assert max(said.state for said in seen) > 5
 
 
-def test_a_power_cut_while_blocks_are_taken_ahead_loses_nothing(power_cut: PowerCut, quick_path: Path) -> None:
+def test_a_power_cut_during_preallocation_loses_nothing(power_cut: PowerCut, quick_path: Path) -> None:
     """Preallocation writes zeros only beyond the pages in use, so losing those writes loses no data."""
     formatted(power_cut)
     power_cut.command(watch="/node", into=str(quick_path), count=40, stride=2)
@@ -74,7 +74,7 @@ def test_a_power_cut_while_blocks_are_taken_ahead_loses_nothing(power_cut: Power
     assert len({said for _directory, said in found}) < MOMENTS_MIN  # most images fall between two writes of zeros
 
 
-def test_a_power_cut_while_formatting_leaves_a_whole_node_or_none(power_cut: PowerCut, quick_path: Path) -> None:
+def test_a_power_cut_during_init_leaves_a_valid_or_unformatted_directory(power_cut: PowerCut, quick_path: Path) -> None:
     """After a power cut during ``init``, the directory opens with a valid log or is refused as unformatted."""
     power_cut.command(watch="/", into=str(quick_path), count=200, stride=1)
     formatted(power_cut)
@@ -93,7 +93,7 @@ def test_a_power_cut_while_formatting_leaves_a_whole_node_or_none(power_cut: Pow
     assert whole >= 1
 
 
-def test_a_node_goes_on_after_its_power_was_cut_again_and_again(power_cut: PowerCut) -> None:
+def test_a_node_recovers_from_repeated_power_cuts(power_cut: PowerCut) -> None:
     """The workload exits when the power fails. After a restart, it continues from the data that survived."""
     formatted(power_cut)
     for seed in range(5):
@@ -120,7 +120,7 @@ def _work_until_cut(disk: PowerCut, *, lines: int, seed: int | None) -> str:
     return text
 
 
-def test_a_log_that_leaves_out_syncs_is_caught(power_cut: PowerCut, quick_path: Path) -> None:
+def test_the_harness_detects_a_log_without_fsync(power_cut: PowerCut, quick_path: Path) -> None:
     """The harness detects lost acknowledged acceptances when commits are not synchronous."""
     formatted(power_cut)
     assert work(power_cut, 3).returncode == 0

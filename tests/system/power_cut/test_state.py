@@ -68,7 +68,7 @@ def test_state_and_position_agree_after_a_power_cut_at_any_moment(
     assert len(seen) >= CUTS_MIN
 
 
-def test_a_power_cut_while_a_snapshot_is_installed_leaves_the_old_state_or_the_new_one(
+def test_a_snapshot_install_is_atomic_across_a_power_cut(
     power_cut: PowerCut, node: Path, source: Path, quick_path: Path
 ) -> None:
     """No crash image mixes the two states. Once the install has returned, every image has the new state."""
@@ -97,7 +97,7 @@ def test_an_installed_state_survives_a_power_cut_right_after_it(
     assert check(node / "state", said) == NEW
 
 
-def test_a_state_that_leaves_out_syncs_is_caught(power_cut: PowerCut, node: Path, source: Path) -> None:
+def test_the_harness_detects_a_state_store_without_fsync(power_cut: PowerCut, node: Path, source: Path) -> None:
     """The harness detects a lost or corrupt state when fsync is disabled."""
     write(node / "state", power_cut.said, 5, source, "--careless")
     said = Acknowledged.read(power_cut.said.read_text())

@@ -20,7 +20,7 @@ It would use 500 MiB if it buffered the data of all 60 clients.
 """
 
 
-def test_more_clients_than_descriptors_keep_nobody_out_who_matters(tmp_path: Path) -> None:
+def test_peers_and_status_requests_are_accepted_at_the_open_file_limit(tmp_path: Path) -> None:
     """A node at its hard open-file limit rejects excess clients, but accepts a restarted peer and status requests."""
     program = (
         "import trio; from pathlib import Path; from tests.system.processes import crowds; crowds.FILES = 256; "
@@ -32,12 +32,12 @@ def test_more_clients_than_descriptors_keep_nobody_out_who_matters(tmp_path: Pat
 
 
 @pytest.mark.long
-def test_clients_beyond_the_soft_limit_are_let_in(tmp_path: Path) -> None:
+def test_clients_beyond_the_soft_open_file_limit_are_accepted(tmp_path: Path) -> None:
     """With only a soft open-file limit of 1,024, which a node may raise, every node accepts all 300 clients."""
     assert trio.run(lambda: crowds.idle(tmp_path, hard=None, count=300)) == [300] * 3
 
 
-def test_probes_are_one_line(tmp_path: Path) -> None:
+def test_connections_that_close_immediately_produce_one_log_line(tmp_path: Path) -> None:
     """500 connections that close immediately produce one log line in total."""
     assert sum(trio.run(lambda: crowds.probes(tmp_path, 500)).values()) == 1
 
@@ -47,6 +47,6 @@ def test_clients_that_do_not_read_cost_a_bounded_amount_of_memory(tmp_path: Path
     assert trio.run(lambda: crowds.unread(tmp_path, 60)) < MEMORY_MAX
 
 
-def test_frames_that_do_not_end_cost_a_bounded_amount_of_memory(tmp_path: Path) -> None:
+def test_incomplete_frames_use_bounded_memory(tmp_path: Path) -> None:
     """Incomplete frames use bounded memory, because the node closes the connections with the largest backlogs."""
     assert trio.run(lambda: crowds.begun(tmp_path, 60)) < MEMORY_MAX

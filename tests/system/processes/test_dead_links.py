@@ -30,7 +30,7 @@ async def all_linked(cluster: LocalCluster, network: Network) -> None:
         await has_said(cluster, f"n{one}", "peer_connected", f"n{other}")
 
 
-def test_a_link_whose_packets_vanish_is_given_up_and_made_anew(tmp_path: Path, network: Network) -> None:
+def test_a_connection_that_drops_all_packets_is_detected_and_reopened(tmp_path: Path, network: Network) -> None:
     """A node detects the dead connection, and the two reconnect. TCP alone would retransmit for about 15 minutes."""
 
     async def program() -> None:
@@ -58,7 +58,7 @@ def test_a_link_whose_packets_vanish_is_given_up_and_made_anew(tmp_path: Path, n
 @pytest.mark.parametrize(
     "is_client_cut", [pytest.param(False, marks=pytest.mark.long), True], ids=["nodes", "nodes and client"]
 )
-def test_after_a_long_cut_without_a_word_commands_go_on(tmp_path: Path, network: Network, is_client_cut: bool) -> None:
+def test_commands_resume_after_a_long_silent_partition(tmp_path: Path, network: Network, is_client_cut: bool) -> None:
     """Every node reports both peers as silent during a long partition, and commands resume when it heals."""
 
     async def program() -> None:
@@ -77,7 +77,7 @@ def test_after_a_long_cut_without_a_word_commands_go_on(tmp_path: Path, network:
     run_inside(network, program)
 
 
-def test_a_link_that_is_dead_one_way_is_closed_by_the_end_that_hears_nothing(tmp_path: Path, network: Network) -> None:
+def test_a_one_way_link_failure_makes_the_receiver_close_the_connection(tmp_path: Path, network: Network) -> None:
     """The node that receives nothing closes the connection, its peer notices, and they reconnect after the fault."""
 
     async def program() -> None:

@@ -68,7 +68,7 @@ async def until_ready(cluster: LocalCluster, name: str) -> None:
     await until(is_ready)
 
 
-async def test_a_rolling_deploy_is_caught_at_the_first_node_and_takes_nothing_back(tmp_path: Path) -> None:
+async def test_a_rolling_deploy_reports_differing_results_and_reverts_no_reply(tmp_path: Path) -> None:
     async with (
         replog.local_cluster(state_machine=OLD, data_dir=tmp_path, settings=SETTINGS) as cluster,
         cluster.client(options=PATIENT) as client,
@@ -130,7 +130,7 @@ async def test_a_node_that_joins_after_a_change_of_behaviour_gets_the_same_state
         assert await client.query(b"", min_slot=receipt.slot) == b"3"
 
 
-async def test_an_embedded_replica_reveals_no_result_that_the_cluster_refutes(tmp_path: Path) -> None:
+async def test_an_embedded_replica_never_exposes_a_divergent_result(tmp_path: Path) -> None:
     """With its own code, the replica would skip the overdraft and show a balance of 51."""
     async with (
         replog.local_cluster(state_machine=OLD, data_dir=tmp_path, settings=SETTINGS) as cluster,

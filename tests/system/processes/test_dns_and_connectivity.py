@@ -48,7 +48,7 @@ class NamedCluster(LocalCluster):
 
 
 @pytest.mark.long
-async def test_nodes_whose_names_are_looked_up_slowly_elect_a_leader(tmp_path: Path) -> None:
+async def test_nodes_elect_a_leader_despite_slow_dns_lookups(tmp_path: Path) -> None:
     """The nodes connect and fail over although each DNS lookup takes longer than the connect timeout."""
     members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
     settings = {"transport": {"dial_timeout_s": SLOW_S / 4}}
@@ -69,7 +69,7 @@ async def test_nodes_whose_names_are_looked_up_slowly_elect_a_leader(tmp_path: P
         assert (await looked(cluster, is_healthy)).verdict == "healthy"
 
 
-async def test_a_missing_link_is_named_and_counted(tmp_path: Path) -> None:
+async def test_status_reports_a_missing_link_and_lowers_fault_tolerance(tmp_path: Path) -> None:
     """The status report names a missing connection and counts it against fault tolerance.
 
     n1 and n3 have wrong addresses for each other. All nodes are up, but losing n2 would stop writes.
@@ -88,7 +88,7 @@ async def test_a_missing_link_is_named_and_counted(tmp_path: Path) -> None:
     assert any("n1 and n3 do not hear each other: connection refused" in step for step in report.next_steps)
 
 
-async def test_a_node_that_was_formatted_anew_counts_as_down(tmp_path: Path) -> None:
+async def test_a_reformatted_node_counts_as_down(tmp_path: Path) -> None:
     """A reformatted node responds, but its peers reject it. The status report counts it as down and says why."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with cluster.client() as client:

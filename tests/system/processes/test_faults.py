@@ -35,7 +35,7 @@ async def follower_of(cluster: LocalCluster) -> str:
 
 
 @pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.long)])
-async def test_a_node_is_killed_and_comes_back(tmp_path: Path, role: str) -> None:
+async def test_a_killed_node_restarts_and_catches_up(tmp_path: Path, role: str) -> None:
     """Commands commit while the node is down. It restarts from its data directory and reaches the same state."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
@@ -49,7 +49,7 @@ async def test_a_node_is_killed_and_comes_back(tmp_path: Path, role: str) -> Non
         await check(cluster, the_load)
 
 
-async def test_all_nodes_are_killed_together(tmp_path: Path) -> None:
+async def test_acknowledged_commands_survive_killing_all_nodes(tmp_path: Path) -> None:
     """Acknowledged commands survive, and pending calls complete once the nodes have restarted."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
@@ -96,7 +96,7 @@ class Questions:
             self.answered += 1
 
 
-async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: Path) -> None:
+async def test_a_leader_resumed_after_sigstop_serves_no_stale_read(tmp_path: Path) -> None:
     """A leader that resumes after SIGSTOP still believes that it leads, but must not serve reads from its old state."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
@@ -138,7 +138,7 @@ async def test_a_leader_that_was_stopped_never_answers_from_the_past(tmp_path: P
 
 
 @pytest.mark.long
-async def test_every_node_is_restarted_in_turn(tmp_path: Path) -> None:
+async def test_a_rolling_restart_fails_no_client_call(tmp_path: Path) -> None:
     """On SIGTERM a node hands over leadership and exits with 0. No client call fails during a rolling restart."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
@@ -155,7 +155,7 @@ async def test_every_node_is_restarted_in_turn(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("tail_slots", [100_000, 50])
-async def test_a_node_that_was_away_catches_up_under_load(tmp_path: Path, tail_slots: int) -> None:
+async def test_a_lagging_node_catches_up_under_load(tmp_path: Path, tail_slots: int) -> None:
     """The node catches up from its peers' logs, or from a snapshot if they have compacted the slots that it needs."""
     settings = {"node": {"log_tail_slots": tail_slots, "flush_interval_s": 0.05}}
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path, settings=settings) as cluster:
@@ -174,7 +174,7 @@ async def test_a_node_that_was_away_catches_up_under_load(tmp_path: Path, tail_s
         await check(cluster, the_load)
 
 
-async def test_a_directory_that_was_formatted_anew_is_refused(tmp_path: Path) -> None:
+async def test_a_reformatted_node_is_rejected_by_its_peers(tmp_path: Path) -> None:
     """A reformatted node has lost its promises (P9). Its peers reject it and keep committing, and all nodes log why."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:

@@ -55,7 +55,7 @@ class Operator:
         return done.fields
 
 
-async def test_a_node_is_replaced_by_commands(tmp_path: Path, replog: Replog) -> None:
+async def test_member_commands_replace_a_voter_with_a_learner(tmp_path: Path, replog: Replog) -> None:
     """A learner replaces a voter. A dry run changes nothing, and a repeated command succeeds without a new change."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
@@ -83,7 +83,7 @@ async def test_a_node_is_replaced_by_commands(tmp_path: Path, replog: Replog) ->
         ]
 
 
-async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, replog: Replog) -> None:
+async def test_a_refused_change_has_an_exit_code_and_a_message(tmp_path: Path, replog: Replog) -> None:
     """A refused change exits with 4 and invalid arguments exit with 2. Neither changes the membership."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
@@ -108,7 +108,7 @@ async def test_what_is_refused_has_its_code_and_its_sentence(tmp_path: Path, rep
         assert (await operator.fields("member", "list"))["version"] == 1
 
 
-async def test_a_change_beside_a_dead_node(tmp_path: Path, replog: Replog) -> None:
+async def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path, replog: Replog) -> None:
     """A removal that would leave no quorum is refused, even as a dry run. Removing the dead node is allowed."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
@@ -124,7 +124,7 @@ async def test_a_change_beside_a_dead_node(tmp_path: Path, replog: Replog) -> No
         assert (status["verdict"], status["membership"]["may_wipe_removed"]) == ("healthy", True)
 
 
-async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> None:
+async def test_concurrent_membership_changes_all_succeed(tmp_path: Path) -> None:
     """Concurrent changes all succeed, each based on the latest membership. A stale ``if_version`` is refused."""
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
@@ -143,7 +143,7 @@ async def test_two_people_at_once_both_get_what_they_ask_for(tmp_path: Path) -> 
                 await submit_change(client, removing("n2"), timeout_s=DEADLINE_S, if_version=3)
 
 
-async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:
+async def test_repeating_join_resumes_it(tmp_path: Path, replog: Replog) -> None:
     """Repeating ``replog join`` resumes it at each step, from an empty directory to replacing a voter."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
@@ -173,7 +173,7 @@ async def test_join_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -
             nursery.cancel_scope.cancel()
 
 
-async def test_a_command_that_is_killed_is_given_again(tmp_path: Path, replog: Replog) -> None:
+async def test_a_killed_member_command_can_be_repeated_safely(tmp_path: Path, replog: Replog) -> None:
     """A command that was killed midway can be repeated without applying its change twice.
 
     ``join`` is killed after it has formatted the directory, and ``member remove`` after the membership has changed.
@@ -190,7 +190,7 @@ async def test_a_command_that_is_killed_is_given_again(tmp_path: Path, replog: R
         assert (listed["version"], listed["next_node"]) == (3, "n3")
 
 
-async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog) -> None:
+async def test_repeating_rejoin_resumes_it(tmp_path: Path, replog: Replog) -> None:
     """``rejoin`` gives a node with a corrupt promise a new id and can be repeated. An intact node keeps its id."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
@@ -208,7 +208,7 @@ async def test_rejoin_is_given_again_and_goes_on(tmp_path: Path, replog: Replog)
         assert (await operator.fields("member", "list"))["voters"] == ["n1", "n2", "n4"]
 
 
-async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) -> None:
+async def test_rejoin_with_a_witness_keeps_the_old_voter_until_replaced(tmp_path: Path, replog: Replog) -> None:
     """In a cluster with a witness, a rejoining node's old id stays a voter until the new id has caught up.
 
     Removing it earlier would leave two voters, one of them a witness (M10). The command does not list the old id as
@@ -231,7 +231,9 @@ async def test_a_state_beside_a_witness_rejoins(tmp_path: Path, replog: Replog) 
         assert (await operator.fields("member", "list"))["voters"] == ["n1", "n3", "n4"]
 
 
-async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rejoin_with_tls_says_that_the_new_id_needs_a_certificate(
+    tmp_path: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With TLS, a new node id needs a new certificate. ``rejoin`` says so before it reports the new id."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path / "data", tls=True) as cluster:
         monkeypatch.setenv("REPLOG_TLS", cluster.variables["REPLOG_TLS"])
@@ -246,7 +248,7 @@ async def test_a_new_name_needs_a_certificate(tmp_path: Path, replog: Replog, mo
         assert f'state_machine = "{MACHINE}"' in told
 
 
-async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog: Replog) -> None:
+async def test_join_and_rejoin_refuse_a_foreign_directory(tmp_path: Path, replog: Replog) -> None:
     """``join`` and ``rejoin`` refuse a directory with other files, or of another voter or cluster.
 
     A learner that never ran can be moved and removed like any other member. Its id is not reused.
@@ -273,7 +275,7 @@ async def test_a_directory_that_joins_is_empty_or_its_own(tmp_path: Path, replog
         assert again["node"] == "n3", "the directory has never run, so it gets a name that is free"
 
 
-async def test_two_members_that_got_each_others_address(tmp_path: Path, replog: Replog) -> None:
+async def test_set_address_swaps_the_addresses_of_two_members(tmp_path: Path, replog: Replog) -> None:
     """One ``set-address`` command can swap two addresses. Moving one member at a time would make them collide."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
@@ -284,7 +286,7 @@ async def test_two_members_that_got_each_others_address(tmp_path: Path, replog: 
         assert (right["addresses"]["n2"], right["addresses"]["n3"]) == (n2, n3)
 
 
-async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) -> None:
+async def test_a_wiped_node_joins_at_its_old_address_under_a_new_id(tmp_path: Path, replog: Replog) -> None:
     """A node with a wiped disk joins at its old address under a new id, even if it was formatted with its old id.
 
     A join that is refused because its address is in use leaves the directory empty.
@@ -308,7 +310,7 @@ async def test_a_node_comes_back_where_it_was(tmp_path: Path, replog: Replog) ->
 
 
 @pytest.mark.long
-async def test_a_directory_that_was_formatted_anew_is_none_to_trust(tmp_path: Path, replog: Replog) -> None:
+async def test_rejoin_gives_a_reformatted_directory_a_new_id(tmp_path: Path, replog: Replog) -> None:
     """``rejoin`` gives a reformatted directory a new id, because the peers remember its previous incarnation.
 
     The directory itself shows no sign of data loss. The peers were restarted, so they no longer know how far its log
@@ -329,7 +331,7 @@ async def test_a_directory_that_was_formatted_anew_is_none_to_trust(tmp_path: Pa
         assert (rejoined["node"], rejoined["version"]) == ("n4", 2)
 
 
-async def test_two_join_at_once(tmp_path: Path, replog: Replog) -> None:
+async def test_concurrent_joins_get_distinct_node_ids(tmp_path: Path, replog: Replog) -> None:
     """Concurrent joins get distinct node ids. A join whose formatting was interrupted takes the next free id."""
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)

@@ -37,7 +37,7 @@ async def end(cluster: LocalCluster, *names: str) -> None:
         await cluster.wait_ended(name)
 
 
-async def test_one_process_grows_to_five(tmp_path: Path) -> None:
+async def test_a_cluster_grows_from_one_node_to_five(tmp_path: Path) -> None:
     """The cluster grows by two voters at a time and then loses two followers, without a failed call.
 
     The leader is not killed, because a client that has stayed connected to it does not know the new members.
@@ -90,7 +90,7 @@ async def test_a_dead_process_is_replaced(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_a_process_that_distrusts_its_log_rejoins_with_its_state(tmp_path: Path) -> None:
+async def test_a_node_with_a_corrupt_promise_rejoins_without_a_snapshot(tmp_path: Path) -> None:
     """A node with a corrupt promise rejoins as n4 without fetching a snapshot, and then completes a quorum."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
@@ -114,7 +114,7 @@ async def test_a_process_that_distrusts_its_log_rejoins_with_its_state(tmp_path:
 
 
 @pytest.mark.long
-async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> None:
+async def test_a_node_whose_disk_was_rolled_back_abstains(tmp_path: Path) -> None:
     """A node whose disk was rolled back exits with an error, and abstains after a restart.
 
     Nothing on the disk shows the rollback. The peers detect it, because they remember what the node acknowledged.
@@ -142,7 +142,7 @@ async def test_a_process_whose_disk_was_set_back_has_no_vote(tmp_path: Path) -> 
 
 
 @pytest.mark.long
-async def test_a_cluster_is_started_with_the_members_that_it_had(tmp_path: Path) -> None:
+async def test_local_cluster_restarts_with_its_current_membership(tmp_path: Path) -> None:
     """``local_cluster`` restarts a directory with its current members, after one has joined and one was removed.
 
     The port of a stopped node stays reserved, so that the node can bind it again.
@@ -162,7 +162,7 @@ async def test_a_cluster_is_started_with_the_members_that_it_had(tmp_path: Path)
         assert not (tmp_path / "n2").exists()
 
 
-async def test_a_witness_brings_back_what_only_a_dead_process_had(tmp_path: Path) -> None:
+async def test_a_lagging_voter_recovers_committed_slots_from_a_witness(tmp_path: Path) -> None:
     """A lagging voter recovers committed slots from a witness, which stores the log but no state.
 
     n2 is down while n1 and the witness n3 commit. After n1 dies, n2 is the only node that can lead.

@@ -41,7 +41,7 @@ async def elections(cluster: LocalCluster) -> int:
 
 
 @pytest.mark.parametrize("cut", [pytest.param(cut, marks=() if cut in FIRST else pytest.mark.long) for cut in CUTS])
-def test_commands_go_on_while_a_quorum_can_be_reached(tmp_path: Path, network: Network, cut: str) -> None:
+def test_commands_commit_while_a_quorum_is_reachable(tmp_path: Path, network: Network, cut: str) -> None:
     """No command is lost or applied twice, the leader changes at most three times, and the replicas converge."""
 
     async def program() -> None:

@@ -49,7 +49,7 @@ class Bank(replog.Service):
 
 
 @pytest.mark.processes
-def test_the_fixtures_work_and_cost_nothing_until_they_are_used(tmp_path: Path) -> None:
+def test_the_fixtures_work_and_are_loaded_lazily(tmp_path: Path) -> None:
     (tmp_path / "test_project.py").write_text(PROJECT)
     (tmp_path / "bank.py").write_text(BANK)
     plugin = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"]["replog"]

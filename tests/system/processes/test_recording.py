@@ -78,7 +78,7 @@ async def lived_again(record: Path) -> list[str]:
     return story
 
 
-async def test_a_failover_of_real_processes_is_lived_again(tmp_path: Path) -> None:
+async def test_traces_of_a_real_failover_replay_exactly(tmp_path: Path) -> None:
     """The traces of a killed leader, of its restart and of the surviving nodes all replay without a difference."""
     async with recorded_cluster(tmp_path) as cluster:
         async with load(cluster, callers=4) as the_load:
@@ -105,7 +105,7 @@ async def test_a_failover_of_real_processes_is_lived_again(tmp_path: Path) -> No
 
 
 @pytest.mark.long
-async def test_a_node_that_fetched_the_state_is_lived_again(tmp_path: Path) -> None:
+async def test_the_trace_of_a_snapshot_install_replays_exactly(tmp_path: Path) -> None:
     """The trace of a node that fell behind its peers' compaction point and installed a snapshot replays exactly."""
     settings = {"node": {"log_tail_slots": 50, "flush_interval_s": 0.05}}
     async with recorded_cluster(tmp_path, settings) as cluster:

@@ -170,7 +170,7 @@ def test_a_lost_lock_cancels_its_block_and_a_candidate_runs_again(library: str, 
     run(library, endpoints, body)
 
 
-def test_a_blocking_hold_renews_and_reports_a_loss(client: replog.blocking.Client) -> None:
+def test_a_blocking_lock_renews_its_lease_and_reports_its_loss(client: replog.blocking.Client) -> None:
     def hold_until_lost() -> None:
         with App.locks.hold(client, "blocking", ttl=SHORT, label="me") as lease:
             with client.watch(App.locks._claims.under(("blocking",))) as batches:

@@ -16,9 +16,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
 @pytest.mark.parametrize("consistency", get_args(Consistency))
-async def test_a_query_that_takes_longer_than_silence_is_borne_is_answered(
-    tmp_path: Path, consistency: Consistency
-) -> None:
+async def test_a_query_slower_than_the_hang_timeout_is_answered(tmp_path: Path, consistency: Consistency) -> None:
     """The client treats the node as hung, reconnects and waits longer. Later requests are still answered."""
     slow = b"%f" % (2 * replog.ClientOptions().hung_after_s)
     async with (

@@ -65,7 +65,7 @@ async def read_again(cluster: LocalCluster, times: int) -> None:
                 await trio.sleep(0.02)
 
 
-async def test_an_authority_is_replaced_under_load(tmp_path: Path) -> None:
+async def test_the_ca_is_rotated_under_load(tmp_path: Path) -> None:
     """Rotating the CA needs no restart and fails no call. Afterwards, a client of the old CA cannot connect."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path, tls=True) as cluster:
         pids = dict(cluster.pids)

@@ -19,7 +19,7 @@ from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 from .visiting import PASSWORD, QUICK, Town, open_town
 
 
-async def test_a_crowd_of_attempts_has_no_more_than_others(town: Town) -> None:
+async def test_the_login_rate_limit_holds_for_concurrent_attempts(town: Town) -> None:
     """The login rate limit also holds for forty concurrent wrong passwords."""
     await town.customer()
     statuses: Counter[int] = Counter()
@@ -44,7 +44,9 @@ async def test_a_crowd_of_attempts_has_no_more_than_others(town: Town) -> None:
         ("2001:db8::1", "2001:db8::2", 429),
     ],
 )
-async def test_a_stranger_locks_nobody_out(town: Town, stranger: str, owner: str, status: int) -> None:
+async def test_failed_logins_from_another_network_do_not_lock_out_the_owner(
+    town: Town, stranger: str, owner: str, status: int
+) -> None:
     """Failed logins are counted per client network, so they do not lock out the owner on another network."""
     await town.customer()
     guesser, ann = town.visit(), town.visit()
@@ -55,7 +57,9 @@ async def test_a_stranger_locks_nobody_out(town: Town, stranger: str, owner: str
     assert (await ann.send("POST", "/api/sessions", json={"name": "Ann", "password": PASSWORD})).status == status
 
 
-async def test_many_networks_that_guess_together_are_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_logins_are_limited_per_account_across_networks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Besides the limit per network, each account name has a limit on failed logins from all networks together."""
     monkeypatch.setattr("shop_sm.web.services.authentication.ATTEMPTS_FROM_ANYWHERE_MAX", 20)
     town = await open_town(tmp_path)
@@ -68,7 +72,7 @@ async def test_many_networks_that_guess_together_are_stopped(tmp_path: Path, mon
     assert statuses == [401] * 20 + [429] * 10
 
 
-async def test_a_name_is_one_however_a_keyboard_writes_it(town: Town) -> None:
+async def test_nfc_and_nfd_credentials_log_in_to_the_same_account(town: Town) -> None:
     """The composed (NFC) and decomposed (NFD) forms of a name and password log in to the same account."""
     pieces = {
         "name": unicodedata.normalize("NFD", "Zo\u00e9"),
@@ -86,7 +90,7 @@ async def test_a_name_is_one_however_a_keyboard_writes_it(town: Town) -> None:
     "name",
     ["Ann\u200b", " Ann\n", "A\0nn", "\uff21nn", "An\u034fn", "\u202eAnn", "Ann\u3164", "A\ufe0fnn", "Ann\u2800"],
 )
-async def test_nobody_has_a_name_that_looks_like_anothers(town: Town, name: str) -> None:
+async def test_a_name_that_normalizes_to_an_existing_name_is_refused(town: Town, name: str) -> None:
     """A name that normalizes to an existing name is refused at sign-up, and finds the existing account at login."""
     ann = await town.visit().send("POST", "/api/customers", json={"name": "Ann", "password": PASSWORD})
     other = await town.visit().send("POST", "/api/customers", json={"name": name, "password": "another horse"})
@@ -96,13 +100,13 @@ async def test_nobody_has_a_name_that_looks_like_anothers(town: Town, name: str)
 
 
 @pytest.mark.parametrize("name", [" ", "\u200b", "\0", "\u3164 \u2800"])
-async def test_a_name_can_be_seen(town: Town, name: str) -> None:
+async def test_a_name_without_a_visible_character_is_refused(town: Town, name: str) -> None:
     """Sign-up refuses a name that has no visible character."""
     answer = await town.visit().send("POST", "/api/customers", json={"name": name, "password": PASSWORD})
     assert (answer.status, answer.json["code"]) == (422, "InvalidField")
 
 
-async def test_an_account_from_before_is_found_under_its_old_name(town: Town) -> None:
+async def test_an_account_with_an_unnormalized_name_can_still_log_in(town: Town) -> None:
     """An account whose name was stored without normalization can still log in with that name."""
     town.log.shop.do(SignUp("c-1", "Ann  \uff21", QUICK.hash(PASSWORD)))
     found = await town.visit().send("POST", "/api/sessions", json={"name": "Ann  \uff21", "password": PASSWORD})
@@ -110,14 +114,12 @@ async def test_an_account_from_before_is_found_under_its_old_name(town: Town) ->
 
 
 @given(st.text())
-def test_a_name_has_one_spelling(name: str) -> None:
+def test_name_normalization_is_idempotent(name: str) -> None:
     """Name normalization is idempotent."""
     assert normalize_name(normalize_name(name)) == normalize_name(name)
 
 
-async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
-    town: Town, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_new_session_is_valid_despite_a_lagging_replica(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
     """A new customer's session is valid even if stale reads go to a replica that has not applied the sign-up."""
     behind, query = ShopUnderTest(), town.log.query
 
@@ -132,7 +134,7 @@ async def test_who_signed_up_a_moment_ago_is_known_to_every_process(
     assert (await visit.get("/orders")).status == 200
 
 
-async def test_a_lost_telephone_is_logged_out_from_another(town: Town) -> None:
+async def test_logging_out_everywhere_ends_sessions_on_other_devices(town: Town) -> None:
     """The account page's button to log out everywhere ends the sessions on other devices."""
     ann = await town.customer()
     telephone = town.visit()
@@ -144,7 +146,7 @@ async def test_a_lost_telephone_is_logged_out_from_another(town: Town) -> None:
 
 @pytest.mark.parametrize("field", ["name", "password"])
 @pytest.mark.parametrize("button", [{}, {"new": "yes"}])
-async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
+async def test_overlong_credentials_are_rejected_before_normalization(
     town: Town, monkeypatch: pytest.MonkeyPatch, field: str, button: dict[str, str]
 ) -> None:
     """An over-long name or password is rejected before Unicode normalization.
@@ -165,7 +167,7 @@ async def test_a_form_that_is_all_accents_keeps_nobody_waiting(
     assert max(lengths, default=0) <= 200
 
 
-async def test_a_name_that_is_taken_may_be_ones_own(town: Town) -> None:
+async def test_signing_up_with_a_taken_name_suggests_logging_in(town: Town) -> None:
     """Signing up with a taken name suggests logging in or choosing another name, as the user may own the account."""
     await town.customer()
     page = await town.visit().post("/sign-in", name="Ann", password="something else", new="yes", next="/")

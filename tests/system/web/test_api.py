@@ -14,7 +14,7 @@ from .visiting import Town, Visit
 TEA = {"lines": [{"sku": "sencha", "quantity": 2}]}
 
 
-async def test_a_key_makes_one_order(town: Town) -> None:
+async def test_an_idempotency_key_places_one_order(town: Town) -> None:
     """A retry with the same idempotency key returns the original response.
 
     The same key with another body is refused, and a request without a key places a new order.
@@ -51,7 +51,7 @@ async def test_an_order_from_cart_to_delivery(town: Town) -> None:
     assert (late.status, late.json["code"]) == (409, "TransitionRefused")
 
 
-async def test_a_customer_sees_only_what_is_hers(town: Town) -> None:
+async def test_another_customers_order_returns_404(town: Town) -> None:
     """Reading, paying or cancelling another customer's order returns 404, as if the order did not exist."""
     ann, eve = await town.customer(), await town.customer("Eve")
     where = (await ann.send("POST", "/api/orders", json=TEA)).location
@@ -67,7 +67,7 @@ async def test_a_customer_sees_only_what_is_hers(town: Town) -> None:
     assert (await town.visit().get(where)).status == 401
 
 
-async def test_an_etag_spares_what_is_known(town: Town) -> None:
+async def test_a_matching_etag_returns_304(town: Town) -> None:
     """A matching ``If-None-Match`` returns 304, and the product's ETag changes with its stock."""
     ann = await town.customer()
     tag = (await ann.get("/api/products/sencha")).headers["etag"]
@@ -79,7 +79,7 @@ async def test_an_etag_spares_what_is_known(town: Town) -> None:
     assert (await ann.send("GET", "/api/products/sencha", if_none_match=tag)).status == 200
 
 
-async def test_pages_go_on_where_the_last_one_ended(town: Town) -> None:
+async def test_pagination_returns_every_product_once_in_order(town: Town) -> None:
     """Paging with ``after`` returns every product once, in order."""
     visit, after, found = town.visit(), "", []
     while True:
@@ -92,7 +92,7 @@ async def test_pages_go_on_where_the_last_one_ended(town: Town) -> None:
     assert len(found) == 15
 
 
-async def test_a_log_out_everywhere_ends_every_token(town: Town) -> None:
+async def test_logging_out_everywhere_invalidates_every_token(town: Town) -> None:
     """``DELETE /api/sessions`` also invalidates the token of a second device."""
     ann = await town.customer()
     other = town.visit()
@@ -103,7 +103,7 @@ async def test_a_log_out_everywhere_ends_every_token(town: Town) -> None:
     assert (await other.get("/api/cart")).status == 401
 
 
-async def test_passwords_can_be_tried_some_times_only(town: Town) -> None:
+async def test_failed_logins_are_rate_limited(town: Town) -> None:
     """An unknown name and a wrong password get the same response, and the eleventh failed login gets 429."""
     await town.customer()
     visit = town.visit()
@@ -115,7 +115,7 @@ async def test_passwords_can_be_tried_some_times_only(town: Town) -> None:
     assert int(answers[-1].headers["retry-after"]) > 0
 
 
-async def test_a_shop_without_a_log_says_so(town: Town) -> None:
+async def test_a_failed_command_returns_503_or_504_depending_on_its_outcome(town: Town) -> None:
     """A failed command returns 503 if it was not applied, and 504 if its outcome is unknown.
 
     Both responses have ``Retry-After`` and the order's URL.
@@ -132,7 +132,7 @@ async def test_a_shop_without_a_log_says_so(town: Town) -> None:
     assert seen == {503, 504}
 
 
-async def test_a_504_says_whether_the_same_again_is_safe(town: Town) -> None:
+async def test_a_504_says_whether_a_retry_is_safe(town: Town) -> None:
     """A 504 warns that retrying an order without a key may duplicate it, and says that the other retries are safe."""
     ann, merchant = await town.customer(), await town.merchant()
     where = (await ann.send("POST", "/api/orders", json=TEA)).location
@@ -152,7 +152,7 @@ async def test_a_504_says_whether_the_same_again_is_safe(town: Town) -> None:
         assert words in answer.json["detail"], url
 
 
-async def test_what_was_done_is_not_called_undone(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_read_after_a_commit_returns_504_not_503(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
     """If a cancellation commits but the following read fails, the API returns 504 rather than 503 (not applied)."""
     ann, submit, query = await town.customer(), town.log.submit, town.log.query
     where = (await ann.send("POST", "/api/orders", json=TEA)).location
@@ -171,7 +171,7 @@ async def test_what_was_done_is_not_called_undone(town: Town, monkeypatch: pytes
     assert (await ann.get(where)).json["status"] == "cancelled"
 
 
-async def test_an_empty_key_protects_nobody_and_says_so(town: Town) -> None:
+async def test_an_empty_idempotency_key_is_refused(town: Town) -> None:
     """An empty idempotency key is refused, because a client with an unset variable could otherwise order twice."""
     ann = await town.customer()
     for key in ("", '""', " "):
@@ -180,7 +180,7 @@ async def test_an_empty_key_protects_nobody_and_says_so(town: Town) -> None:
     assert (await ann.get("/api/orders")).json["orders"] == []
 
 
-async def test_nobody_changes_a_product_that_he_has_not_seen(town: Town) -> None:
+async def test_editing_an_outdated_product_revision_returns_412(town: Town) -> None:
     """An edit based on an outdated product revision gets 412, in the API and on the merchant's pages.
 
     A sale in the meantime is not a conflict, and neither is a retry of the same edit.
@@ -204,7 +204,7 @@ async def test_nobody_changes_a_product_that_he_has_not_seen(town: Town) -> None
     assert (await merchant.send("PUT", f"{where}-2", json=dearer, if_none_match="*")).status == 200
 
 
-async def test_a_misspelt_field_is_refused_and_not_passed_over(town: Town) -> None:
+async def test_an_unknown_request_field_is_refused(town: Town) -> None:
     """An unknown field in a request body is refused rather than ignored.
 
     A misspelt ``lines`` would cancel the whole order, and a misspelt ``total_minor`` would accept any price.

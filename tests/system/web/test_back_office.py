@@ -57,7 +57,9 @@ async def test_the_merchant_finds_any_order(tmp_path: Path, version: int) -> Non
         assert ("Customer Bob" in page.words, "Card number" in page.words) == (True, False)
 
 
-async def test_money_moves_only_after_a_confirmation(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_refund_needs_confirmation_and_is_paid_once(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
     """Each confirmation names the amount that is then refunded, and a second submission refunds nothing more."""
     town = await open_town(tmp_path, provider=(bank := Bank()))
     town.log.shop.do(OpenFeed())
@@ -114,7 +116,7 @@ async def test_the_payment_page_requires_an_address(town: Town) -> None:
     assert "Ann, Bath" in (await ann.get("/checkout")).words
 
 
-async def test_version_1_offers_only_what_it_can_do(tmp_path: Path) -> None:
+async def test_version_1_hides_and_refuses_features_that_need_an_upgrade(tmp_path: Path) -> None:
     town = await open_town(tmp_path, version=1)
     ann, merchant = await town.customer(), await town.merchant()
     where = (await ann.send("POST", "/api/orders", json=NO_ADDRESS)).location[4:]
@@ -166,7 +168,7 @@ async def test_a_product_with_an_imported_sku_is_sold_and_edited(town: Town, sku
     assert (product["sku"], product["on_hand"], product["price_minor"]) == (sku, 4, 1_400)
 
 
-async def test_letter_case_makes_no_second_account_and_no_extra_guesses(town: Town) -> None:
+async def test_account_names_and_login_limits_are_case_insensitive(town: Town) -> None:
     await town.customer("Ann@example.org")
     visit = town.visit()
     assert (await visit.post("/sign-in", name="ann@example.org", password="another one", new="yes")).status == 409
@@ -187,7 +189,7 @@ async def test_a_new_password_ends_the_other_sessions(town: Town) -> None:
     assert (await other.post("/sign-in", name="Ann", password="battery staple")).status == 303
 
 
-async def test_prices_say_what_is_added(town: Town) -> None:
+async def test_prices_show_the_added_tax_and_shipping(town: Town) -> None:
     for url in ("/", "/products/sencha"):
         assert "excl. 19% tax, plus €4.90 shipping (free from €50.00)" in (await town.visit().get(url)).words
 

@@ -245,7 +245,7 @@ def live_through(street: Callable[[Browser], Street], stories: Sequence[Callable
     return there.complaints
 
 
-async def test_one_order_and_one_payment_every_time() -> None:
+async def test_each_scenario_gives_one_paid_order_and_one_capture() -> None:
     """Each scenario in ``STORIES`` gives exactly one paid order and one capture, and the final audit passes."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
         await load_demo_catalogue(RetryingShop(log))

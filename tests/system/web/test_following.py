@@ -22,7 +22,9 @@ from .test_pages import buy, order_of
 from .visiting import Answer, Town, open_town
 
 
-async def test_money_is_settled_after_a_process_has_died(town: Town, autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_payment_is_captured_once_after_the_web_process_dies(
+    town: Town, autojump_clock: trio.testing.MockClock
+) -> None:
     """The feed follower captures a payment once if the web process died between the payment and the capture.
 
     It also refunds a later partial cancellation, and then the remainder.
@@ -48,7 +50,7 @@ async def test_money_is_settled_after_a_process_has_died(town: Town, autojump_cl
     assert town.log.shop.violations() == []
 
 
-async def test_a_bank_that_is_silent_for_others_keeps_no_money_waiting(
+async def test_captures_that_time_out_do_not_delay_other_payments(
     town: Town, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Captures that keep timing out do not delay other payments, and complete when the provider recovers."""
@@ -85,7 +87,7 @@ async def test_a_bank_that_is_silent_for_others_keeps_no_money_waiting(
     assert len(town.payments()) == 42
 
 
-async def test_one_call_that_never_returns_stops_no_other_payment(
+async def test_a_hung_provider_call_does_not_block_other_payments(
     town: Town, autojump_clock: trio.testing.MockClock
 ) -> None:
     """A provider call that hangs forever, such as on a socket, does not stop the retries of other payments."""
@@ -115,7 +117,7 @@ async def test_one_call_that_never_returns_stops_no_other_payment(
     assert town.payments() == {"good~1-500"}
 
 
-async def test_who_starts_goes_on_where_all_is_settled(
+async def test_a_new_feed_follower_resumes_from_the_last_settled_event(
     town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """A new feed follower resumes from the last settled event, which the log records, however far behind that is."""
@@ -144,7 +146,7 @@ async def test_who_starts_goes_on_where_all_is_settled(
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_money_is_settled_though_its_events_are_forgotten(
+async def test_payments_are_settled_after_their_events_leave_the_feed(
     town: Town, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock, is_running: bool
 ) -> None:
     """Payments are settled even if later commands pushed their events out of the feed before anyone read them.
@@ -174,7 +176,7 @@ async def test_money_is_settled_though_its_events_are_forgotten(
     assert shop.totals().currencies[0].refund_due_minor == 0
 
 
-async def test_a_shop_that_counts_again_is_followed_from_its_beginning(
+async def test_the_feed_follower_starts_over_when_event_numbers_restart(
     town: Town, autojump_clock: trio.testing.MockClock
 ) -> None:
     """If the shop is recreated and its event numbers restart, a running follower settles its first orders too."""
@@ -192,7 +194,7 @@ async def test_a_shop_that_counts_again_is_followed_from_its_beginning(
     assert town.payments() == {"o-1~1"}
 
 
-async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(tmp_path: Path) -> None:
+async def test_expire_overdue_releases_unpaid_stock_in_an_idle_shop(tmp_path: Path) -> None:
     """In version 1, ``expire_overdue`` releases the stock of unpaid orders even if no other command arrives."""
     town = await open_town(tmp_path, version=1)
     ann = await town.customer()
@@ -203,7 +205,7 @@ async def test_what_nobody_paid_for_is_sold_again_in_a_quiet_shop(tmp_path: Path
     assert "Only 3 left" in (await town.visit().get("/products/kyusu")).words
 
 
-async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(tmp_path: Path) -> None:
+async def test_one_expire_overdue_call_expires_all_overdue_orders(tmp_path: Path) -> None:
     """One call of ``expire_overdue`` expires all overdue orders, even more than one command can expire."""
     town = await open_town(tmp_path, version=1)
     shop = town.log.shop
@@ -216,7 +218,7 @@ async def test_a_crowd_that_did_not_pay_gives_back_all_at_once(tmp_path: Path) -
     assert shop.stock("sencha") == before
 
 
-async def test_a_listener_goes_on_where_it_was(town: Town, autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_event_stream_resumes_after_a_given_event(town: Town, autojump_clock: trio.testing.MockClock) -> None:
     """The server-sent event stream resumes after a given event, in order, and sends keep-alive comments when idle."""
     town.log.shop.do(OpenFeed())
     ann = await town.customer()
@@ -234,7 +236,7 @@ async def test_a_listener_goes_on_where_it_was(town: Town, autojump_clock: trio.
     assert told[2] == b": nothing new\n\n"
 
 
-async def test_a_log_out_everywhere_ends_an_open_stream(
+async def test_logging_out_everywhere_closes_an_open_event_stream(
     town: Town, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Logging out everywhere closes an open event stream, so a stolen token receives no later event."""
@@ -258,7 +260,7 @@ async def test_a_log_out_everywhere_ends_an_open_stream(
     assert ("bob" in answers[0].text, "zoe" in answers[0].text) == (True, False)
 
 
-async def test_events_are_for_merchants(town: Town) -> None:
+async def test_only_merchants_can_read_events(town: Town) -> None:
     """Only merchants can read events, because events reveal every customer's orders."""
     ann = await town.customer()
     assert (await ann.get("/events")).status == 401

@@ -23,7 +23,7 @@ ODD_NUMBERS = [
 
 
 @pytest.mark.parametrize("number", ODD_NUMBERS, ids=lambda number: number[:12] or "nothing")
-async def test_what_is_no_number_is_told_so(town: Town, number: str) -> None:
+async def test_a_malformed_number_gets_422_and_the_expected_format(town: Town, number: str) -> None:
     """The cart, stock and tax forms reject a malformed number with 422 and show the expected format."""
     merchant, guest = await town.merchant(), town.visit()
     before = dict(town.log.shop.store.scan(b"p", b"w"))
@@ -39,7 +39,7 @@ async def test_what_is_no_number_is_told_so(town: Town, number: str) -> None:
     assert dict(town.log.shop.store.scan(b"p", b"w")) == before
 
 
-async def test_a_tax_rate_is_exactly_what_was_typed(town: Town) -> None:
+async def test_a_tax_rate_keeps_four_decimals_and_refuses_a_fifth(town: Town) -> None:
     """A tax percentage keeps four decimals (parts per million). A fifth decimal is refused rather than truncated."""
     merchant = await town.merchant()
     form = {"currency": "EUR", "shipping": "0", "free_from": ""}

@@ -29,7 +29,7 @@ def check(answer: Answer) -> None:
         assert problem["detail"]
 
 
-async def test_a_page_that_is_not_there_is_as_safe_as_others(town: Town) -> None:
+async def test_a_404_page_has_security_headers_and_does_not_redirect(town: Town) -> None:
     """A 404 page has the usual security headers and does not redirect, whatever the ``Host`` header says."""
     names = ("content-security-policy", "x-content-type-options", "referrer-policy")
     expected = [(await town.visit().get("/")).headers[name] for name in names]
@@ -57,7 +57,7 @@ async def test_a_page_that_is_not_there_is_as_safe_as_others(town: Town) -> None
     ],
     ids=lambda value: repr(value[:24]) if isinstance(value, bytes) else None,
 )
-async def test_bodies_that_are_none(town: Town, raw: bytes, status: int) -> None:
+async def test_an_invalid_body_gets_the_matching_4xx_status(town: Town, raw: bytes, status: int) -> None:
     """A body that is malformed, too large, too deeply nested or wrongly typed gets the matching 4xx status."""
     ann = await town.customer()
     answer = await ann.send("POST", "/api/orders", raw=raw, content_type="application/json")
@@ -65,7 +65,7 @@ async def test_bodies_that_are_none(town: Town, raw: bytes, status: int) -> None
     assert answer.status == status, answer.text
 
 
-async def test_heads_that_mean_nothing(town: Town) -> None:
+async def test_invalid_request_lines_and_headers_cause_no_server_error(town: Town) -> None:
     """Invalid keys, content types, paths, methods, tokens and query strings cause no server error."""
     ann = await town.customer()
     order = {"lines": [{"sku": "sencha", "quantity": 1}]}
@@ -92,7 +92,7 @@ async def test_heads_that_mean_nothing(town: Town) -> None:
         check(await ann.get(f"/api/orders?{query}"))
 
 
-async def test_anything_at_all_to_any_operation(town: Town) -> None:
+async def test_random_requests_cause_no_server_error_and_keep_invariants(town: Town) -> None:
     """Random requests with unusual values cause no server error and leave the shop's invariants intact."""
     rng = random.Random(5)
     merchant, ann = await town.merchant(), await town.customer()
@@ -117,7 +117,7 @@ async def ask_oddly(visit: Visit, operation: Operation, rng: random.Random) -> A
     return await visit.send(operation.method, path, json=body)
 
 
-def test_the_description_holds_together() -> None:
+def test_the_openapi_document_is_consistent() -> None:
     """The OpenAPI document lists every operation with a summary, and its schema references match its schemas."""
     described = describe(OPERATIONS, "1")
     text = json.dumps(described)
@@ -129,7 +129,7 @@ def test_the_description_holds_together() -> None:
 
 
 @pytest.mark.parametrize("url", ["/cart", "/api/orders", "/api/cart/sencha", "/static/shop.css"])
-async def test_a_place_says_what_it_takes(town: Town, url: str) -> None:
+async def test_an_unsupported_method_gets_405_with_an_allow_header(town: Town, url: str) -> None:
     """For pages and the API alike, an unsupported method gets 405 with an ``Allow`` header."""
     answer = await town.visit().send("BREW", url)
     assert answer.status == 405
@@ -137,7 +137,7 @@ async def test_a_place_says_what_it_takes(town: Town, url: str) -> None:
     assert "is not a page" not in answer.text
 
 
-async def test_half_a_request_does_nothing(town: Town) -> None:
+async def test_a_truncated_request_body_places_no_order(town: Town) -> None:
     """If the client disconnects in the middle of the body, the request gets 400 and places no order."""
     ann = await town.customer()
     order = b'{"lines": [{"sku": "sencha", "quantity": 1}]}'
@@ -147,7 +147,7 @@ async def test_half_a_request_does_nothing(town: Town) -> None:
     assert town.log.shop.totals().currencies == []
 
 
-async def test_a_kind_of_body_is_told_by_its_name(town: Town) -> None:
+async def test_content_type_is_case_insensitive_and_multipart_gets_415(town: Town) -> None:
     """The content type is case-insensitive. A multipart body gets 415 rather than being read as an empty form."""
     ann = await town.customer()
     order = b'{"lines": [{"sku": "sencha", "quantity": 1}]}'
@@ -157,6 +157,6 @@ async def test_a_kind_of_body_is_told_by_its_name(town: Town) -> None:
     assert answer.status == 415
 
 
-async def test_the_head_of_the_events_ends(town: Town) -> None:
+async def test_a_head_request_for_the_event_stream_completes(town: Town) -> None:
     """``HEAD /events`` completes with an empty body, although the ``GET`` stream never ends."""
     assert (await (await town.merchant()).send("HEAD", "/events")).body == b""

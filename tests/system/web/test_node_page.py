@@ -91,7 +91,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
     return complaints
 
 
-async def test_the_page_says_how_the_cluster_is() -> None:
+async def test_the_status_page_tracks_cluster_health() -> None:
     """The page's headline tracks the cluster's health, and the healthy page logs no script or CSP error."""
     settings = {"admin": {"address": "127.0.0.1:0"}}
     async with local_cluster(

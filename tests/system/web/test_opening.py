@@ -18,7 +18,7 @@ from tests.unit.shop_sm.test_replicas import OlderShop
 from .visiting import Visit
 
 
-async def test_a_shop_opens_when_all_replicas_know_its_commands(
+async def test_the_shop_returns_503_until_all_replicas_support_its_commands(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While a replica runs an older shop, the web process returns 503 and sends no command.

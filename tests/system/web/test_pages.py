@@ -64,7 +64,7 @@ def orders(town: Town) -> int:
     return sum(one.orders for one in town.log.shop.totals().currencies)
 
 
-async def test_a_guest_buys_with_what_she_had_in_her_cart(town: Town) -> None:
+async def test_a_guest_cart_becomes_the_customers_cart_at_sign_up(town: Town) -> None:
     """A guest's cookie cart becomes the customer's cart at sign-up, and the order empties it."""
     visit = town.visit()
     page = await buy(visit)
@@ -77,7 +77,7 @@ async def test_a_guest_buys_with_what_she_had_in_her_cart(town: Town) -> None:
     assert "Your cart is empty" in (await visit.get("/cart")).text
 
 
-async def test_a_log_in_makes_no_cart_smaller(town: Town) -> None:
+async def test_login_merges_carts_and_keeps_the_larger_quantity(town: Town) -> None:
     """Logging in merges the guest cart into the customer's cart, keeping the larger quantity of each product."""
     home, train = await town.customer(), town.visit()
     await home.post("/cart", **{"quantity:sencha": "3", "quantity:matcha": "1"})
@@ -87,7 +87,7 @@ async def test_a_log_in_makes_no_cart_smaller(town: Town) -> None:
     assert {line["sku"]: line["quantity"] for line in cart["lines"]} == {"sencha": 3, "matcha": 2, "kyusu": 1}
 
 
-async def test_clicks_that_come_twice_count_once(town: Town) -> None:
+async def test_resubmitted_forms_give_one_order_and_one_payment(town: Town) -> None:
     """Submitting the checkout and payment forms repeatedly gives one order and one payment."""
     visit = town.visit()
     page = await to_the_check_out(visit)
@@ -103,7 +103,9 @@ async def test_clicks_that_come_twice_count_once(town: Town) -> None:
 
 
 @pytest.mark.parametrize("is_midnight_between", [False, True])
-async def test_two_tabs_buy_a_cart_once(town: Town, monkeypatch: pytest.MonkeyPatch, is_midnight_between: bool) -> None:
+async def test_the_same_checkout_in_two_tabs_places_one_order(
+    town: Town, monkeypatch: pytest.MonkeyPatch, is_midnight_between: bool
+) -> None:
     """Two tabs that submit the same checkout place one order.
 
     The second tab is redirected to that order. If the date changed between the two page loads, it reports the changed
@@ -124,7 +126,7 @@ async def test_two_tabs_buy_a_cart_once(town: Town, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("changes", [{}, {"quantity:sencha": "3", "quantity:kyusu": "2"}])
-async def test_two_tabs_with_one_cart_order_it_once(town: Town, changes: dict[str, str]) -> None:
+async def test_an_outdated_cart_page_cannot_refill_an_ordered_cart(town: Town, changes: dict[str, str]) -> None:
     """An outdated cart page in a second tab cannot refill the cart that the first tab's order emptied."""
     ann = await town.customer()
     await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
@@ -140,7 +142,7 @@ async def test_two_tabs_with_one_cart_order_it_once(town: Town, changes: dict[st
     assert orders(town) == 1
 
 
-async def test_an_older_page_pays_for_no_cancelled_order(town: Town) -> None:
+async def test_an_outdated_page_cannot_pay_a_cancelled_order(town: Town) -> None:
     """Paying a cancelled order from an outdated page authorises no payment and shows the order's status."""
     visit = town.visit()
     page = await buy(visit)
@@ -153,7 +155,7 @@ async def test_an_older_page_pays_for_no_cancelled_order(town: Town) -> None:
     assert not town.payments("authorised")
 
 
-async def test_a_customers_cart_is_no_guests(town: Town) -> None:
+async def test_a_customers_cart_form_redirects_to_login_after_logout(town: Town) -> None:
     """A customer's cart form that is submitted after logout redirects to the login page.
 
     If it filled a guest cart instead, the next login would restore the items that were already ordered.
@@ -168,7 +170,7 @@ async def test_a_customers_cart_is_no_guests(town: Town) -> None:
     assert "Your cart is empty" in (await ann.get("/cart")).words
 
 
-async def test_nobody_chooses_the_number_of_an_order(town: Town) -> None:
+async def test_a_client_cannot_choose_its_order_id(town: Town) -> None:
     """A client cannot choose its order id, because it could take the id of another customer's next order."""
     visit = town.visit()
     form = (await to_the_check_out(visit)).fields("/checkout") | {"order": "251224-ABCDEFGHIJ", "ship_to": ADDRESS}
@@ -176,7 +178,7 @@ async def test_nobody_chooses_the_number_of_an_order(town: Town) -> None:
     assert orders(town) == 0
 
 
-async def test_an_address_that_was_changed_after_the_order_is_not_passed_over(town: Town) -> None:
+async def test_a_resubmitted_checkout_reports_that_the_new_address_is_not_used(town: Town) -> None:
     """Resubmitting the checkout with another address keeps the original order, and the page says so."""
     visit = town.visit()
     form = (await to_the_check_out(visit)).fields("/checkout")
@@ -189,7 +191,7 @@ async def test_an_address_that_was_changed_after_the_order_is_not_passed_over(to
     assert orders(town) == 1
 
 
-async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None:
+async def test_the_cart_page_explains_why_checkout_is_refused(town: Town) -> None:
     """A cart with a withdrawn product or mixed currencies cannot be checked out, and the cart page explains why."""
     shop, visit = town.log.shop, town.visit()
     for command in (PutProduct("import", "Canned tea", 500, "USD"), AdjustStock("import", 5, "x")):
@@ -207,7 +209,7 @@ async def test_what_can_not_be_ordered_is_mended_in_the_cart(town: Town) -> None
     assert orders(town) == 0
 
 
-async def test_enter_in_a_quantity_takes_nothing_out(town: Town) -> None:
+async def test_pressing_enter_in_a_quantity_field_removes_no_item(town: Town) -> None:
     """Enter in a quantity field submits the form's first button, so that button must not remove an item."""
     visit = town.visit()
     await visit.post("/cart", **{"quantity:kyusu": "1", "quantity:sencha": "2"})
@@ -221,7 +223,7 @@ async def test_enter_in_a_quantity_takes_nothing_out(town: Town) -> None:
     assert (shown["quantity:kyusu"], shown["quantity:sencha"]) == ("1", "5")
 
 
-async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
+async def test_an_overlong_address_is_refused_and_stays_in_the_form(town: Town) -> None:
     """An address over the byte limit, here in two-byte letters, is refused, and the page keeps the typed text."""
     visit = town.visit()
     form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": "\u044f" * 251}
@@ -232,7 +234,7 @@ async def test_an_address_that_is_too_long_is_kept_and_said(town: Town) -> None:
 
 
 @pytest.mark.parametrize(("length", "fit"), [(4, 100), (60, 61)])
-async def test_a_guests_cart_that_is_full_says_so(town: Town, length: int, fit: int) -> None:
+async def test_a_full_guest_cart_refuses_another_item(town: Town, length: int, fit: int) -> None:
     """A full guest cart refuses another item, because a browser would silently drop an oversized cookie."""
     visit = town.visit()
     for number in range(fit + 1):
@@ -246,7 +248,7 @@ async def test_a_guests_cart_that_is_full_says_so(town: Town, length: int, fit: 
     assert visit.cookies == before
 
 
-async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -> None:
+async def test_a_guest_item_is_added_once_the_customers_cart_has_room(town: Town) -> None:
     """A guest item that does not fit into the customer's cart at login is listed, and is added once there is room."""
     ann, guest, shop = await town.customer(), town.visit(), town.log.shop
     for number in range(LINES_MAX):
@@ -262,7 +264,7 @@ async def test_what_finds_no_room_in_a_customers_cart_waits_for_it(town: Town) -
     assert (len(lines), lines["sencha"], lines["p-7"]) == (LINES_MAX, 2, 3)
 
 
-async def test_a_guest_puts_no_more_into_the_cart_than_products(town: Town) -> None:
+async def test_adding_an_invalid_sku_to_a_guest_cart_returns_404(town: Town) -> None:
     """A guest who adds an invalid SKU to the cart gets 404, as a customer does."""
     for sku in ("\N{TEAPOT}", "a/b=3", "a\r\nset-cookie: x=1"):
         assert (await town.visit().post("/cart", **{f"quantity:{sku}": "1"})).status == 404
@@ -281,7 +283,7 @@ async def test_two_tabs_pay_once(town: Town) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_lost_answers_make_no_second_order(tmp_path: Path, seed: int) -> None:
+async def test_lost_replies_cause_no_duplicate_order_or_payment(tmp_path: Path, seed: int) -> None:
     """A purchase gives one order and one payment although 30 % of commands fail, half of them after being applied."""
     town = await open_town(tmp_path, trouble=0.3)
     town.log.rng.seed(seed)
@@ -296,7 +298,7 @@ async def test_lost_answers_make_no_second_order(tmp_path: Path, seed: int) -> N
     assert town.log.shop.violations() == []
 
 
-async def test_a_price_that_changed_is_shown_before_it_is_paid(town: Town) -> None:
+async def test_checkout_is_refused_after_a_price_change(town: Town) -> None:
     """Checkout is refused if the price changed after the page was shown, and it names a product that sold out."""
     visit, merchant = town.visit(), await town.merchant()
     page = await to_the_check_out(visit)
@@ -312,7 +314,7 @@ async def test_a_price_that_changed_is_shown_before_it_is_paid(town: Town) -> No
     assert orders(town) == 0
 
 
-async def test_a_price_in_another_currency_is_another_price(town: Town) -> None:
+async def test_checkout_is_refused_after_a_currency_change(town: Town) -> None:
     """Checkout is refused if the currency changed after the page was shown, even if the amount is the same."""
     visit, shop = town.visit(), town.log.shop
     shop.do(SetTerms("EUR", 0))
@@ -327,7 +329,7 @@ async def test_a_price_in_another_currency_is_another_price(town: Town) -> None:
     assert (await ann.send("POST", "/api/orders", json=line | {"currency": "GBP"})).status == 201
 
 
-async def test_a_customer_gets_what_she_saw(town: Town) -> None:
+async def test_checkout_is_refused_after_a_product_is_renamed(town: Town) -> None:
     """Checkout is refused if a product was renamed after the page was shown. An order keeps the confirmed name."""
     ann, merchant, shop = await town.customer(), await town.merchant(), town.log.shop
     blue, pink = (PutProduct("mug~blue", f"Morning mug, {colour}", 1_900, "EUR") for colour in ("blue", "pink"))
@@ -359,7 +361,7 @@ async def test_a_declined_card_may_be_followed_by_another(town: Town) -> None:
     assert len(town.payments()) == 1
 
 
-async def test_however_many_cards_are_declined_the_next_one_is_taken(town: Town) -> None:
+async def test_a_card_is_accepted_beyond_the_limit_of_recorded_attempts(town: Town) -> None:
     """An order records a limited number of payment attempts. Beyond the limit, the page reuses one of them."""
     visit = town.visit()
     page = await buy(visit)
@@ -371,7 +373,7 @@ async def test_however_many_cards_are_declined_the_next_one_is_taken(town: Town)
     assert len(town.payments()) == 1
 
 
-async def test_who_pays_while_the_bank_is_silent_stays_at_her_order(tmp_path: Path) -> None:
+async def test_a_provider_timeout_offers_a_retry_of_the_same_attempt(tmp_path: Path) -> None:
     """If the payment provider times out, the page says so, and its form retries the same payment attempt."""
 
     class Silent(TestProvider):
@@ -388,7 +390,7 @@ async def test_who_pays_while_the_bank_is_silent_stays_at_her_order(tmp_path: Pa
     assert answer.fields(pay) == form
 
 
-async def test_who_pays_while_no_replica_answers_is_led_to_her_order(
+async def test_the_error_page_of_a_failed_payment_links_to_the_order(
     town: Town, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If a payment's command fails, the error page links to the order.
@@ -411,12 +413,12 @@ async def test_who_pays_while_no_replica_answers_is_led_to_her_order(
 
 
 @pytest.mark.parametrize("url", ["/desk?to_ship=zz", "/desk?on_the_way=1", "/desk?low=%FF", "/orders?cursor=%C3%A9"])
-async def test_an_address_that_was_cut_off_is_the_beginning_of_its_list(town: Town, url: str) -> None:
+async def test_a_malformed_paging_cursor_still_shows_the_list(town: Town, url: str) -> None:
     """A malformed paging cursor in a URL shows the list instead of causing a server error."""
     assert (await (await town.merchant()).get(url)).status == 200
 
 
-async def test_forms_of_other_sites_do_nothing(town: Town) -> None:
+async def test_cross_site_forms_are_rejected(town: Town) -> None:
     """CSRF protection rejects a cross-site form, detected by either ``Sec-Fetch-Site`` or ``Origin``."""
     visit = town.visit()
     visit.headers["sec-fetch-site"] = "cross-site"
@@ -428,13 +430,13 @@ async def test_forms_of_other_sites_do_nothing(town: Town) -> None:
 
 
 @pytest.mark.parametrize("where", ["//evil.example", "https://evil.example", "/\\evil.example", "javascript:x"])
-async def test_a_log_in_leads_nowhere_else(town: Town, where: str) -> None:
+async def test_login_cannot_redirect_to_another_site(town: Town, where: str) -> None:
     """The login's ``next`` parameter cannot redirect to another site."""
     answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes", next=where)
     assert answer.location == "/"
 
 
-async def test_pages_are_for_whom_they_are(town: Town) -> None:
+async def test_pages_enforce_access_control_and_escape_names(town: Town) -> None:
     """A customer cannot see the merchant's pages or another customer's order, and names are HTML-escaped."""
     visit = town.visit()
     page = await buy(visit)
@@ -448,7 +450,7 @@ async def test_pages_are_for_whom_they_are(town: Town) -> None:
     assert "Page not found" in (await town.visit().get("/nothing")).text
 
 
-async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
+async def test_the_merchant_manages_products_stock_orders_and_terms(town: Town) -> None:
     """The merchant adds a product, adds stock once despite a double click, ships an order and sets tax and shipping."""
     visit, merchant = town.visit(), await town.merchant()
     new = {"sku": "kettle", "name": "Kettle", "price": "49.50", "currency": "EUR", "picture_url": ""}
@@ -476,7 +478,9 @@ async def test_the_merchant_runs_the_shop_from_her_desk(town: Town) -> None:
     assert (await merchant.post("/desk/terms", **terms | {"tax": "many"})).status == 422
 
 
-async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_504_page_repeats_the_form_for_an_idempotent_retry(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The 504 page repeats the form with its reference, so a retry applies the stock adjustment only once."""
     merchant, where, submit = await town.merchant(), "/desk/products/sencha", town.log.submit
     before = town.log.shop.stock("sencha")[0]
@@ -498,7 +502,9 @@ async def test_a_form_without_an_answer_is_sent_again_as_it_was(town: Town, monk
     assert town.log.shop.stock("sencha")[0] == before + 10
 
 
-async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_sign_up_error_page_does_not_contain_the_password(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The error page for a failed sign-up does not repeat the form, so it does not contain the password."""
 
     async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
@@ -513,7 +519,7 @@ async def test_what_is_secret_is_written_on_no_page(town: Town, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("done", [0, 1])
-async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyPatch, done: int) -> None:
+async def test_a_cart_form_is_applied_atomically(town: Town, monkeypatch: pytest.MonkeyPatch, done: int) -> None:
     """A cart form is applied atomically when the leader is lost after ``done`` commands, and can be resubmitted."""
     ann, submit = await town.customer(), town.log.submit
     await ann.post("/cart", **{"quantity:sencha": "1", "quantity:kyusu": "1"})
@@ -539,7 +545,7 @@ async def test_no_half_of_a_form_is_done(town: Town, monkeypatch: pytest.MonkeyP
     assert (after["quantity:sencha"], after["quantity:kyusu"]) == ("2", "3")
 
 
-async def test_a_page_of_the_release_before_is_taken(town: Town) -> None:
+async def test_forms_loaded_before_an_upgrade_are_accepted(town: Town) -> None:
     """Forms loaded before an upgrade are accepted, although they lack the fields that the new release added."""
     ann, merchant = await town.customer(), await town.merchant()
     await ann.post("/cart", **{"quantity:sencha": "2"})
@@ -560,7 +566,7 @@ async def test_a_page_of_the_release_before_is_taken(town: Town) -> None:
     assert town.log.shop.stock("sencha")[2] == 2
 
 
-async def test_nobody_changes_terms_that_he_has_not_seen(town: Town) -> None:
+async def test_an_outdated_tax_and_shipping_form_gets_409(town: Town) -> None:
     """A tax and shipping form from an outdated page gets 409, so it cannot undo another merchant's change."""
     merchant = await town.merchant()
     page = (await merchant.get("/desk")).fields("/desk/terms")
@@ -572,7 +578,7 @@ async def test_nobody_changes_terms_that_he_has_not_seen(town: Town) -> None:
     assert (await merchant.get("/desk")).fields("/desk/terms")["tax"] == "7"
 
 
-async def test_terms_of_another_currency_are_seen_before_they_are_changed(town: Town) -> None:
+async def test_a_form_for_one_currency_cannot_overwrite_anothers_terms(town: Town) -> None:
     """A form loaded for one currency cannot overwrite another currency's existing terms; it shows them instead.
 
     Otherwise a new tax rate for dollars would also replace their shipping charge with the one for euros.
@@ -591,7 +597,7 @@ async def test_terms_of_another_currency_are_seen_before_they_are_changed(town: 
     assert "USD : 9% tax, $25.00 shipping" in (await merchant.get("/desk")).words
 
 
-async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town: Town) -> None:
+async def test_a_form_with_an_invalid_number_keeps_the_typed_values(town: Town) -> None:
     """A merchant's form with an unparsable number is shown again with the typed values and the original revision."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
     new = (await merchant.get("/desk/products")).fields("/desk/products") | {"sku": "kettle", "name": "Kettle"}
@@ -612,7 +618,7 @@ async def test_what_was_typed_is_there_still_where_a_number_can_not_be_read(town
     assert changed.fields(where)["name"] == "Sencha, second flush"
 
 
-async def test_nobody_withdraws_a_product_that_he_has_not_seen(town: Town) -> None:
+async def test_withdrawing_a_product_from_an_outdated_page_gets_412(town: Town) -> None:
     """Withdrawing a product from an outdated page gets 412 if the product has changed in the meantime."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
     page = (await merchant.get(where)).fields(f"{where}/withdraw")
@@ -624,7 +630,7 @@ async def test_nobody_withdraws_a_product_that_he_has_not_seen(town: Town) -> No
     assert town.log.shop.product("sencha").is_withdrawn
 
 
-async def test_a_product_that_is_off_the_shelf_stays_there_under_another_name(town: Town) -> None:
+async def test_renaming_a_withdrawn_product_keeps_it_withdrawn(town: Town) -> None:
     """Renaming a withdrawn product keeps it withdrawn. Its page has a separate button to put it back on sale."""
     merchant, where = await town.merchant(), "/desk/products/sencha"
     assert "Customers cannot order" not in (await merchant.get(where)).words
@@ -637,7 +643,7 @@ async def test_a_product_that_is_off_the_shelf_stays_there_under_another_name(to
         assert town.log.shop.product("sencha").is_withdrawn == is_withdrawn
 
 
-async def test_every_variant_is_found_and_none_is_dearer_than_the_shelf_says(town: Town) -> None:
+async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(town: Town) -> None:
     """The catalogue shows the lowest price among a product's variants, and each variant's page links to all of them.
 
     A product whose SKU is the variants' common prefix counts as a variant too.
@@ -654,7 +660,7 @@ async def test_every_variant_is_found_and_none_is_dearer_than_the_shelf_says(tow
 
 
 @pytest.mark.parametrize("plain", [(), ("mug",)])
-async def test_a_family_is_whole_wherever_a_page_ends(town: Town, plain: tuple[str, ...]) -> None:
+async def test_variants_are_grouped_across_page_boundaries(town: Town, plain: tuple[str, ...]) -> None:
     """A product's variants appear once and with their combined stock, wherever the page boundary falls."""
     shop, visit = town.log.shop, town.visit()
     for sku in (*plain, "mug-large", "mug~red"):
@@ -670,7 +676,7 @@ async def test_a_family_is_whole_wherever_a_page_ends(town: Town, plain: tuple[s
         assert told == ["In stock"], number
 
 
-async def test_what_was_withdrawn_hides_nothing_that_is_sold(town: Town) -> None:
+async def test_withdrawn_products_do_not_hide_products_on_sale(town: Town) -> None:
     """The storefront shows products on sale even if withdrawn products fill the first pages of the catalogue."""
     for number in range(60):
         town.log.shop.do(PutProduct(f"2023-{number}", "Old", 100, "EUR"))
@@ -678,7 +684,7 @@ async def test_what_was_withdrawn_hides_nothing_that_is_sold(town: Town) -> None
     assert "Matcha bowl" in (await town.visit().get("/")).words
 
 
-async def test_a_shop_that_is_started_again_keeps_what_the_merchant_changed(town: Town) -> None:
+async def test_reloading_the_demo_catalogue_keeps_the_merchants_changes(town: Town) -> None:
     """Loading the demo catalogue again keeps the merchant's prices, terms and withdrawals."""
     shop = town.log.shop
     changes = (PutProduct("matcha", "Matcha", 1_990, "EUR"), WithdrawProduct("oolong"), SetTerms("EUR", 70_000))
@@ -689,7 +695,7 @@ async def test_a_shop_that_is_started_again_keeps_what_the_merchant_changed(town
     assert dict(shop.store.scan(b"", None)) == before
 
 
-async def test_days_are_those_they_are_called(town: Town) -> None:
+async def test_order_dates_show_the_year_and_the_chart_ignores_future_days(town: Town) -> None:
     """An order's date includes the year, and an order booked on a future day does not extend the 30-day chart."""
     shop = town.log.shop
     merchant = await town.merchant()
@@ -702,7 +708,7 @@ async def test_days_are_those_they_are_called(town: Town) -> None:
     assert len(re.findall("<rect", desk)) == 30
 
 
-async def test_a_name_that_is_read_from_the_right_turns_nothing_beside_it(town: Town) -> None:
+async def test_right_to_left_product_names_are_isolated_with_bdi(town: Town) -> None:
     """Product names are wrapped in ``<bdi>``, so that a right-to-left name cannot reorder the quantities beside it."""
     shop, merchant = town.log.shop, await town.merchant()
     names = {"tea": "\u05ea\u05d4", "pot": "\u05e7\u05d5\u05de\u05e7\u05d5\u05dd"}
@@ -717,7 +723,7 @@ async def test_a_name_that_is_read_from_the_right_turns_nothing_beside_it(town: 
         assert all(re.search(rf"<bdi[^>]*>{name}</bdi>", text) for name in wanted), url
 
 
-async def test_every_product_can_be_clicked_on(town: Town) -> None:
+async def test_an_invisible_product_name_is_refused_or_listed_by_sku(town: Town) -> None:
     """An invisible product name is refused. An existing one is listed by its SKU, so the merchant can rename it."""
     merchant = await town.merchant()
     town.log.shop.do(PutProduct("old", " ", 100, "EUR"))
@@ -734,7 +740,7 @@ async def test_every_product_can_be_clicked_on(town: Town) -> None:
 
 
 @pytest.mark.parametrize("is_by_card", [False, True])
-async def test_money_goes_back_the_way_it_came(town: Town, is_by_card: bool) -> None:
+async def test_pages_promise_an_automatic_refund_only_for_card_payments(town: Town, is_by_card: bool) -> None:
     """The pages promise an automatic refund only for card payments. The merchant refunds bank transfers manually."""
     shop, merchant = town.log.shop, await town.merchant()
     for name in ("o-1", "o-2", "o-3"):
@@ -753,7 +759,7 @@ async def test_money_goes_back_the_way_it_came(town: Town, is_by_card: bool) -> 
     assert re.findall(r'href="/desk/orders/(o-\d)/refund"', desk.text) == ([] if is_by_card else ["o-1", "o-2"])
 
 
-async def test_the_ledger_begins_with_the_last_booking(town: Town) -> None:
+async def test_the_stock_history_shows_the_newest_adjustments_first(town: Town) -> None:
     """The stock history shows the newest adjustments first, whatever their references, and counts the omitted ones."""
     shop, merchant = town.log.shop, await town.merchant()
     for number in range(101):
@@ -776,7 +782,7 @@ async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
     return found
 
 
-async def test_the_desk_leads_to_what_it_leaves_out(town: Town) -> None:
+async def test_paging_links_show_every_order_and_product_once(town: Town) -> None:
     """Following the paging links of each order and product list shows every entry exactly once."""
     shop, merchant = town.log.shop, await town.merchant()
     for number in range(102):
@@ -799,7 +805,7 @@ async def test_the_desk_leads_to_what_it_leaves_out(town: Town) -> None:
 
 
 @pytest.mark.parametrize("searched_s", [1.0, -1.0])
-async def test_the_desk_finds_what_runs_low_in_a_large_catalogue(
+async def test_the_low_stock_search_continues_past_empty_pages(
     town: Town, monkeypatch: pytest.MonkeyPatch, searched_s: float
 ) -> None:
     """The low stock search continues past empty query pages. If it runs out of time, the page says so and links on."""

@@ -102,7 +102,7 @@ async def cancel(visit: Visit, where: str, **lines: int) -> None:
     assert (await visit.send("POST", f"{where}/cancellation", json=part)).status == 200
 
 
-async def test_what_was_cancelled_is_not_packed(town: Town) -> None:
+async def test_remaining_quantities_are_shown_after_a_partial_cancellation(town: Town) -> None:
     """The merchant's dashboard, the order page and the API all show the remaining quantity of each line."""
     ann, merchant = await town.customer(), await town.merchant()
     where = await paid_order(ann)
@@ -117,7 +117,9 @@ async def test_what_was_cancelled_is_not_packed(town: Town) -> None:
     assert [(line["quantity"], line["cancelled"]) for line in lines] == [(2, 1), (1, 1)]
 
 
-async def test_a_part_and_then_the_rest_go_back_once(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+async def test_cancelling_a_part_and_then_the_rest_refunds_the_amount_paid(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
     """Cancelling a part and then the rest, before the part is refunded, refunds exactly the amount paid."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
@@ -132,7 +134,7 @@ async def test_a_part_and_then_the_rest_go_back_once(tmp_path: Path, autojump_cl
     assert town.log.shop.totals().currencies[0].refund_due_minor == 0
 
 
-async def test_what_the_merchant_gave_back_does_not_go_back_again(
+async def test_a_manually_refunded_amount_is_not_refunded_again(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """If the merchant refunded a part manually, cancelling the order refunds only the remainder to the card."""
@@ -150,7 +152,7 @@ async def test_what_the_merchant_gave_back_does_not_go_back_again(
     assert (await ann.get(where)).json["status"] == "refunded"
 
 
-async def test_what_was_let_go_pays_no_order(tmp_path: Path) -> None:
+async def test_a_partial_cancellation_fails_concurrent_payments(tmp_path: Path) -> None:
     """A partial cancellation during two concurrent payments makes both fail. A retry pays the reduced total."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
@@ -175,7 +177,7 @@ async def test_what_was_let_go_pays_no_order(tmp_path: Path) -> None:
     assert bank.kept == (await ann.get(where)).json["total_minor"] == 3_046 + 583
 
 
-async def test_money_that_came_another_way_is_not_said_to_be_back(
+async def test_the_refund_of_a_bank_transfer_stays_due_after_cancellation(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The provider does not refund a cancelled order that was paid by bank transfer, so the refund stays due."""
@@ -195,7 +197,7 @@ async def test_money_that_came_another_way_is_not_said_to_be_back(
 
 
 @pytest.mark.parametrize("are_events_forgotten", [False, True])
-async def test_a_card_is_let_go_where_a_bank_transfer_has_paid(
+async def test_a_card_authorisation_is_released_after_payment_by_bank_transfer(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, are_events_forgotten: bool
 ) -> None:
     """An unrecorded card authorisation is released when the order is paid by bank transfer instead."""
@@ -217,7 +219,7 @@ async def test_a_card_is_let_go_where_a_bank_transfer_has_paid(
     assert bank.kept == 0
 
 
-async def test_an_order_with_any_id_is_paid(town: Town) -> None:
+async def test_an_order_with_a_64_character_id_can_be_paid(town: Town) -> None:
     """An order with a 64-character id can be paid, although the id leaves no room for an attempt in the reference."""
     ann = await town.customer()
     known = town.log.shop.ask(CustomerQuery(name="Ann"))
@@ -228,7 +230,7 @@ async def test_an_order_with_any_id_is_paid(town: Town) -> None:
         assert paid.json["status"] == "paid"
 
 
-async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_zero_amount_needs_no_provider_call(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     """A free order or a free cancelled line needs no provider call, because a provider cannot authorise zero."""
     town = await open_town(tmp_path, provider=Bank())
     shop = town.log.shop
@@ -260,7 +262,7 @@ async def test_what_costs_nothing_needs_no_card(tmp_path: Path, autojump_clock: 
     assert (await ann.get(there)).json["status"] == "paid"
 
 
-async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town) -> None:
+async def test_a_return_submitted_twice_restocks_the_item_once(town: Town) -> None:
     """The merchant records a return on the order page. Submitting the form twice restocks the item once."""
     ann, merchant = await town.customer(), await town.merchant()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
@@ -285,7 +287,7 @@ async def test_what_came_back_is_on_the_shelf_and_its_money_goes_back(town: Town
     assert town.log.shop.violations() == []
 
 
-async def test_two_at_the_desk_take_a_parcel_back_once(town: Town) -> None:
+async def test_recording_a_return_again_under_another_reference_gets_409(town: Town) -> None:
     """If two clerks record the same return under different references, the second gets 409 and the current count."""
     ann, merchant = await town.customer(), await town.merchant()
     where = await paid_order(ann)
@@ -301,7 +303,7 @@ async def test_two_at_the_desk_take_a_parcel_back_once(town: Town) -> None:
     assert (await ann.get(where)).json["units"] == 2
 
 
-async def test_a_part_says_what_it_is_and_which_one(town: Town) -> None:
+async def test_a_partial_cancellation_or_return_needs_lines_and_a_reference(town: Town) -> None:
     """A partial cancellation or return needs both lines and a reference.
 
     Without lines it would cancel the whole order. Without a reference, a second one would look like a retry of the
@@ -322,7 +324,7 @@ async def test_a_part_says_what_it_is_and_which_one(town: Town) -> None:
     assert (await ann.get(where)).json["units"] == 1
 
 
-async def test_a_parcel_whose_order_was_cancelled_stays_here(town: Town) -> None:
+async def test_shipping_a_cancelled_order_gets_409(town: Town) -> None:
     """Shipping an order that was cancelled during packing gets 409. Shipping a paid order twice is harmless."""
     ann, merchant = await town.customer(), await town.merchant()
     where, other = [f"/desk{(await paid_order(ann)).removeprefix('/api')}" for _ in range(2)]
@@ -335,7 +337,7 @@ async def test_a_parcel_whose_order_was_cancelled_stays_here(town: Town) -> None
         assert (await merchant.post(other, ship="yes", **desk.fields(other))).location == "/desk"
 
 
-async def test_a_parcel_of_which_a_part_was_cancelled_is_packed_anew(town: Town) -> None:
+async def test_shipping_after_a_partial_cancellation_needs_confirmation(town: Town) -> None:
     """After a partial cancellation, shipping is refused until the merchant confirms the new unit count."""
     ann, merchant = await town.customer(), await town.merchant()
     order = await paid_order(ann)
@@ -351,9 +353,7 @@ async def test_a_parcel_of_which_a_part_was_cancelled_is_packed_anew(town: Town)
     assert (await merchant.send("POST", f"{order}/shipment?units=3")).json["status"] == "shipped"
 
 
-async def test_a_step_whose_answer_was_lost_is_done_and_not_refused(
-    town: Town, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_status_change_resent_after_a_lost_reply_succeeds(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
     """A status change that is resent after a lost reply succeeds, although the order already has the new status."""
     ann, merchant, submit = await town.customer(), await town.merchant(), town.log.submit
     sent, dropped = await paid_order(ann), await paid_order(ann)
@@ -375,7 +375,7 @@ async def test_a_step_whose_answer_was_lost_is_done_and_not_refused(
     assert (await merchant.send("POST", f"{dropped}/shipment")).json["code"] == "TransitionRefused"
 
 
-async def test_money_that_came_too_late_is_not_called_a_cancellation(town: Town) -> None:
+async def test_a_refunded_late_payment_is_not_shown_as_a_cancellation(town: Town) -> None:
     """The order page distinguishes the refund of a late payment from a cancellation by the customer."""
     ann = await town.customer()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location.removeprefix("/api")
@@ -385,7 +385,7 @@ async def test_money_that_came_too_late_is_not_called_a_cancellation(town: Town)
     assert page.startswith("Order refunded Your payment arrived after the order was closed")
 
 
-async def test_a_large_basket_is_shown_as_fast_as_a_small_one(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_pages_of_a_large_order_need_few_queries(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pages for an order with a hundred lines need only a few queries, not one per line."""
     shop, merchant, query = town.log.shop, await town.merchant(), town.log.query
     skus = [f"sku-{number}" for number in range(100)]
@@ -409,7 +409,7 @@ async def test_a_large_basket_is_shown_as_fast_as_a_small_one(town: Town, monkey
 
 
 @pytest.mark.parametrize("error", BANK_ERRORS, ids=repr)
-async def test_a_bank_that_fails_after_the_payment_fails_no_order(
+async def test_a_failed_capture_leaves_the_order_paid_and_is_retried(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, error: Exception
 ) -> None:
     """If the capture fails, the order is still paid. The feed follower captures it once the provider recovers."""
@@ -427,7 +427,7 @@ async def test_a_bank_that_fails_after_the_payment_fails_no_order(
 
 
 @pytest.mark.parametrize("error", BANK_ERRORS, ids=repr)
-async def test_a_bank_that_fails_before_the_payment_is_asked_again(tmp_path: Path, error: Exception) -> None:
+async def test_an_authorisation_that_raises_can_be_retried(tmp_path: Path, error: Exception) -> None:
     """Any exception during authorisation gives ``ProviderSilent``, and a retry of the same attempt pays the order."""
     bank = Bank()
     town = await open_town(tmp_path, provider=bank)
@@ -439,7 +439,7 @@ async def test_a_bank_that_fails_before_the_payment_is_asked_again(tmp_path: Pat
     assert (await ann.send("POST", f"{where}/payment", json=CARD)).json["status"] == "paid"
 
 
-async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
+async def test_a_rejected_capture_does_not_block_later_captures(
     tmp_path: Path,
     autojump_clock: trio.testing.MockClock,
     monkeypatch: pytest.MonkeyPatch,
@@ -466,7 +466,7 @@ async def test_a_payment_that_can_not_be_taken_holds_up_no_other(
 
 
 @pytest.mark.parametrize("ending", ["paid", "cancelled"])
-async def test_another_card_is_let_go_though_nobody_knows_of_it(
+async def test_an_unrecorded_authorisation_is_released_after_a_crash(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, ending: str
 ) -> None:
     """An authorisation is released even if the web process died right after the provider granted it.
@@ -500,7 +500,7 @@ async def test_another_card_is_let_go_though_nobody_knows_of_it(
 
 
 @pytest.mark.parametrize("ending", ["paid", "paid after a card was declined", "paid for less", "cancelled", "expired"])
-async def test_what_is_set_aside_for_an_order_is_its_price_once(
+async def test_retrying_a_payment_without_a_leader_authorises_the_card_once(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
     """Retrying a payment from a reloaded page while there is no leader authorises the card only once.

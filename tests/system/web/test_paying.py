@@ -18,7 +18,7 @@ from shop_sm.web.services.payments import ATTEMPT_CHARS_MAX, TestProvider, refer
 CARD = "4242 4242 4242 4242"
 
 
-async def test_what_was_let_go_is_over_for_every_process(tmp_path: Path) -> None:
+async def test_another_process_cannot_authorise_or_capture_a_released_payment(tmp_path: Path) -> None:
     """Another process that shares the ledger neither authorises nor captures a released payment."""
     one, other = TestProvider(tmp_path / "ledger"), TestProvider(tmp_path / "ledger")
     assert not await one.authorise("o-1~1", 100, "EUR", CARD)
@@ -31,7 +31,7 @@ async def test_what_was_let_go_is_over_for_every_process(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("step", ["captured", "released"])
-async def test_two_processes_take_no_money_twice(tmp_path: Path, step: str) -> None:
+async def test_two_processes_settle_a_payment_only_once(tmp_path: Path, step: str) -> None:
     """When two processes settle one payment at once, the second waits for the ledger lock and then adds nothing."""
     ledger = tmp_path / "ledger"
     other = TestProvider(ledger)
@@ -42,9 +42,7 @@ async def test_two_processes_take_no_money_twice(tmp_path: Path, step: str) -> N
     assert [json.loads(line)["what"] for line in ledger.read_text().splitlines()] == [step]
 
 
-async def test_a_ledger_that_somebody_holds_stops_its_payments_alone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_provider_times_out_on_a_locked_ledger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """If a backup or a stopped process holds the ledger's ``flock``, the provider times out instead of hanging."""
     monkeypatch.setattr(payments, "LEDGER_WITHIN_S", 0.1)
     ledger = tmp_path / "ledger"
@@ -57,7 +55,9 @@ async def test_a_ledger_that_somebody_holds_stops_its_payments_alone(
 
 
 @pytest.mark.parametrize("torn", [b'{"what": "captured", "refer', b'{"what": 1', b"7", b"[]\n", b"\xff\n"])
-async def test_half_a_line_ends_no_payment(tmp_path: Path, torn: bytes, caplog: pytest.LogCaptureFixture) -> None:
+async def test_the_entry_after_a_torn_ledger_line_starts_on_a_new_line(
+    tmp_path: Path, torn: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
     """After a torn ledger line, as from a full disk or power loss, the next entry starts on a new line.
 
     Each process logs the torn line once.
@@ -73,7 +73,7 @@ async def test_half_a_line_ends_no_payment(tmp_path: Path, torn: bytes, caplog: 
     assert len(caplog.messages) == 2, "one of each process"
 
 
-async def test_a_step_of_which_half_was_written_is_not_done(tmp_path: Path) -> None:
+async def test_a_capture_with_a_torn_ledger_entry_fails_and_can_be_retried(tmp_path: Path) -> None:
     """A capture whose ledger entry was only partly written fails. After retries, the ledger has one complete entry."""
     ledger = tmp_path / "ledger"
     provider = TestProvider(ledger)
@@ -90,7 +90,7 @@ async def test_a_step_of_which_half_was_written_is_not_done(tmp_path: Path) -> N
     assert (len(torn), json.loads(whole)["what"]) == (10, "captured")
 
 
-async def test_a_card_that_times_out_was_accepted_once() -> None:
+async def test_the_test_card_that_times_out_succeeds_on_retry() -> None:
     """The test card that times out succeeds on a retry, even if the provider has no ledger file."""
     provider = TestProvider()
     with pytest.raises(TimeoutError):
@@ -99,7 +99,7 @@ async def test_a_card_that_times_out_was_accepted_once() -> None:
 
 
 @pytest.mark.parametrize("length", range(1, IDENTIFIER_CHARS_MAX + 1))
-def test_every_order_has_references_that_the_shop_takes(length: int) -> None:
+def test_payment_references_are_valid_and_distinct(length: int) -> None:
     """Payment references are valid and distinct for any order id length, attempt length and amount."""
     order, attempt = "o" * length, "a" * ATTEMPT_CHARS_MAX
     references = {reference_of(order, attempt, DAY_MINOR_MAX), reference_of(order, attempt, 1)}

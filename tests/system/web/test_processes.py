@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
 PASSWORD = "correct horse"
 
 
-async def test_who_is_killed_between_click_and_answer_is_not_noticed() -> None:
+async def test_killing_processes_mid_purchase_gives_one_order_and_one_capture() -> None:
     """The leader is killed during checkout and the web processes during payment. One order and one capture result."""
     async with local_cluster(replicas=3, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:
         await load_demo_catalogue(RetryingShop(log))
@@ -93,7 +93,7 @@ def strange_requests(port: int) -> None:
             assert b"application/problem+json" in answer
 
 
-async def test_a_replica_that_is_killed_again_while_it_starts_ends_no_shop(
+async def test_shop_dev_keeps_restarting_a_replica_that_dies_during_startup(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """``shop dev`` keeps restarting a replica that dies during startup, waiting ``RESTART_AFTER_S`` between tries."""
@@ -117,7 +117,7 @@ async def test_a_replica_that_is_killed_again_while_it_starts_ends_no_shop(
     assert started[1] - started[0] >= RESTART_AFTER_S
 
 
-def test_one_command_opens_a_whole_shop(tmp_path: Path) -> None:
+def test_shop_dev_serves_until_ctrl_c_and_leaves_no_process(tmp_path: Path) -> None:
     """``shop dev`` serves its catalogue at one address until Ctrl-C, and leaves no process behind."""
     port = free_ports(1)[0]
     command = [sys.executable, "-m", "shop_sm", "dev", "--replicas", "1", "--web", "1"]

@@ -26,7 +26,7 @@ CHECKS_LEFT_OUT = "ignored_auth,positive_data_acceptance"
 """Most operations need no token. JSON Schema counts 250.0 as an integer, but the API refuses it as an amount."""
 
 
-async def test_every_answer_is_as_described() -> None:
+async def test_responses_match_the_openapi_document() -> None:
     """Statuses, content types, headers and refusals match the OpenAPI document, and there is no server error."""
     pytest.importorskip("schemathesis", reason="schemathesis is not installed: `make web` brings it")
     async with local_cluster(replicas=1, state_machine="shop_sm:Shop") as cluster, cluster.client() as log:

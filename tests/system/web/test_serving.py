@@ -34,9 +34,7 @@ async def slow_app(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 @pytest.mark.parametrize(("sent", "told"), HALVES)
-def test_who_sends_no_whole_request_keeps_no_connection(
-    monkeypatch: pytest.MonkeyPatch, sent: bytes, told: bytes
-) -> None:
+def test_an_idle_or_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch, sent: bytes, told: bytes) -> None:
     """An idle or incomplete request times out and is disconnected. The timeout does not apply to a slow response."""
     monkeypatch.setattr("shop_sm.web.server.REQUEST_WITHIN_S", 0.05)
     config = uvicorn.Config(slow_app, http=LimitedProtocol, lifespan="off", timeout_keep_alive=0, log_level="critical")
@@ -55,7 +53,7 @@ def test_who_sends_no_whole_request_keeps_no_connection(
     assert bool(answer) == bool(told)
 
 
-def test_who_only_holds_connections_keeps_nobody_out() -> None:
+def test_the_oldest_idle_connection_is_closed_at_the_connection_limit() -> None:
     """At the connection limit, the server closes the oldest idle or incomplete connection to admit a new one."""
     config = uvicorn.Config(slow_app, http=LimitedProtocol, lifespan="off", limit_concurrency=10)
 
@@ -79,7 +77,7 @@ def test_who_only_holds_connections_keeps_nobody_out() -> None:
     assert asyncio.run(visit()) == [b"HTTP/1.1 204 No Content\r\n"] * 20
 
 
-def test_no_answer_waits_for_its_second_half() -> None:
+def test_accepted_sockets_have_tcp_nodelay() -> None:
     """Accepted sockets have ``TCP_NODELAY``. Nagle's algorithm would delay the body by 40 ms, until the head's ACK."""
     kept: list[int] = []
 
@@ -101,7 +99,7 @@ def test_no_answer_waits_for_its_second_half() -> None:
     assert kept == [1]
 
 
-def test_who_never_reads_its_answer_keeps_no_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_that_never_reads_its_response_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The server disconnects a client that never reads its response.
 
     Otherwise the part that exceeds the kernel's buffers would stay in the process's memory forever.

@@ -60,7 +60,7 @@ async def test_preconditions_on_a_missing_product(town: Town) -> None:
     "url",
     ["/api/products", "/api/orders", "/api/cart", "/api/openapi.json", "/static/shop.css", "/pictures/tin-2f6b4f.svg"],
 )
-async def test_other_reads_are_conditional_too(town: Town, url: str) -> None:
+async def test_other_get_routes_support_conditional_requests(town: Town, url: str) -> None:
     ann = await town.customer()
     tag = (await ann.get(url)).headers["etag"]
     unchanged = await ann.send("GET", url, if_none_match=tag)
@@ -86,7 +86,7 @@ async def test_no_write_ignores_if_match(town: Town) -> None:
         ("k" * 255, "k" * 255),
     ],
 )
-async def test_any_printable_key_places_one_order(town: Town, key: str, same: str) -> None:
+async def test_any_printable_idempotency_key_places_one_order(town: Town, key: str, same: str) -> None:
     ann = await town.customer()
     first, second, other = [
         await ann.send("POST", "/api/orders", json=TEA, idempotency_key=one) for one in (key, same, key[:-1] + "!")
@@ -98,13 +98,13 @@ async def test_any_printable_key_places_one_order(town: Town, key: str, same: st
 
 
 @pytest.mark.parametrize("key", ["k" * 256, "a\nb", '"a"\n"b"', '"open', "caf\xe9"])
-async def test_an_invalid_or_repeated_key_is_refused(town: Town, key: str) -> None:
+async def test_an_invalid_or_repeated_idempotency_key_is_refused(town: Town, key: str) -> None:
     answer = await (await town.customer()).send("POST", "/api/orders", json=TEA, idempotency_key=key)
     assert (answer.status, answer.json["code"]) == (400, "InvalidKey")
     assert town.log.shop.totals().currencies == []
 
 
-async def test_the_description_has_headers_statuses_and_events(town: Town) -> None:
+async def test_the_openapi_document_has_headers_statuses_and_events(town: Town) -> None:
     document = (await town.visit().get("/api/openapi.json")).json
     product = document["paths"]["/api/products/{sku}"]
     for operation in product.values():

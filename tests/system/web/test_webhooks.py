@@ -143,7 +143,7 @@ def test_the_fingerprint_in_an_existing_state_file_stays_valid() -> None:
     assert fingerprint_of(EventAnswer(7, "order.paid", "o-1", "ann", 1_000)) == "0c2d94c38e8a388f"
 
 
-async def test_another_shops_events_do_not_follow(
+async def test_the_sender_stops_if_its_position_does_not_match_the_shop(
     town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The sender stops with ``ConfigError`` if its saved position does not match the shop's events.
@@ -201,7 +201,7 @@ def receiver(answer: bytes) -> Iterator[tuple[str, list[str]]]:
         (b"220 mail.other.test ready\r\n", Failure("220 mail.other.test ready")),
     ],
 )
-def test_only_who_takes_an_event_has_got_it(answer: bytes, failure: Failure | None) -> None:
+def test_a_redirect_error_status_or_non_http_reply_is_a_failed_delivery(answer: bytes, failure: Failure | None) -> None:
     """A redirect, an error status or a non-HTTP reply is a failed delivery.
 
     Following the redirect would send a GET without the event.
@@ -211,13 +211,13 @@ def test_only_who_takes_an_event_has_got_it(answer: bytes, failure: Failure | No
         assert methods == ["POST"]
 
 
-def test_a_url_that_is_none_is_a_problem_like_others() -> None:
+def test_a_malformed_url_is_a_failed_delivery() -> None:
     """A malformed URL gives a delivery failure rather than an exception, so the sender keeps running."""
     assert post("http://127.0.0.1:port/", b"{}", {})
     assert post("http://[::1/", b"{}", {})
 
 
-def test_secrets_become_keys() -> None:
+def test_signing_keys_are_derived_from_secrets() -> None:
     """A secret without the prefix signs both as text and as base64. Two secrets sign during a rotation."""
     assert signing_keys(f"whsec_{ENCODED}") == signing_keys(f"whsec_{ENCODED.rstrip('=')}") == [SECRET]
     assert signing_keys(ENCODED) == [ENCODED.encode(), SECRET]
@@ -236,12 +236,12 @@ def test_the_reference_library_verifies_a_webhook(secret: str) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_secret_file_may_come_from_any_editor(tmp_path: Path, encoding: str) -> None:
+def test_a_secret_file_is_read_in_several_encodings_and_with_crlf(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "secret").write_bytes(f"whsec_{ENCODED}\r\n\r\n".encode(encoding))
     assert read_secret(tmp_path / "secret") == f"whsec_{ENCODED}"
 
 
-async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Path) -> None:
+async def test_the_sender_rejects_an_unusable_state_file_before_sending(town: Town, tmp_path: Path) -> None:
     """``begin`` rejects an invalid or unusable state file before any event is sent."""
     state = tmp_path / "state"
     state.write_text("yesterday")
@@ -253,7 +253,7 @@ async def test_a_courier_says_what_it_can_not_remember(town: Town, tmp_path: Pat
         WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "nowhere" / "state").begin()
 
 
-async def test_events_that_were_forgotten_meanwhile_are_told(
+async def test_events_no_longer_retained_are_recorded_as_a_dead_letter(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the shop no longer retains some undelivered events, the sender records the gap as a dead letter."""
@@ -272,7 +272,7 @@ async def test_events_that_were_forgotten_meanwhile_are_told(
 
 
 @pytest.mark.parametrize("is_new_to_the_shop", [False, True])
-async def test_what_a_courier_missed_before_its_first_delivery_is_told(
+async def test_only_an_existing_sender_reports_a_gap_before_its_first_delivery(
     town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new_to_the_shop: bool
 ) -> None:
     """A sender that already followed the shop reports events lost before its first delivery. A new sender does not."""
@@ -297,7 +297,7 @@ async def test_what_a_courier_missed_before_its_first_delivery_is_told(
     assert ("events 1 to 5 are no longer retained" in told) is not is_new_to_the_shop
 
 
-def test_a_web_process_says_at_its_start_what_it_lacks(tmp_path: Path) -> None:
+def test_an_invalid_ledger_path_or_empty_host_fails_at_startup(tmp_path: Path) -> None:
     """A ledger path that is a directory fails at startup, and so does an empty host, as from an unset variable."""
     with pytest.raises(IsADirectoryError):
         TestProvider(tmp_path)

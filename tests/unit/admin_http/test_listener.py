@@ -93,7 +93,7 @@ async def asked(address: str, *lines: str, method: str = "GET") -> tuple[int, di
     return int(first.split()[1]), dict(line.lower().split(": ", 1) for line in rest), body
 
 
-async def test_each_address_answers_what_it_should() -> None:
+async def test_known_routes_are_served_and_others_are_rejected() -> None:
     """The listener serves metrics, probes and the status page's files, and rejects other paths and methods."""
     node = Node()
     async with listening(node) as address:
@@ -110,7 +110,7 @@ async def test_each_address_answers_what_it_should() -> None:
         assert (await asked(address, "/metrics", method="POST"))[0] == 405
 
 
-async def test_a_body_is_answered_unread() -> None:
+async def test_the_listener_replies_without_reading_the_request_body() -> None:
     """The listener replies and closes the connection without reading a request body, because no route takes one."""
     async with listening(Node()) as address:
         host, port = address.split(":")
@@ -126,7 +126,7 @@ async def test_head_has_no_body() -> None:
         assert (status, headers["content-length"], body) == (200, "19", b"")
 
 
-async def test_the_cluster_is_asked_once_for_all_who_want_to_know() -> None:
+async def test_concurrent_status_requests_share_one_query() -> None:
     """Concurrent requests for ``/status.json`` share one status query."""
     node = Node()
     async with listening(node) as address, trio.open_nursery() as nursery:
@@ -135,7 +135,7 @@ async def test_the_cluster_is_asked_once_for_all_who_want_to_know() -> None:
     assert node.asked == 1
 
 
-async def test_a_page_from_elsewhere_can_not_read_a_listener_on_loopback() -> None:
+async def test_a_loopback_listener_rejects_a_foreign_host_header() -> None:
     """A loopback listener rejects a foreign ``Host`` header, which prevents DNS rebinding."""
     async with listening(Node()) as address:
         host, port = address.split(":")
@@ -148,7 +148,7 @@ async def test_a_page_from_elsewhere_can_not_read_a_listener_on_loopback() -> No
     ("host", "is_own"),
     [("localhost:7180", True), ("127.0.0.1", True), ("[::1]:7180", True), ("", True), ("a.example:80", False)],
 )
-def test_names_of_this_machine(host: str, is_own: bool) -> None:
+def test_local_host_names_are_recognized_with_or_without_a_port(host: str, is_own: bool) -> None:
     """Local host names are recognized with or without a port."""
     assert is_name_of_this_machine(host) is is_own
 
@@ -166,7 +166,7 @@ def test_names_of_this_machine(host: str, is_own: bool) -> None:
     ],
     ids=["tls", "a long line", "many headers", "a length below 0", "a body", "zeros", "nothing"],
 )
-async def test_garbage_ends_its_own_link(garbage: bytes) -> None:
+async def test_a_malformed_request_affects_only_its_own_connection(garbage: bytes) -> None:
     """A malformed request gets a 4xx response or none, and the listener serves the next connection."""
     async with listening(Node()) as address:
         host, port = address.split(":")
@@ -182,7 +182,7 @@ async def test_garbage_ends_its_own_link(garbage: bytes) -> None:
         assert (await asked(address, "/livez"))[0] == 200
 
 
-async def test_silent_links_give_way() -> None:
+async def test_idle_connections_do_not_lock_out_a_new_client() -> None:
     """Idle connections that fill the connection limit do not lock out a new client."""
     async with listening(Node()) as address:
         host, port = address.split(":")
@@ -193,7 +193,7 @@ async def test_silent_links_give_way() -> None:
 
 
 @pytest.mark.parametrize("failure", [RuntimeError("on purpose"), FileNotFoundError("/proc/self/statm")], ids=repr)
-async def test_a_mistake_of_ours_costs_one_answer(failure: Exception) -> None:
+async def test_a_handler_exception_gives_500_and_the_listener_continues(failure: Exception) -> None:
     """An exception in a handler gives a 500 response and a log event, and the listener serves the next request."""
     node = Node(failure=failure)
     async with listening(node) as address:
@@ -203,7 +203,7 @@ async def test_a_mistake_of_ours_costs_one_answer(failure: Exception) -> None:
         assert (await asked(address, "/livez"))[0] == 200
 
 
-async def test_what_others_can_cause_fills_no_log() -> None:
+async def test_handler_failure_logging_is_rate_limited() -> None:
     """Handler failures are logged at most once a minute, and a malformed URL is not logged as a failure."""
     node = Node(failure=RuntimeError("on purpose"))
     async with listening(node) as address:
@@ -215,7 +215,7 @@ async def test_what_others_can_cause_fills_no_log() -> None:
         assert node.events.count("admin_failed") == 1
 
 
-async def test_a_listener_that_is_killed_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_listener_listens_again_after_its_socket_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A listener whose socket is closed logs the failure and listens again at the same address."""
     monkeypatch.setattr(listener_module, "AGAIN_AFTER_S", 0.01)
     node = Node()
@@ -235,7 +235,7 @@ async def test_a_listener_that_is_killed_comes_back(monkeypatch: pytest.MonkeyPa
     assert "admin_failed" in node.events
 
 
-async def test_a_port_that_is_taken_is_told_and_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_port_in_use_is_logged_once_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """If its port is in use, the listener logs that once and retries until the port is free, without raising."""
     monkeypatch.setattr(listener_module, "AGAIN_AFTER_S", 0.01)
     node = Node()

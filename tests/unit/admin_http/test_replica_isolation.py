@@ -28,7 +28,7 @@ async def pester(address: str, what: bytes) -> None:
             pass
 
 
-async def test_a_flood_of_nonsense_harms_no_command() -> None:
+async def test_a_flood_on_the_admin_listener_disrupts_no_command_or_leadership() -> None:
     """While twenty tasks flood the leader's admin listener, it keeps its leadership and answers every command."""
     async with local_cluster(
         state_machine="tests.system.processes.ledger_machine:Ledger", settings=SETTINGS

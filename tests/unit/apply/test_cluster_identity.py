@@ -87,13 +87,13 @@ WAYS: dict[str, tuple[Callable[[], StateStore], bytes]] = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_node_knows_the_first_command_or_none(way: str) -> None:
+def test_a_node_reports_the_correct_genesis_or_none(way: str) -> None:
     """However a node got its state, it reports the genesis of the first batch or none at all."""
     make, expected = WAYS[way]
     assert Applier(Ledger(), make()).genesis == expected
 
 
-def test_the_log_of_another_cluster_is_not_run() -> None:
+def test_the_applier_stops_on_a_log_with_another_genesis() -> None:
     """The applier stops if the first batch contradicts the stored genesis, and nothing of that log becomes durable."""
     store = MemoryStateStore()
     store.put_record(GENESIS_KEY, genesis_of(LOG[3]))
@@ -103,12 +103,12 @@ def test_the_log_of_another_cluster_is_not_run() -> None:
     assert store.durable_through == 0
 
 
-def test_what_is_no_batch_is_not_the_first_one() -> None:
+def test_a_no_op_or_malformed_batch_has_no_genesis() -> None:
     """A no-op or a malformed batch has no genesis, so a reader of the log skips it just as an applier does."""
     assert [genesis_of(value) for value in LOG[:2]] == [b"", b""]
 
 
-def test_a_restored_cluster_begins_once() -> None:
+def test_a_restored_cluster_takes_its_genesis_from_the_next_batch() -> None:
     """After a restore, the founders take their genesis from the next batch.
 
     A witness that resumed at another position cannot know which batch was the first, so it reports none.
@@ -140,13 +140,13 @@ SINCE = Membership(2, (NodeId(1), NodeId(2)), (), NodeId(4))
     ],
     ids=["a founder", "with a learner", "who knows a change", "who knows two"],
 )
-def test_members_of_one_cluster_have_the_same_founders(membership: Membership) -> None:
+def test_members_with_different_membership_versions_accept_each_other(membership: Membership) -> None:
     """Members that know different membership versions must still connect, so that the lagging one can catch up."""
     own, other = Lineage.of(FIRST, FOUNDERS), Lineage.of(b"", membership)
     assert own.refusal_of(NodeId(1), NodeId(2), other) == other.refusal_of(NodeId(2), NodeId(1), own) == ""
 
 
-def test_nobody_is_told_to_give_up_what_he_did_not_look_at() -> None:
+def test_a_cluster_mismatch_error_advises_inspecting_before_deleting() -> None:
     """The refusal says to inspect both nodes before deleting anything, because either may have the wanted data."""
     own = Lineage.of(FIRST, FOUNDERS)
     for other in (Lineage(genesis_of(LOG[3])), Lineage(founders=(NodeId(2),))):

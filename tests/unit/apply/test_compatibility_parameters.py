@@ -26,7 +26,7 @@ def test_members_with_the_same_options_agree() -> None:
 
 
 @pytest.mark.parametrize("name", attrs.fields_dict(SessionOptions))
-def test_every_option_of_the_sessions_is_a_term(name: str) -> None:
+def test_a_mismatch_in_any_session_option_is_reported(name: str) -> None:
     """Each replica applies the session options by itself, so a mismatch in any of them is reported."""
     usual = SessionOptions()
     value = getattr(usual, name)
@@ -35,13 +35,13 @@ def test_every_option_of_the_sessions_is_a_term(name: str) -> None:
     assert told == f"[sessions] {name}: {value} here, {value + 1} there"
 
 
-def test_a_term_that_only_one_knows_is_a_difference() -> None:
+def test_a_parameter_known_to_only_one_side_is_a_mismatch() -> None:
     """A newer release may add a parameter. The difference is reported whichever side has it."""
     assert difference((("a", "1"),), (("a", "1"), ("b", "2"))) == "b: unknown here, 2 there"
     assert difference((("a", "1"), ("b", "2")), (("a", "1"),)) == "b: 2 here, unknown there"
 
 
-def test_a_state_of_a_newer_machine_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_state_with_a_newer_cluster_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Older code must refuse a state with a newer cluster version, or it would diverge from the other replicas."""
     store = MemoryStateStore()
     applier = Applier(Ledger(), store)
@@ -78,7 +78,7 @@ def python(minor: int, micro: str, compiler: str) -> dict[str, object]:
         (python(14, "0", "GCC 12"), python(14, "0", "Clang 18"), False),
     ],
 )
-def test_which_pythons_may_run_one_log(
+def test_python_compatibility_depends_on_minor_version_and_build(
     one: dict[str, object], other: dict[str, object], is_same: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Members need the same minor version. From 3.14 they need the same build, which decides the recursion depth."""

@@ -17,7 +17,7 @@ KEY = b"k" * 16
 REPLIES = Replies(1, 5, Slot(7), 3, [b"a", b"text of an error"], [1])
 
 
-def test_the_layout_is_as_written() -> None:
+def test_the_digest_layout_matches_the_golden_bytes() -> None:
     """This is a golden test: any change to these bytes requires raising ``DIGEST_VERSION``."""
     digest = RunningDigest(b"before")
     digest.writes += [(b"k", b"v"), (b"gone", None)]
@@ -42,7 +42,7 @@ def test_the_layout_is_as_written() -> None:
         Replies(1, 5, Slot(7), 3, [b"a", b""], []),
     ],
 )
-def test_whatever_a_client_was_told_counts(other: Replies) -> None:
+def test_the_digest_covers_every_part_of_a_reply_except_error_text(other: Replies) -> None:
     """The digest covers every part of a reply except an error's text, which can vary with addresses and libraries."""
     digests = [RunningDigest(b"") for _ in range(3)]
     digests[0].tell(KEY, REPLIES)
@@ -53,7 +53,7 @@ def test_whatever_a_client_was_told_counts(other: Replies) -> None:
     assert REPLIES.replies == [b"a", b"text of an error"]
 
 
-def test_what_is_folded_is_let_go_of_and_counts() -> None:
+def test_fold_hashes_and_frees_pending_writes() -> None:
     """``fold`` hashes the pending writes and frees them, because a slot may write more than fits in memory."""
     folded, other = RunningDigest(b"before"), RunningDigest(b"before")
     for digest, value in ((folded, b"v"), (other, b"w")):
@@ -64,7 +64,7 @@ def test_what_is_folded_is_let_go_of_and_counts() -> None:
     assert folded.close(Slot(7)) != other.close(Slot(7))
 
 
-def test_a_slot_that_did_nothing_counts() -> None:
+def test_an_empty_slot_changes_the_digest() -> None:
     """An empty slot changes the digest, so a replica that skipped one differs from then on."""
     one, other = RunningDigest(b""), RunningDigest(b"")
     one.close(Slot(1))
@@ -72,7 +72,7 @@ def test_a_slot_that_did_nothing_counts() -> None:
 
 
 @pytest.mark.parametrize("call", ["fold()", "close(7)"])
-def test_large_writes_in_a_process_without_memory(call: str) -> None:
+def test_large_writes_without_memory_raise_memory_error_and_do_not_crash(call: str) -> None:
     """Running out of memory raises a ``MemoryError`` that the node can report, and does not cause a SIGSEGV."""
     program = f"""
 import resource

@@ -83,7 +83,7 @@ RAISED = {
 
 
 @pytest.mark.parametrize("name", RAISED)
-def test_whatever_is_raised_is_the_commands_error(name: str) -> None:
+def test_any_exception_fails_only_its_command_and_undoes_its_writes(name: str) -> None:
     """The failed command's writes are undone, the slot's other commands run, and the state can be flushed."""
 
     def apply(state: State, command: Command) -> bytes:
@@ -103,14 +103,14 @@ def test_whatever_is_raised_is_the_commands_error(name: str) -> None:
 
 
 @pytest.mark.parametrize("reply", [None, "text", 7, bytearray(b"b"), memoryview(b"m"), [b"l"]])
-def test_a_reply_is_bytes(reply: object) -> None:
+def test_a_non_bytes_reply_fails_the_command(reply: object) -> None:
     """A command fails if ``apply`` returns anything but ``bytes``."""
     run = Run(lambda state, command: reply)  # type: ignore[arg-type, return-value]
     (failed,) = run(b"a")
     assert failed == f"TypeError: apply must return bytes, not {type(reply).__name__}"
 
 
-def test_a_method_that_only_begins_is_refused_with_its_class() -> None:
+def test_an_async_or_generator_method_is_rejected_at_class_definition() -> None:
     """An async or generator method is rejected when the class is defined. Otherwise every call would fail later."""
 
     async def apply(self: object, state: State, command: Command) -> bytes:
@@ -124,7 +124,7 @@ def test_a_method_that_only_begins_is_refused_with_its_class() -> None:
             type("Lazy", (StateMachine,), {method.__name__: method})
 
 
-def test_a_moment_without_memory_shows_nowhere() -> None:
+def test_a_command_is_retried_after_a_transient_memory_error() -> None:
     """After a transient ``MemoryError``, the command is retried and takes effect once, as on the other replicas."""
     moments = iter([True, False, False, True, False])
 
@@ -138,7 +138,7 @@ def test_a_moment_without_memory_shows_nowhere() -> None:
     assert Run(apply)(b"a", b"b", b"c") == [b"1", b"2", b"3"]
 
 
-def test_a_moment_without_memory_decides_nothing_in_a_full_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_memory_error_is_retried_even_at_the_slots_reply_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """A command is retried after a ``MemoryError`` even if cached replies have used up the slot's reply limit."""
     monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 100)
     moments = iter([True, False])
@@ -163,7 +163,7 @@ def deepest(level: int = 0) -> int:
         return level
 
 
-def test_a_second_try_has_the_stack_of_the_first() -> None:
+def test_a_retry_has_the_same_stack_depth_as_the_first_attempt() -> None:
     """A retry after a ``MemoryError`` gets the same stack depth, so a deeply recursive command still succeeds."""
     moments = iter([False, True, False])
 
@@ -176,7 +176,7 @@ def test_a_second_try_has_the_stack_of_the_first() -> None:
     assert first == again
 
 
-def test_a_second_try_is_held_to_the_same_rules() -> None:
+def test_a_retry_is_validated_and_rolled_back_like_a_first_attempt() -> None:
     """A retry's return value is checked like a first attempt's, and its writes are undone if it fails."""
     moments = iter([True, False, True, False])
 
@@ -194,7 +194,7 @@ def test_a_second_try_is_held_to_the_same_rules() -> None:
 
 
 @pytest.mark.parametrize("tries", [1, 2])
-def test_a_process_without_memory_answers_nothing(monkeypatch: pytest.MonkeyPatch, tries: int) -> None:
+def test_a_persistent_memory_error_stops_the_node(monkeypatch: pytest.MonkeyPatch, tries: int) -> None:
     """A node that is out of memory stops, because other replicas may succeed. No part of the slot becomes durable."""
     asked = iter([COMMAND_MEMORY_BYTES] * (tries - 1) + [2**60] * 2)  # more than any process gets
     monkeypatch.setattr(executor, "has_memory", lambda _size: has_memory(next(asked)))
@@ -217,7 +217,7 @@ class Hoard:
     """An object that a command references when it fails."""
 
 
-def test_what_a_failed_command_held_is_gone_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_commands_locals_are_freed_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     """The local variables of a failed command are freed immediately.
 
     Otherwise failed commands would fill the memory, and one that uses all of it would stop every replica at every
@@ -239,7 +239,7 @@ def test_what_a_failed_command_held_is_gone_with_it(monkeypatch: pytest.MonkeyPa
         gc.enable()
 
 
-def test_what_ends_with_a_failed_command_writes_nothing() -> None:
+def test_a_failed_commands_generator_cannot_write_when_finalized() -> None:
     """A failed command's suspended generator is finalized later.
 
     Its writes reach neither the state nor a later command.
@@ -268,7 +268,7 @@ def test_what_ends_with_a_failed_command_writes_nothing() -> None:
 
 
 @pytest.mark.parametrize("action", ["error", "default", "ignore"])
-def test_a_warning_never_decides(action: str) -> None:
+def test_a_warning_never_raises_inside_a_command(action: str) -> None:
     """A warning never raises inside a command, so a replica started with ``-W error`` replies like the others."""
 
     def apply(state: State, command: Command) -> bytes:
@@ -288,7 +288,7 @@ def test_a_warning_never_decides(action: str) -> None:
         assert run(b"c") == [b"warned"]
 
 
-def test_the_programs_rules_for_warnings_come_back() -> None:
+def test_the_hosts_warning_filters_are_restored() -> None:
     """The host's warning filters are restored, even if another thread saved them while a command was running."""
     with warnings.catch_warnings():
         warnings.simplefilter("error")
@@ -302,7 +302,7 @@ def test_the_programs_rules_for_warnings_come_back() -> None:
         assert [rule[0] for rule in warnings.filters[:2]] == ["ignore", "error"]
 
 
-def test_the_text_of_an_error_is_short_and_never_raises() -> None:
+def test_error_text_is_bounded_and_never_raises() -> None:
     """``error_text`` must handle any exception that user code can raise."""
     assert error_text(ValueError("why")) == b"ValueError: why"
     assert error_text(Unprintable()) == b"Unprintable: its text can't be told"

@@ -67,16 +67,16 @@ def fingerprint(tmp_path: Path) -> Fingerprint:
     ],
     ids=["own package", "new file", "indirect import", "lazy import", "distribution"],
 )
-def test_a_change_of_code_changes_it(fingerprint: Fingerprint, changes: Mapping[str, str | None]) -> None:
+def test_a_code_change_changes_the_fingerprint(fingerprint: Fingerprint, changes: Mapping[str, str | None]) -> None:
     assert fingerprint(changes) != fingerprint({})
 
 
-def test_location_data_files_and_unrelated_modules_do_not_change_it(fingerprint: Fingerprint) -> None:
+def test_the_fingerprint_ignores_location_data_files_and_unrelated_modules(fingerprint: Fingerprint) -> None:
     others = {"bank/notes.txt": "other", "unused.py": "x = 1", "bank/__pycache__/x.cpython-311.pyc": "stale"}
     assert fingerprint(others) == fingerprint({})
 
 
-def test_python_and_the_release_change_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_python_version_and_the_release_change_the_fingerprint(monkeypatch: pytest.MonkeyPatch) -> None:
     compute = fingerprint_of.__wrapped__
     before = compute(StateMachine, "1.0")
     assert compute(StateMachine, "1.1") != before

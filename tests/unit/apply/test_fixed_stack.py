@@ -80,7 +80,7 @@ def test_the_remaining_stack_is_the_same_from_every_depth(call: Callable[..., in
     assert results[0] < FRAMES + 50 or probe is deepest_json
 
 
-def test_the_programs_limit_is_what_it_was(call: Callable[..., int]) -> None:
+def test_the_hosts_recursion_limit_is_restored(call: Callable[..., int]) -> None:
     """The host's recursion limit is restored, even after the call raises or sets its own limit."""
     sys.setrecursionlimit(1_234)
     call(lambda: sys.setrecursionlimit(9_999))
@@ -101,7 +101,7 @@ def test_a_call_that_adds_to_the_limit_gets_the_same_budget_at_every_depth(call:
     assert deep + 1 == call(deepest_python) + 200
 
 
-def test_the_programs_longest_number_is_not_seen(call: Callable[..., int]) -> None:
+def test_a_call_ignores_the_hosts_integer_digit_limit(call: Callable[..., int]) -> None:
     """A call has the default limit on integer digits, because one replica's environment may set another."""
     before = sys.get_int_max_str_digits()
     sys.set_int_max_str_digits(0)
@@ -125,7 +125,7 @@ def test_limits_that_the_host_sets_between_calls_are_kept(call: Callable[..., in
         sys.set_int_max_str_digits(digits)
 
 
-def test_a_thread_that_asks_for_too_little_harms_nobody() -> None:
+def test_the_recursion_limit_is_restored_after_another_thread_lowers_it() -> None:
     """If a thread that a command started lowers the recursion limit, the node's limit is still restored."""
     sys.setrecursionlimit(1_234)
 
@@ -139,7 +139,7 @@ def test_a_thread_that_asks_for_too_little_harms_nobody() -> None:
     assert sys.getrecursionlimit() == 1_234
 
 
-def test_calls_of_several_threads_take_turns(call: Callable[..., int]) -> None:
+def test_concurrent_calls_get_the_same_stack_depth(call: Callable[..., int]) -> None:
     """Concurrent calls get the same depth. They occur when several replicas run in threads of one program."""
     sys.setrecursionlimit(1_234)
     found: list[int] = []
@@ -167,14 +167,14 @@ def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
-def test_the_programs_context_is_not_seen(call: Callable[..., int]) -> None:
+def test_a_call_ignores_the_hosts_decimal_context(call: Callable[..., int]) -> None:
     """A call does not see the decimal precision that the host program has set."""
     with decimal.localcontext(prec=3):
         assert call(lambda: str(decimal.Decimal(1) / 3)) == "0.3333333333333333333333333333"  # type: ignore[comparison-overlap]
 
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
-def test_a_forked_child_has_a_thread_of_its_own() -> None:
+def test_a_forked_child_starts_its_own_worker_thread() -> None:
     """The parent's worker thread does not exist in a forked child, so the child starts its own."""
     assert call_in_thread(lambda: 1) == 1
     child = os.fork()
@@ -184,7 +184,7 @@ def test_a_forked_child_has_a_thread_of_its_own() -> None:
     assert fixed_stack._thread is not None
 
 
-def test_who_is_interrupted_while_waiting_leaves_nothing_to_the_next_call() -> None:
+def test_an_interrupt_while_waiting_leaks_no_result_to_the_next_call() -> None:
     """If a program continues after Ctrl-C, the abandoned call's result is not returned to a later call."""
 
     def interrupt(_number: int, _frame: object) -> None:
@@ -206,7 +206,7 @@ def test_who_is_interrupted_while_waiting_leaves_nothing_to_the_next_call() -> N
     assert [call_in_thread(lambda number=number: number) for number in range(3)] == [0, 1, 2]  # type: ignore[misc]
 
 
-def test_who_is_interrupted_while_asking_leaves_nothing_to_the_next_call(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_while_submitting_leaks_no_result_to_the_next_call(monkeypatch: pytest.MonkeyPatch) -> None:
     """A signal handler can run after any C call, so also between submitting the work and waiting for its result."""
     assert call_in_thread(lambda: 1) == 1
     assert fixed_stack._thread is not None
@@ -244,7 +244,7 @@ def test_a_slot_is_handed_to_the_thread_once(monkeypatch: pytest.MonkeyPatch) ->
     assert len(works) == 1
 
 
-def test_behind_an_interrupted_command_the_thread_runs_no_more_of_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_worker_skips_the_rest_of_a_slot_after_an_interrupt(monkeypatch: pytest.MonkeyPatch) -> None:
     """The worker skips the rest of the slot, because no caller waits for it and this process cannot use the state."""
     is_left, ran = threading.Event(), list[bytes]()
 
@@ -282,7 +282,7 @@ def parse(state: State, command: Command) -> bytes:
     return b"parsed"
 
 
-def test_a_command_that_uses_up_its_stack_is_answered_alike_at_every_depth() -> None:
+def test_stack_exhaustion_gives_the_same_reply_at_every_caller_depth() -> None:
     """A leader, a follower and a replay call ``apply`` at different stack depths, and must get the same replies."""
     deepest = call_in_thread(deepest_json)
     payloads = [b"[" * nested + b"]" * nested for nested in range(deepest - 60, deepest + 10)]
@@ -319,7 +319,7 @@ def answer(nested: int, *, warm: bool) -> list[bytes | str]:
 
 
 @pytest.mark.skipif(sys.gettrace() is not None, reason="under a tracer, as coverage has one, nothing is specialized")
-def test_code_that_has_seldom_run_goes_as_deep_as_any() -> None:
+def test_cold_and_specialized_code_reach_the_same_stack_depth() -> None:
     """CPython needs more stack for a call until it has specialized it. That must not change a replay's replies."""
     seldom, often = ([answer(nested, warm=warm) for nested in range(FRAMES - 30, FRAMES)] for warm in (False, True))
     assert seldom == often

@@ -76,7 +76,7 @@ def run_in_steps(applier: Applier, is_over: Callable[[], bool], between: Callabl
 
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
-def test_where_it_is_interrupted_changes_nothing(kind: str, tmp_path: Path) -> None:
+def test_a_slot_applied_in_steps_matches_one_applied_at_once(kind: str, tmp_path: Path) -> None:
     """A slot run in steps has the same outcomes, digest and state as one run at once. No flush starts between steps."""
     whole, pieces = (Applier(Counter(), new_store(kind, tmp_path / name)) for name in ("whole", "pieces"))
     for applier in (whole, pieces):
@@ -143,7 +143,7 @@ def leave_or_look(state: State, command: Command) -> bytes:
 
 
 @pytest.mark.parametrize("left", LEFT_BEHIND)
-def test_no_command_sees_what_another_left_in_the_interpreter(left: bytes) -> None:
+def test_interpreter_state_does_not_leak_between_commands(left: bytes) -> None:
     """Otherwise a reply would depend on where the clock interrupted the slot, and replicas would diverge."""
     clean, *_ = Run(leave_or_look)(b"look")
     for count in (0, 1, 40):
@@ -151,7 +151,7 @@ def test_no_command_sees_what_another_left_in_the_interpreter(left: bytes) -> No
         assert {reply for reply in together if isinstance(reply, bytes) and reply} == {clean}
 
 
-def test_a_state_that_was_kept_does_not_work_between_two_steps() -> None:
+def test_a_leaked_state_is_unusable_between_steps() -> None:
     """A leaked ``State`` fails between steps as it does between slots, because such an access is not in the log."""
     machine = Counter()
     applier = Applier(machine, new_store("memory", Path()))
@@ -178,7 +178,7 @@ ONE_BY_ONE = [Commands(1 << OFFSET_BITS, number, 1, [b"%d" % (number % 5)], KEY)
     ],
     ids=["has run", "all of it at once", "too early", "opened and closed", "no submissions"],
 )
-def test_a_slot_in_which_no_command_is_run_is_interrupted_too(what: list[Submitted], count: int) -> None:
+def test_a_slot_that_runs_no_command_is_still_interruptible(what: list[Submitted], count: int) -> None:
     """One client can fill a slot with submissions that run no command. Such a slot must not block every replica."""
     whole, pieces = (Applier(Counter(), new_store("memory", Path())) for _ in range(2))
     for applier in (whole, pieces):
@@ -194,7 +194,7 @@ def test_a_slot_in_which_no_command_is_run_is_interrupted_too(what: list[Submitt
     assert pieces.digest == whole.digest
 
 
-def test_behind_commands_that_took_long_the_clock_is_looked_at_more_often() -> None:
+def test_the_clock_is_checked_more_often_after_slow_commands() -> None:
     """The applier checks the clock after every command while time is short, and otherwise doubles the step.
 
     So a slot with many slow commands blocks the node for only one of them at a time.

@@ -52,7 +52,7 @@ def written(folder: Path, name: str, text: str, monkeypatch: pytest.MonkeyPatch)
         ("raises_when_made", BODY.format(arguments="", begin="{}['x']"), r"KeyError: 'x' \(.*line 6\)"),
     ],
 )
-def test_what_is_wrong_is_named_with_its_place(
+def test_a_load_error_names_the_problem_and_its_location(
     name: str, text: str, said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``serve``, ``dev``, ``config check`` and ``sim`` all use these loaders, so they report the same errors."""
@@ -62,7 +62,7 @@ def test_what_is_wrong_is_named_with_its_place(
             load(machine)
 
 
-def test_a_workload_that_cannot_be_made_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_sim_workload_raises_a_config_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``sim_workload`` is user code too, so its exception becomes a ``ConfigError``."""
     text = BODY.format(arguments="", begin="pass") + "\ndef sim_workload():\n    raise ValueError('no seeds')\n"
     machine = written(tmp_path, "has_a_bad_workload", text, monkeypatch)
@@ -71,14 +71,14 @@ def test_a_workload_that_cannot_be_made_is_named(tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.parametrize("text", ["shop_sm.Shop", "shop_sm:", ":Shop"])
-def test_a_name_of_another_form_is_told_the_right_one(text: str) -> None:
+def test_a_name_not_of_the_form_module_colon_class_is_rejected(text: str) -> None:
     """A name that is not of the form ``module:Class`` is rejected before any import."""
     with pytest.raises(ConfigError, match="is not module:Class"):
         load_state_machine(text)
 
 
 @pytest.mark.parametrize("found", ["one sentence", None])
-def test_violations_that_are_no_sentences_are_the_authors_mistake(found: object) -> None:
+def test_violations_must_return_an_iterable_of_strings(found: object) -> None:
     """``violations`` must return an iterable of strings. A bare string would count as one violation per character."""
     machine = Machine(lambda _state, _command: b"")
     machine.violations = lambda _view: found

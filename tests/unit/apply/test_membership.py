@@ -17,7 +17,7 @@ def applier(store: MemoryStateStore) -> Applier:
     return Applier(RegisterWorkload().machine(), store)
 
 
-def test_before_the_first_change_a_state_says_nothing_of_its_members() -> None:
+def test_the_initial_membership_is_not_stored_in_the_state() -> None:
     """The initial membership is not stored, so the state's bytes are unchanged until the first membership change."""
     store = MemoryStateStore()
     one = applier(store)
@@ -26,7 +26,7 @@ def test_before_the_first_change_a_state_says_nothing_of_its_members() -> None:
     assert (one.membership, store.get_record(b"membership")) == (None, None)
 
 
-def test_only_an_effective_change_is_followed() -> None:
+def test_a_membership_change_applies_only_with_the_next_version() -> None:
     """CAS, as in the core: a membership takes effect only if its version is the current one plus one."""
     one = applier(MemoryStateStore())
     rival, later = Membership(2, (N2, N3)), Membership(4, (N1,))
@@ -35,7 +35,7 @@ def test_only_an_effective_change_is_followed() -> None:
     assert one.membership == SECOND
 
 
-def test_it_is_durable_with_the_state() -> None:
+def test_the_membership_is_flushed_with_the_state() -> None:
     """The membership is flushed with the state, so it survives a crash."""
     store = MemoryStateStore()
     one = applier(store)

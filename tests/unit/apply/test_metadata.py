@@ -10,7 +10,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from .running import Run
 
 
-def test_what_is_kept_outside_is_remembered_though_no_command_follows() -> None:
+def test_a_reported_backup_needs_a_flush_even_without_a_command() -> None:
     """A reported backup makes the state need a flush. Otherwise a clean restart would show the previous backup."""
     store = MemoryStateStore()
     run = Run(lambda _state, _command: b"", store)
@@ -25,7 +25,7 @@ def test_what_is_kept_outside_is_remembered_though_no_command_follows() -> None:
     assert Applier(run.applier._machine, store).safe == Safe(1_700_000_000_000, Slot(1))
 
 
-def test_an_archive_has_nothing_that_the_log_has_not() -> None:
+def test_an_archive_position_beyond_the_applied_slot_is_ignored() -> None:
     """An archive position above the applied slot is ignored until the node reaches it.
 
     Otherwise one wrong report would mark everything as archived permanently.

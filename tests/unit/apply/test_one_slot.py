@@ -77,7 +77,7 @@ def replies_in(told: list[tuple[bytes, object]]) -> list[Replies]:
 # --- submissions with another client's key ---
 
 
-def test_a_strangers_command_takes_no_number_of_the_victims() -> None:
+def test_a_command_with_the_wrong_key_consumes_no_sequence_number() -> None:
     """A command with the wrong key gets ``SessionGone``, and does not use up the owner's sequence number."""
     log = Log()
     session = log.open(MINE)
@@ -90,7 +90,7 @@ def test_a_strangers_command_takes_no_number_of_the_victims() -> None:
     assert message.replies == [bytes(3)]
 
 
-def test_a_stranger_gets_no_reply_of_the_victims() -> None:
+def test_a_resend_with_the_wrong_key_gets_no_cached_reply() -> None:
     """A resent command with the wrong key gets no cached reply, and acknowledges none."""
     log = Log()
     session = log.open(MINE)
@@ -99,7 +99,7 @@ def test_a_stranger_gets_no_reply_of_the_victims() -> None:
     assert log.put(Commands(session, 1, 1, [b"1"], MINE)) == first
 
 
-def test_a_stranger_closes_nobodys_session() -> None:
+def test_closing_a_session_requires_its_key() -> None:
     """Closing a session requires its key."""
     log = Log()
     session = log.open(MINE)
@@ -109,7 +109,7 @@ def test_a_stranger_closes_nobodys_session() -> None:
     assert log.applier.sessions_open == 0
 
 
-def test_a_key_opens_one_session() -> None:
+def test_open_session_is_idempotent_per_key() -> None:
     """A repeated ``OpenSession`` returns the same session. Another key gets another session."""
     log = Log()
     session = log.open(MINE)
@@ -123,7 +123,7 @@ def test_a_key_opens_one_session() -> None:
 @pytest.mark.parametrize(
     "value", [b"", b"\xc1", b"\x94\x01\x00\x90" + b"\x91" * 100_000 + b"\xc0", b"\x93\x01\xff\x90"]
 )
-def test_a_value_that_is_none_is_skipped(value: bytes) -> None:
+def test_a_malformed_value_is_skipped(value: bytes) -> None:
     """Every replica has the malformed value, so each counts it and continues with the same digest."""
     log, other = Log(), Log()
     for one in (log, other):
@@ -134,7 +134,7 @@ def test_a_value_that_is_none_is_skipped(value: bytes) -> None:
     assert log.applier.digest == other.applier.digest
 
 
-def test_a_poisoned_submission_is_skipped() -> None:
+def test_a_malformed_submission_is_skipped() -> None:
     """A malformed submission is skipped, and the other submissions of its slot still run."""
     log = Log()
     session = log.open(MINE)
@@ -144,7 +144,7 @@ def test_a_poisoned_submission_is_skipped() -> None:
     assert log.applier.submissions_malformed == 1
 
 
-def test_no_two_sessions_get_one_id(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_submissions_beyond_the_slots_offset_limit_are_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot has a limited number of offsets. A submission that gets none is not run, and must be resent."""
     for module in (session_handler, executor):
         monkeypatch.setattr(module, "SLOT_COMMANDS_MAX", 8)
@@ -165,7 +165,7 @@ KEYS = [bytes([number]) * 16 for number in range(5)]
 # --- replies ---
 
 
-def test_a_reply_that_is_too_long_is_its_commands_error() -> None:
+def test_an_oversized_reply_fails_only_its_command() -> None:
     """A reply above ``REPLY_BYTES_MAX`` fails only its own command. The next command still runs."""
     log = Log()
     session = log.open(MINE)
@@ -176,7 +176,7 @@ def test_a_reply_that_is_too_long_is_its_commands_error() -> None:
     assert [len(reply) for position, reply in enumerate(message.replies) if position != 1] == [7, REPLY_BYTES_MAX]
 
 
-def test_replies_are_told_in_pieces() -> None:
+def test_replies_are_split_into_bounded_messages() -> None:
     """A ``Replies`` message ends once it reaches 1 MiB. Together the messages hold every reply once, in order."""
     log = Log()
     session = log.open(MINE)
@@ -189,7 +189,7 @@ def test_replies_are_told_in_pieces() -> None:
     assert again == told
 
 
-def test_no_more_is_run_than_is_kept() -> None:
+def test_commands_beyond_the_unacknowledged_reply_limit_must_be_resent() -> None:
     """Unacknowledged replies are limited in bytes. The other commands run when the client acknowledges and resends."""
     log = Log()
     session = log.open(MINE)
@@ -207,7 +207,7 @@ def test_no_more_is_run_than_is_kept() -> None:
     assert log.applier.commands_applied == wanted
 
 
-def test_nothing_unacknowledged_is_forgotten() -> None:
+def test_unacknowledged_replies_stay_cached() -> None:
     """Even with a small reply cache, a resent submission gets the same replies as the first time."""
     log = Log(options=SessionOptions(replies_kept_max=2))
     session = log.open(MINE)
@@ -219,7 +219,7 @@ def test_nothing_unacknowledged_is_forgotten() -> None:
     assert [message.replies for message in replies_in(log.put(Commands(session, 3, 3, [b"3"], MINE)))] == [[bytes(3)]]
 
 
-def test_one_slot_answers_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_beyond_the_slots_reply_limit_must_be_resent(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot's reply limit is shared by all sessions. Commands beyond it must be resent, even already applied ones."""
     monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 5 * 2**20)
     log = Log()
@@ -232,7 +232,7 @@ def test_one_slot_answers_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
     assert told[-2:] == [(THEIRS, SequenceGap(theirs, 2, 1)), (MINE, SequenceGap(mine, 1, 1))]
 
 
-def test_one_slot_writes_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_beyond_the_slots_write_limit_must_be_resent(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot's writes stay in memory until it ends, so commands beyond its write limit must be resent.
 
     The limit does not depend on the size of the pieces in which the digest hashes the writes.
@@ -253,7 +253,7 @@ def test_one_slot_writes_so_much(monkeypatch: pytest.MonkeyPatch) -> None:
     assert log.applier.unflushed_keys == 0
 
 
-def test_an_errors_text_decides_nothing() -> None:
+def test_error_text_affects_no_digest_splitting_or_reply_cache() -> None:
     """Error texts can differ between replicas, so they must not affect the digest, the splitting or the reply cache."""
     logs = [Log(Talker("x")), Log(Talker("a long excuse "))]
     for log in logs:
@@ -266,7 +266,7 @@ def test_an_errors_text_decides_nothing() -> None:
     assert first.applier.commands_applied == second.applier.commands_applied
 
 
-def test_what_is_kept_comes_back_after_a_restart() -> None:
+def test_the_reply_cache_size_survives_a_restart() -> None:
     """The stored session includes its cached replies' size, so a restarted replica hits the limit with the others."""
     log, other = Log(), Log()
     for one in (log, other):

@@ -40,7 +40,7 @@ def run_under(options: SessionOptions, values: list[bytes]) -> Applier:
     return applier
 
 
-def test_a_log_is_run_again_as_it_was_run() -> None:
+def test_a_replay_uses_the_session_settings_in_the_log() -> None:
     """A replay uses the session settings in the log, not the configured ones.
 
     The settings decide which sessions exist, and so which commands ran. Other settings would silently produce another
@@ -56,7 +56,7 @@ def test_a_log_is_run_again_as_it_was_run() -> None:
     assert [bool(run.settings_to_tell()) for run in runs] == [False, True]
 
 
-def test_settings_that_a_release_before_ran_the_log_under_are_told_once() -> None:
+def test_non_default_settings_of_an_older_state_are_logged_once() -> None:
     """A state from an older release stores no session settings, so non-default ones are logged once.
 
     Otherwise a replay would always use the defaults.
@@ -81,12 +81,12 @@ def test_settings_that_a_release_before_ran_the_log_under_are_told_once() -> Non
     assert not applier.settings_to_tell()
 
 
-def test_no_client_says_under_which_settings_the_log_is_run() -> None:
+def test_a_client_cannot_submit_session_settings() -> None:
     told = run_under(SessionOptions(sessions_max=1), []).settings_to_tell()
     assert isinstance(admit(Submit(0, told, bytes(16))), SubmissionRefused)
 
 
-def test_what_failed_is_counted_and_shown() -> None:
+def test_a_replay_counts_and_reports_failed_commands() -> None:
     """The failure count is the only sign that the operator named the wrong version of the state machine."""
 
     def apply(_state: State, command: Command) -> bytes:
@@ -106,7 +106,7 @@ def test_what_failed_is_counted_and_shown() -> None:
     assert not replay(Applier(Machine(apply), MemoryStateStore()), slots[:2]).is_doubtful
 
 
-def test_an_interrupt_from_the_keyboard_is_no_failed_command() -> None:
+def test_a_keyboard_interrupt_is_deferred_and_fails_no_command() -> None:
     """Ctrl-C during a command is deferred. If it failed the command, the restore would lose an acknowledged write."""
     is_struck = False
 
@@ -130,7 +130,7 @@ def test_an_interrupt_from_the_keyboard_is_no_failed_command() -> None:
     assert applier.commands_failed == 0
 
 
-def test_an_interrupt_that_a_command_has_swallowed_is_heard_again() -> None:
+def test_a_swallowed_keyboard_interrupt_is_raised_again() -> None:
     """``repeat_interrupts`` raises a swallowed ``KeyboardInterrupt`` again, and raises nothing if there was none."""
     with repeat_interrupts():
         pass
@@ -138,7 +138,7 @@ def test_an_interrupt_that_a_command_has_swallowed_is_heard_again() -> None:
         signal.raise_signal(signal.SIGINT)
 
 
-def test_another_thread_leaves_the_handler_alone() -> None:
+def test_a_non_main_thread_does_not_change_the_signal_handler() -> None:
     """Only the main thread can set a signal handler or receive an interrupt, so other threads change nothing."""
     with ThreadPoolExecutor(1) as pool:
         inside = pool.submit(defer_interrupts()(signal.getsignal), signal.SIGINT).result()
@@ -153,14 +153,14 @@ def three_puts() -> list[tuple[Slot, bytes]]:
 
 
 @pytest.mark.parametrize(("through", "until_ms", "last"), [(2, None, 2), (None, 3000, 3), (None, 2999, 2)])
-def test_a_replay_ends_at_its_slot_or_moment(through: Slot | None, until_ms: int | None, last: int) -> None:
+def test_a_replay_stops_at_the_target_slot_or_time(through: Slot | None, until_ms: int | None, last: int) -> None:
     """Both limits are inclusive, and the replayed slots are durable."""
     applier = run_under(SessionOptions(), [])
     replay(applier, three_puts(), through=through, until_ms=until_ms)
     assert applier.durable_through == last
 
 
-def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replay_stops_at_the_first_digest_mismatch(monkeypatch: pytest.MonkeyPatch) -> None:
     """A replay stops at the first digest that differs. Until then, it flushes whenever too many keys are unflushed."""
     monkeypatch.setattr("replog.apply.offline_replay._UNFLUSHED_KEYS_MAX", 1)
     theirs = run_under(SessionOptions(), [value for _, value in three_puts()[:3]]).digest.hex()
@@ -171,20 +171,20 @@ def test_a_replay_is_held_against_the_digests_of_the_replicas(monkeypatch: pytes
     assert applier.durable_through == 3
 
 
-def test_a_log_of_another_python_is_not_run() -> None:
+def test_a_log_from_another_python_version_is_refused() -> None:
     """The state machine might give other results under another Python version."""
     refuse_other_python({"Python": python_tag()})
     with pytest.raises(Refused, match="applied it with Python another"):
         refuse_other_python({"Python": "another"})
 
 
-def test_a_state_that_has_applied_nothing_begins_no_new_life() -> None:
+def test_restoring_an_empty_state_is_refused() -> None:
     """Restoring an empty state is refused, because the result would look like a restored cluster but have no data."""
     with pytest.raises(Refused, match="nothing to restore"):
         begin_new_timeline(MemoryStateStore(), bytes(16))
 
 
-def test_a_new_life_answers_a_retry_of_the_old_one_and_runs_nothing_more_of_it() -> None:
+def test_a_restored_session_answers_retries_but_runs_no_new_commands() -> None:
     """A restored cluster answers an old session's retry from the cache, but runs none of its later commands.
 
     The old cluster may have run those commands after the backup.

@@ -30,7 +30,7 @@ CASES = list(itertools.product(STORED, OWN))
 
 
 @pytest.mark.parametrize("is_reverse", [False, True])
-def test_a_scan_is_that_of_a_map_with_the_writes_done(is_reverse: bool) -> None:
+def test_a_scan_merges_staged_writes_with_stored_rows(is_reverse: bool) -> None:
     """The test tries every combination of four keys that are stored or absent, and put, deleted or untouched."""
     for cases in itertools.product(CASES, repeat=len(KEYS)):
         store, expected = MemoryStateStore(), dict[bytes, bytes]()
@@ -51,7 +51,7 @@ def test_a_scan_is_that_of_a_map_with_the_writes_done(is_reverse: bool) -> None:
 
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
-def test_own_writes_outside_the_bounds_are_not_shown(kind: str, tmp_path: Path) -> None:
+def test_scan_bounds_apply_to_staged_writes(kind: str, tmp_path: Path) -> None:
     """``start`` (inclusive), ``stop`` (exclusive) and the prefix apply to staged writes as they do to stored rows."""
     seen: list[list[bytes]] = []
 
@@ -76,7 +76,7 @@ def test_own_writes_outside_the_bounds_are_not_shown(kind: str, tmp_path: Path) 
     store.close()
 
 
-def test_what_a_command_writes_after_the_call_is_not_in_its_scan() -> None:
+def test_a_scan_does_not_see_later_writes() -> None:
     """A scan does not see later writes, so a command can modify the rows that it iterates over."""
 
     def apply(state: State, command: Command) -> bytes:
@@ -103,7 +103,7 @@ STEPS = st.one_of(
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @settings(max_examples=100, deadline=None)
 @given(steps=st.lists(STEPS, max_size=40))
-def test_a_command_that_empties_a_range_sees_what_is_left_of_it(kind: str, steps: list[tuple[str, int, int]]) -> None:
+def test_scans_match_a_model_while_a_command_drains_a_range(kind: str, steps: list[tuple[str, int, int]]) -> None:
     """Scans agree with a dictionary while a command deletes rows from either end and puts rows back.
 
     That includes scans that are opened early and read later, and a flush in the middle.
@@ -150,7 +150,7 @@ def compare_with_dictionary(store: StateStore, steps: list[tuple[str, int, int]]
         assert list(rows) == expected
 
 
-def test_a_scan_that_is_read_late_hides_no_row() -> None:
+def test_reading_an_old_scan_hides_no_row_from_newer_scans() -> None:
     """A scan shows the rows as of its creation. A key that it skips as deleted stays visible to newer scans."""
     state = StagedState(MemoryStateStore())
     state.begin()
@@ -165,7 +165,7 @@ def test_a_scan_that_is_read_late_hides_no_row() -> None:
 
 
 @pytest.mark.parametrize("prefix", [b"index/", b"item/"])
-def test_a_scan_costs_what_is_read_of_it(prefix: bytes) -> None:
+def test_scan_cost_does_not_grow_with_staged_writes(prefix: bytes) -> None:
     """A scan's cost does not grow with the command's writes, so alternating writes and scans is not quadratic."""
 
     def seconds(count: int) -> float:
@@ -201,7 +201,7 @@ def take_second(state: State) -> None:
 
 @pytest.mark.parametrize("take", [take_in_loop, take_and_put_back, take_second])
 @pytest.mark.parametrize("is_own", [False, True])
-def test_a_command_that_takes_rows_in_turn_ends_in_time(take: Callable[[State], None], is_own: bool) -> None:
+def test_draining_a_queue_is_not_quadratic(take: Callable[[State], None], is_own: bool) -> None:
     """Draining a queue is not quadratic, even with an open scan, requeued rows, or a row left in front."""
 
     def seconds(count: int) -> float:
@@ -222,7 +222,7 @@ def test_a_command_that_takes_rows_in_turn_ends_in_time(take: Callable[[State], 
     assert seconds(8000) < 20 * min(seconds(1000) for _ in range(3))
 
 
-def test_a_scan_that_was_let_go_of_holds_nothing() -> None:
+def test_a_dropped_scan_is_freed_immediately() -> None:
     """A dropped scan is freed immediately, so a command can read the first row repeatedly without using more memory."""
     store = MemoryStateStore()
     store.write({b"a": b""})
@@ -248,7 +248,7 @@ class Torn(MemoryStateStore):
 
 
 @pytest.mark.parametrize("is_staged", [False, True])
-def test_the_first_row_that_can_not_be_read_is_remembered(is_staged: bool) -> None:
+def test_the_first_read_error_is_recorded_even_if_caught(is_staged: bool) -> None:
     """Both a query's view and a command's state record the first read error, even if the state machine catches it."""
     view: Reader | StagedState = Reader(Torn())
     if is_staged:

@@ -25,7 +25,7 @@ def restored(sessions: Sessions, options: SessionOptions) -> Sessions:
     return Sessions(options, [(number, data) for number, data in sessions.take_changes() if data is not None])
 
 
-def test_a_session_is_stored_as_it_was_when_it_was_set_aside() -> None:
+def test_take_changes_captures_a_session_unaffected_by_later_changes() -> None:
     """``take_changes`` captures a session's state, because another thread encodes it while the session changes."""
     options = SessionOptions()
     lived = Sessions(options, ())
@@ -41,7 +41,7 @@ def test_a_session_is_stored_as_it_was_when_it_was_set_aside() -> None:
     assert (stored.last_sequence, stored.last_slot, [kept.replies for kept in stored.kept]) == (1, 1, [[b"reply"]])
 
 
-def test_those_that_never_ran_a_command_go_first() -> None:
+def test_sessions_that_ran_no_command_are_evicted_first() -> None:
     """A flood of new sessions evicts only sessions that ran no command, with or without a restart in between."""
     options = SessionOptions(sessions_max=3)
     lived = Sessions(options, ())
@@ -61,7 +61,7 @@ def test_those_that_never_ran_a_command_go_first() -> None:
         assert sessions.find(last.number, last.key) is last
 
 
-def test_where_all_have_run_something_the_least_recent_goes() -> None:
+def test_the_lru_session_is_evicted_if_all_have_run_a_command() -> None:
     """If every session has run a command, a new session evicts the least recently used one."""
     options = SessionOptions(sessions_max=2)
     sessions = Sessions(options, ())
@@ -73,7 +73,7 @@ def test_where_all_have_run_something_the_least_recent_goes() -> None:
     assert sessions.find(newest.number, b"newest") is newest
 
 
-def test_of_those_that_ran_nothing_the_least_recently_opened_goes() -> None:
+def test_the_least_recently_opened_unused_session_is_evicted() -> None:
     """A repeated open makes a session recent again. The eviction order is the same after a restart."""
     options = SessionOptions(sessions_max=2)
     lived = Sessions(options, ())
@@ -95,7 +95,7 @@ def keeping(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Se
     return session
 
 
-def test_where_all_keep_too_much_those_that_keep_most_go() -> None:
+def test_the_largest_sessions_are_evicted_above_the_total_cache_limit() -> None:
     """Above the total cache limit, the sessions with the most cached bytes are evicted.
 
     Small sessions stay, however old they are. A restarted replica evicts the same sessions.
@@ -117,7 +117,7 @@ def test_where_all_keep_too_much_those_that_keep_most_go() -> None:
     assert list(lived._open) == list(started._open)
 
 
-def test_what_is_acknowledged_or_closed_is_kept_no_more() -> None:
+def test_acknowledged_replies_and_closed_sessions_free_cache_space() -> None:
     """Acknowledged replies and closed sessions leave the total, so a client that acknowledges evicts no other."""
     sessions = Sessions(SessionOptions(), ())
     other = keeping(sessions, b"other", 1, REPLIES_KEPT_BYTES_MAX)
@@ -143,7 +143,7 @@ def look_s(sessions: Sessions) -> float:
     return min(timeit.repeat(lambda: sessions.expire(0), timer=time.thread_time, number=100, repeat=5))
 
 
-def test_sessions_that_have_gone_together_cost_nothing_afterwards() -> None:
+def test_a_mass_expiry_does_not_slow_later_expiry_checks() -> None:
     """A mass expiry does not slow down later expiry checks, although it removed each session from the front."""
     count = 50_000
     fresh, sessions = (Sessions(SessionOptions(sessions_max=2 * count), ()) for _ in range(2))
@@ -170,7 +170,7 @@ class Watched(list[CachedReplies]):
         return map(self.__getitem__, range(len(self)))
 
 
-def test_a_reply_is_found_among_thousands_without_looking_at_them() -> None:
+def test_a_cached_reply_is_found_without_a_linear_scan() -> None:
     """A client that acknowledges nothing may request a cached reply thousands of times in one slot."""
     session = Session(1, b"key")
     for number in range(1, 10_001, 2):

@@ -57,7 +57,7 @@ WRONG: dict[str, Callable[[State], object]] = {
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @pytest.mark.parametrize("wrong", WRONG)
-def test_what_no_store_takes_fails_the_command_alone(wrong: str, kind: str, tmp_path: Path) -> None:
+def test_an_unstorable_write_fails_only_its_command(wrong: str, kind: str, tmp_path: Path) -> None:
     """With either store, the command fails and its earlier writes are undone. The next command and flush succeed."""
     store = new_store(kind, tmp_path)
 
@@ -79,7 +79,7 @@ def test_what_no_store_takes_fails_the_command_alone(wrong: str, kind: str, tmp_
 
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
-def test_the_longest_key_and_value_are_kept(kind: str, tmp_path: Path) -> None:
+def test_a_key_and_value_of_the_maximum_size_are_stored(kind: str, tmp_path: Path) -> None:
     """The limits are inclusive, and both stores can hold a key and a value of the maximum size."""
     store = new_store(kind, tmp_path)
     key, value = b"k" * KEY_BYTES_MAX, bytes(VALUE_BYTES_MAX)
@@ -98,7 +98,7 @@ def test_the_longest_key_and_value_are_kept(kind: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
-def test_a_scan_begins_and_ends_anywhere(kind: str, tmp_path: Path) -> None:
+def test_scan_bounds_may_exceed_the_maximum_key_length(kind: str, tmp_path: Path) -> None:
     """A scan's bounds may be longer than the longest key, so pagination can resume after any key."""
     store = new_store(kind, tmp_path)
     keys = [b"k" * KEY_BYTES_MAX, b"k" * (KEY_BYTES_MAX - 1) + b"l", b"m"]
@@ -125,7 +125,7 @@ def test_a_scan_begins_and_ends_anywhere(kind: str, tmp_path: Path) -> None:
     store.close()
 
 
-def test_what_one_command_writes_is_bounded() -> None:
+def test_a_commands_writes_are_bounded() -> None:
     """A command that writes too many keys or bytes fails like any other. The next command gets the full limits."""
 
     def apply(state: State, command: Command) -> bytes:
@@ -149,7 +149,7 @@ def test_what_one_command_writes_is_bounded() -> None:
     assert much == f"ValueError: put: one command writes at most {WRITES_BYTES_MAX:,} bytes"
 
 
-def test_a_state_that_was_kept_is_of_no_use() -> None:
+def test_a_leaked_state_cannot_read_or_write() -> None:
     """A ``State`` cannot read or write after its ``apply`` call, so no write leaks into another command."""
     kept: list[State] = []
 
@@ -171,7 +171,7 @@ def test_a_state_that_was_kept_is_of_no_use() -> None:
     assert list(run.store.scan(b"", None)) == []
 
 
-def test_a_state_that_nobody_kept_serves_the_next_command() -> None:
+def test_an_unreferenced_state_object_is_reused_for_the_next_command() -> None:
     """The applier reuses a ``State`` that no command has kept a reference to.
 
     A new ``State`` and its context for each command would cost eight times as much as the commands. The check relies on
@@ -214,7 +214,7 @@ class Failing(MemoryStateStore):
         return super().get(key)
 
 
-def test_an_iterator_that_another_thread_reads_harms_no_replica() -> None:
+def test_a_scan_read_by_another_thread_is_recorded_as_misuse() -> None:
     """A scan cannot be closed while another thread reads it. The applier records the misuse for the simulator."""
     threads: list[threading.Thread] = []
     is_inside, may_end = threading.Event(), threading.Event()
@@ -239,7 +239,7 @@ def test_an_iterator_that_another_thread_reads_harms_no_replica() -> None:
     assert "another thread" in run.applier.misuse
 
 
-def test_a_failed_read_ends_the_node_even_if_the_state_machine_swallows_it() -> None:
+def test_a_failed_read_stops_the_node_even_if_the_state_machine_catches_it() -> None:
     """The reply would depend on one replica's disk, so the node stops and nothing of that slot becomes durable."""
 
     def apply(state: State, command: Command) -> bytes:
@@ -261,7 +261,7 @@ def test_a_failed_read_ends_the_node_even_if_the_state_machine_swallows_it() -> 
             forbidden()
 
 
-def test_a_storage_error_of_the_state_machines_own_is_an_answer() -> None:
+def test_a_storage_error_from_user_code_is_an_error_reply() -> None:
     """A ``StorageError`` from user code is an error reply.
 
     It would recur at every restart, so it must not stop a node.
@@ -274,7 +274,7 @@ def test_a_storage_error_of_the_state_machines_own_is_an_answer() -> None:
     assert run(b"a") == ["StorageError: made up"]
 
 
-def test_a_query_is_held_to_the_same_rules() -> None:
+def test_a_query_rejects_the_same_invalid_arguments_as_a_command() -> None:
     """A query's view rejects the same invalid arguments as a command's state."""
     view = Reader(MemoryStateStore())
     for wrong in (b"", b"k" * 600, "k", 3):
@@ -284,7 +284,7 @@ def test_a_query_is_held_to_the_same_rules() -> None:
         view.scan("k")  # type: ignore[arg-type]
 
 
-def test_a_query_that_writes_is_told_what_may() -> None:
+def test_a_write_in_a_query_raises_and_advises_a_command() -> None:
     """``put`` and ``delete`` on a query's view raise an error that says to submit a command."""
     view = Reader(MemoryStateStore())
     for write in (lambda: view.put(b"k", b"v"), lambda: view.delete(b"k")):
@@ -328,7 +328,7 @@ READS: dict[str, Callable[[State, int], bytes]] = {
 
 
 @pytest.mark.parametrize("read", READS)
-def test_at_the_end_of_the_stack_nobody_notices_where_a_row_is(read: str, tmp_path: Path) -> None:
+def test_a_read_near_the_recursion_limit_is_the_same_from_memory_or_file(read: str, tmp_path: Path) -> None:
     """Near the recursion limit, a read has the same result whether its row is in memory or in the file.
 
     Replicas flush at different times, and the in-memory store has no file.
@@ -353,7 +353,7 @@ def test_at_the_end_of_the_stack_nobody_notices_where_a_row_is(read: str, tmp_pa
     assert isinstance(answers[0][-1], str)
 
 
-def test_a_scan_that_fails_leaves_the_next_command_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_scan_does_not_affect_the_next_command(monkeypatch: pytest.MonkeyPatch) -> None:
     """A scan that fails, for example with a ``RecursionError``, leaves no trace for the next command.
 
     A replica that restarted between the two commands would not have that trace.
@@ -375,7 +375,7 @@ def test_a_scan_that_fails_leaves_the_next_command_alone(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("kind", ["put", "delete"])
-def test_a_write_that_is_refused_is_not_made(kind: str) -> None:
+def test_a_rejected_write_has_no_effect(kind: str) -> None:
     """A write that raised has no effect, even if the state machine catches the error and continues."""
 
     def apply(state: State, command: Command) -> bytes:
@@ -396,7 +396,7 @@ def test_a_write_that_is_refused_is_not_made(kind: str) -> None:
     assert (run.applier.query(b"0"), run.applier.query(b"1")) == (b"again", b"")
 
 
-def test_a_large_value_that_is_refused_takes_no_room() -> None:
+def test_a_rejected_write_does_not_count_towards_the_byte_limit() -> None:
     """Only successful writes count towards a command's byte limit."""
 
     def apply(state: State, _command: Command) -> bytes:
@@ -429,7 +429,7 @@ USES: tuple[Callable[[State], object], ...] = (
 
 @pytest.mark.parametrize("is_failing", [False, True])
 @pytest.mark.parametrize("what", KEEPERS)
-def test_a_state_that_was_kept_does_not_work_in_a_later_command(what: str, is_failing: bool) -> None:
+def test_a_leaked_state_is_unusable_in_a_later_command(what: str, is_failing: bool) -> None:
     """A restart loses a leaked ``State``, so a replica that could use one would diverge from the others."""
     kept: list[Any] = []
 
@@ -452,7 +452,7 @@ def test_a_state_that_was_kept_does_not_work_in_a_later_command(what: str, is_fa
     assert run.applier.query(b"evil") == b""
 
 
-def test_what_a_query_keeps_does_not_work_behind_it() -> None:
+def test_a_leaked_view_is_unusable_after_its_query() -> None:
     """Only the queried replica has a leaked view, so a command that could read from it would diverge."""
     kept: list[Any] = []
 
@@ -484,7 +484,7 @@ def test_what_a_query_keeps_does_not_work_behind_it() -> None:
     assert run(b"") == [b"2"]
 
 
-def test_how_deep_a_command_may_read_does_not_depend_on_the_last_flush(tmp_path: Path) -> None:
+def test_the_stack_depth_of_a_read_does_not_depend_on_the_last_flush(tmp_path: Path) -> None:
     """An unflushed row is found with fewer nested calls. That must not change a reply near the recursion limit."""
 
     def total(state: State, parts: int) -> int:

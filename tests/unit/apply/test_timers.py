@@ -95,7 +95,7 @@ def test_timers_fire_in_order_of_time_and_name_before_the_commands_of_their_slot
     ] == [4]
 
 
-def test_a_name_is_replaced_or_cancelled_and_str_equals_its_utf_8() -> None:
+def test_timers_are_replaced_or_cancelled_by_str_or_utf_8_name() -> None:
     run = Timed()
     run.schedule(a=10, b=10, é=10)
     run.do(lambda state: (state.schedule(b"a", 50, b"later"), state.cancel("b"), state.cancel("é".encode())))
@@ -165,7 +165,7 @@ def test_a_timer_outlives_the_session_that_scheduled_it() -> None:
     assert (run.at(10**9), run.applier.sessions_open) == ([b"closed", b"expired"], 0)
 
 
-def test_schedule_says_to_finalize_the_upgrade_and_cancel_stores_nothing_before_that() -> None:
+def test_before_finalize_schedule_fails_and_cancel_stores_nothing() -> None:
     run, plain = Timed(is_finalized=False), Timed(is_finalized=False)
     error = run.do(lambda state: state.schedule("a", 1, b""))
     assert isinstance(error, str)
@@ -200,7 +200,7 @@ def test_invalid_arguments_fail_the_command(arguments: tuple[object, ...], kind:
     assert run.applier.timers_pending == 0
 
 
-def test_the_limits_of_one_command_and_of_pending_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_per_command_and_pending_timer_limits_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     run, large = Timed(), bytes(TIMER_PAYLOAD_BYTES_MAX)
     assert "at most" in str(run.do(lambda state: [state.cancel(b"%d" % each) for each in range(WRITES_MAX + 1)]))
     assert "at most" in str(run.do(lambda state: [state.schedule(b"%d" % each, 9, large) for each in range(65)]))

@@ -139,7 +139,7 @@ def test_endless_recursion_is_logged_once_and_briefly() -> None:
     assert len(run.events[0]["stack"].splitlines()) == TRACEBACK_LINES_MAX + 3
 
 
-def test_capturing_runs_no_code_of_the_exception_and_keeps_no_frame() -> None:
+def test_capturing_runs_no_user_code_and_keeps_no_frame() -> None:
     """Only the leader captures tracebacks, so running user code or keeping a frame could make its state diverge."""
     accessed: list[str] = []
     references: list[weakref.ref[Any]] = []
@@ -161,7 +161,7 @@ def test_capturing_runs_no_code_of_the_exception_and_keeps_no_frame() -> None:
     assert (len(run.events), accessed) == (1, [])
 
 
-def test_a_cycle_of_causes_ends() -> None:
+def test_an_exception_that_is_its_own_cause_is_logged_once() -> None:
     def apply(state: State, command: Command) -> bytes:
         error = ValueError()
         raise error from error

@@ -89,7 +89,7 @@ def flush(applier: Applier) -> None:
     applier.end_flush()
 
 
-def test_the_code_in_force_needs_no_certificate_and_other_code_does() -> None:
+def test_only_code_other_than_the_active_code_needs_a_certificate() -> None:
     log = Log()
     slot = log.add(b"same")
     assert (log.old.verified_through, log.new.verified_through) == (slot, slot - 1)
@@ -221,7 +221,7 @@ def test_the_first_command_that_differs_is_found(command: bytes, description: st
     assert describe_difference(log.new.command_result(slot, 2), theirs) == description
 
 
-def test_the_history_is_bounded_and_empty_while_the_code_is_in_force(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_history_is_bounded_and_empty_while_the_code_is_active(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(divergence_history, "HISTORY_BYTES_MAX", 8_000)
     log = Log()
     for _ in range(20):

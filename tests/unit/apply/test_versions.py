@@ -119,7 +119,7 @@ def test_invalid_class_keywords_are_rejected(keywords: dict[str, Any], error: ty
 # --- the cluster version ---
 
 
-def test_new_directories_found_clusters_at_the_newest_version() -> None:
+def test_the_founding_version_is_the_newest_cluster_version() -> None:
     assert FOUNDING_VERSION == NEWEST_CLUSTER_VERSION
 
 
@@ -255,7 +255,7 @@ def test_code_that_is_too_new_stops_until_the_migration_has_ended() -> None:
     assert replica.rows == b"v1+,v1+,v1+,v1+,v1+"
 
 
-def test_a_node_gives_up_a_state_that_its_code_is_too_new_for() -> None:
+def test_a_state_too_old_for_the_code_is_marked_outdated() -> None:
     """A node with a code fingerprint marks its state as outdated and keeps running, because it may get a snapshot."""
     replica = Replica(AccountsOnlyV2(), FoundCluster(NEW, 1), code="new")
     assert replica.applier.refutation is not None

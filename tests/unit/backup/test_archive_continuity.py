@@ -31,7 +31,7 @@ def restored(path: Path, archive: Path) -> Restored:
     return restore_backup(path, directory, node=NodeId(1), founders=(NodeId(1),), point=point)
 
 
-def test_the_archive_of_another_log_leads_nowhere(quick_path: Path) -> None:
+def test_a_restore_refuses_the_archive_of_another_log(quick_path: Path) -> None:
     """A restore refuses an archive whose entry at the backup's slot has another log time.
 
     Two clusters with the same name have the same id, so the id cannot tell their archives apart.
@@ -49,7 +49,7 @@ def test_the_archive_of_another_log_leads_nowhere(quick_path: Path) -> None:
         restored(path, quick_path / "other")
 
 
-def test_another_state_has_more_than_one_cause(quick_path: Path) -> None:
+def test_a_digest_mismatch_error_names_both_possible_causes(quick_path: Path) -> None:
     """If the replayed digest differs, the error names both causes: another state machine, or another log."""
     life = lived(quick_path / "life")
     path = quick_path / "a.backup"

@@ -67,7 +67,7 @@ def counted(directory: Path) -> int:
         store.close()
 
 
-async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
+async def test_a_restore_reaches_the_archive_end_a_slot_or_a_time(tmp_path: Path) -> None:
     """A backup and an archive restore to the end of the archive, to a slot or to a time.
 
     Each slot has one command, so the command count shows which slot was restored.
@@ -102,7 +102,7 @@ async def test_every_slot_can_be_restored_to(tmp_path: Path) -> None:
     assert not any((tmp_path / "other").iterdir())
 
 
-async def test_who_came_later_is_told(tmp_path: Path) -> None:
+async def test_the_archiver_reports_its_progress_to_new_members(tmp_path: Path) -> None:
     """The archiver keeps running and reports its progress to new members after all original members are replaced."""
     options = ArchiveOptions(segment_s=0.5)
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
@@ -120,7 +120,7 @@ async def test_who_came_later_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_it_goes_on_behind_an_outage(tmp_path: Path) -> None:
+async def test_the_archiver_resumes_after_an_outage(tmp_path: Path) -> None:
     """The archiver reports an outage and resumes by itself, because nobody restarts it when the nodes return."""
     troubles: list[str] = []
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
@@ -144,7 +144,7 @@ async def test_it_goes_on_behind_an_outage(tmp_path: Path) -> None:
     assert "cannot follow the log: no node is responding" in troubles[0]
 
 
-async def test_what_is_broken_is_said_while_the_cluster_lives(tmp_path: Path) -> None:
+async def test_the_archiver_detects_a_deleted_or_corrupt_segment(tmp_path: Path) -> None:
     """The archiver raises ``Damaged`` while the cluster is still there to be backed up again.
 
     It finds a deleted or corrupt segment at startup. It finds a segment that is deleted while it runs when it writes
@@ -173,7 +173,7 @@ async def test_what_is_broken_is_said_while_the_cluster_lives(tmp_path: Path) ->
                 await trio.sleep(30)
 
 
-async def test_an_old_segment_that_goes_bad_is_found(tmp_path: Path) -> None:
+async def test_an_idle_archiver_detects_corruption_in_an_old_segment(tmp_path: Path) -> None:
     """An idle archiver finds a flipped bit in an old segment."""
     folder = tmp_path / "archive"
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
@@ -191,7 +191,7 @@ async def test_an_old_segment_that_goes_bad_is_found(tmp_path: Path) -> None:
                 await trio.sleep(30)
 
 
-async def test_a_cluster_that_was_begun_anew_is_another_one(tmp_path: Path) -> None:
+async def test_the_archiver_refuses_a_recreated_cluster(tmp_path: Path) -> None:
     """The archiver refuses a recreated cluster with the same name and id, and leaves the archive unchanged.
 
     It does so whether the new log is shorter or longer than the archive.
@@ -227,7 +227,7 @@ async def test_a_cluster_that_was_begun_anew_is_another_one(tmp_path: Path) -> N
         assert (await client.status()).archived_through == 0, "nothing of this cluster is in an archive"
 
 
-async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
+async def test_the_archive_command_ships_every_segment(tmp_path: Path) -> None:
     """``replog archive --command`` ships every segment, exits cleanly on SIGTERM, and resumes on the next run."""
     store = tmp_path / "store"
     store.mkdir()
@@ -259,7 +259,7 @@ async def test_the_command_gets_every_segment(tmp_path: Path) -> None:
     assert len(list(store.iterdir())) >= 3
 
 
-def test_a_log_of_which_nothing_comes_is_told_once() -> None:
+def test_a_stalled_archive_is_reported_once() -> None:
     """A stall is reported once, when the archive is behind and makes no progress. An idle or slow log is no stall."""
     standstill = StallDetector()
     looks = [(7, 7), (7, 7), (7, 9), (8, 12), (8, 12), (8, 13), (13, 13), (13, 20), (13, 13), (13, 20), (13, 20)]

@@ -17,7 +17,7 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from .saved import lived, save
 
 
-def test_what_was_saved_comes_back(quick_path: Path) -> None:
+def test_a_backup_round_trips_all_rows_and_internal_records(quick_path: Path) -> None:
     """Loading a backup restores every row and every internal record, at the slot in its header."""
     life = lived(quick_path / "state")
     facts = save(life, quick_path / "one.backup")
@@ -31,7 +31,7 @@ def test_what_was_saved_comes_back(quick_path: Path) -> None:
     assert store.durable_through == facts.slot == life.applier.applied_through
 
 
-def test_a_bit_that_flips_anywhere_is_found_and_named(quick_path: Path) -> None:
+def test_a_flipped_bit_or_wrong_file_length_is_detected(quick_path: Path) -> None:
     """A flipped bit in the header, its padding or the state is detected. So is a truncated or extended file."""
     path = quick_path / "one.backup"
     save(lived(quick_path / "state"), path)
@@ -53,7 +53,7 @@ def test_a_bit_that_flips_anywhere_is_found_and_named(quick_path: Path) -> None:
             backup.check()
 
 
-def test_damage_stops_a_restore(quick_path: Path) -> None:
+def test_a_corrupt_backup_is_not_restored(quick_path: Path) -> None:
     """Loading a corrupt backup raises ``Damaged`` and installs nothing in the store."""
     path = quick_path / "one.backup"
     save(lived(quick_path / "state"), path, change=lambda data: data)
@@ -66,7 +66,7 @@ def test_damage_stops_a_restore(quick_path: Path) -> None:
     assert store.durable_through == 0
 
 
-def test_an_interrupted_backup_leaves_nothing_under_its_name(quick_path: Path) -> None:
+def test_an_unfinished_backup_leaves_no_file(quick_path: Path) -> None:
     """A writer replaces a leftover partial file, excludes a second writer, and removes the file if unfinished."""
     partial = quick_path / "one.backup.partial"
     partial.write_bytes(b"half of one, left by a process that was killed" * 1000)
@@ -79,7 +79,7 @@ def test_an_interrupted_backup_leaves_nothing_under_its_name(quick_path: Path) -
     assert list(quick_path.iterdir()) == []
 
 
-def test_a_full_disk_is_named() -> None:
+def test_a_disk_full_error_names_the_file() -> None:
     """The error for a full disk names the file, which the operating system's error does not."""
     descriptor = os.open("/dev/full", os.O_WRONLY)
     try:
@@ -89,7 +89,7 @@ def test_a_full_disk_is_named() -> None:
         os.close(descriptor)
 
 
-def test_nobody_reads_a_backup_through_a_file_that_was_there_before(quick_path: Path) -> None:
+def test_the_writer_creates_a_new_private_file_instead_of_reusing_one(quick_path: Path) -> None:
     """The writer creates a new private file instead of reusing one that another user may have open.
 
     A backup contains the whole state, and its directory may be shared.

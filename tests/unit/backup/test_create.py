@@ -28,7 +28,7 @@ def state_of(life: Life) -> StatePiece:
         snapshot.close()
 
 
-def test_what_nobody_knows_to_be_chosen_yet_is_in_it(quick_path: Path) -> None:
+def test_a_backup_includes_an_acknowledged_slot_not_yet_known_as_chosen(quick_path: Path) -> None:
     """A backup includes an acknowledged slot that no node knows to be chosen yet.
 
     All nodes have just started and know of three slots. The fourth was acknowledged, and the new leader recovers it.
@@ -54,7 +54,7 @@ def test_what_nobody_knows_to_be_chosen_yet_is_in_it(quick_path: Path) -> None:
     assert facts.slot == after
 
 
-def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_times_out_without_a_leader(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a leader, the backup times out and leaves no backup file."""
     monkeypatch.setattr(create, "COMPARE_TIMEOUT_S", 0.3)
     with fake_cluster(2) as nodes:
@@ -64,7 +64,7 @@ def test_without_a_leader_nobody_knows_what_was_acknowledged(quick_path: Path, m
     assert not list(quick_path.glob("saved/*.backup"))
 
 
-def test_a_node_that_does_not_go_on_is_left_for_the_next(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_skips_a_node_that_does_not_catch_up(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup skips a node that does not catch up, and tries disconnected nodes last, even a learner."""
     monkeypatch.setattr(create, "READY_S", 0.3)
     life = lived(quick_path / "state", commands=2)

@@ -82,7 +82,7 @@ def ran(directory: Path, payloads: dict[bytes, int]) -> set[bytes]:
     return {payload for payload, count in counts.items() if count}
 
 
-async def test_every_pattern_of_survivors(quick_path: Path) -> None:
+async def test_recovery_from_any_minority_keeps_commands_known_to_be_chosen(quick_path: Path) -> None:
     """Recovery from any one or two of five nodes keeps every command through the plan's ``chosen_through``."""
     folder = quick_path / "lost"
     acknowledged = await lost_cluster(folder, "n5", "n4", replicas=5)
@@ -118,7 +118,7 @@ def tear_within_a_sector(directory: Path) -> None:
         file.write(b"half a stamp")
 
 
-async def test_there_is_a_way_back_where_every_journal_was_torn_within_a_sector(quick_path: Path) -> None:
+async def test_recovery_keeps_acknowledged_commands_if_all_journals_are_torn(quick_path: Path) -> None:
     """Recovery keeps every acknowledged command even if all journals are torn.
 
     Every node then abstains, so there is no quorum for any of them to rejoin.
@@ -137,7 +137,7 @@ async def test_there_is_a_way_back_where_every_journal_was_torn_within_a_sector(
 
 
 @pytest.mark.long
-async def test_a_witness_leads_on_from_a_backup(quick_path: Path) -> None:
+async def test_a_backup_and_a_witness_log_suffice_for_recovery(quick_path: Path) -> None:
     """A backup and a witness's log are enough to recover after both nodes with a state are lost.
 
     The witness joined late, so only the backup has the early slots and only the witness has the later ones.
@@ -177,7 +177,7 @@ async def greeted(endpoint: str, lost: Path) -> str:
     return decode_payload(kind, payload, Welcome).refusal
 
 
-async def test_the_recovered_cluster_lives(quick_path: Path) -> None:
+async def test_a_recovered_cluster_starts_and_accepts_a_new_member(quick_path: Path) -> None:
     """A cluster recovered from a copy of one of three directories verifies, starts and accepts a new member.
 
     It refuses a lost node that returns. Recovery does not modify the surviving directory, and the plan becomes invalid

@@ -11,7 +11,7 @@ from .drill import drill
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
-async def test_the_money_is_right_to_the_cent(quick_path: Path) -> None:
+async def test_the_drill_restores_the_exact_totals_of_a_slot(quick_path: Path) -> None:
     """The drill backs up under load, destroys the cluster, and restores the exact totals of a chosen slot."""
     counted = await drill(quick_path, orders=300)
     assert counted.totals.currencies[0].revenue_minor > 0

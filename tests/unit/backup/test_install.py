@@ -82,7 +82,7 @@ def log_of(path: Path) -> Iterator[LogStore]:
 
 
 @pytest.mark.parametrize("state", ["none", "another", "damaged"])
-def test_the_node_goes_on_from_the_state_of_the_backup(quick_path: Path, backup: Path, state: str) -> None:
+def test_install_replaces_the_state_and_compacts_the_log(quick_path: Path, backup: Path, state: str) -> None:
     """The backup replaces a missing, different or corrupt state, and the log is compacted through its slot."""
     directory = logged(quick_path / "n3")
     if state != "none":
@@ -104,7 +104,7 @@ def test_the_node_goes_on_from_the_state_of_the_backup(quick_path: Path, backup:
         opened.close()
 
 
-def test_what_does_not_fit_changes_nothing(quick_path: Path, backup: Path) -> None:
+def test_a_refused_install_keeps_the_state(quick_path: Path, backup: Path) -> None:
     """The install refuses another cluster's backup, a running node and a corrupt backup, and keeps the state."""
     with pytest.raises(Refused, match="belongs to"):
         install_backup(backup, formatted(quick_path / "other_cluster", bytes(16)))
@@ -147,7 +147,7 @@ def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None
 
 
 @pytest.mark.parametrize("is_told", [True, False])
-def test_a_state_without_a_log_is_not_dropped_for_another_clusters(
+def test_with_an_empty_log_install_checks_the_genesis_of_the_state(
     quick_path: Path, backup: Path, is_told: bool
 ) -> None:
     """With no slot in the log, the install compares the backup's genesis with that of the node's state.
@@ -168,9 +168,7 @@ def test_a_state_without_a_log_is_not_dropped_for_another_clusters(
 
 
 @pytest.mark.parametrize("is_its_own", [True, False])
-def test_a_node_that_lost_its_state_still_knows_how_its_cluster_began(
-    quick_path: Path, backup: Path, is_its_own: bool
-) -> None:
+def test_without_a_state_install_checks_the_genesis_file(quick_path: Path, backup: Path, is_its_own: bool) -> None:
     """If the node has no state and its log starts after the backup's slot, the genesis file decides."""
     directory = logged(quick_path / "n3")
     with log_of(directory) as log:
@@ -185,7 +183,7 @@ def test_a_node_that_lost_its_state_still_knows_how_its_cluster_began(
         install_backup(backup, directory)
 
 
-def test_a_node_without_a_log_is_told_to_join(quick_path: Path, backup: Path) -> None:
+def test_install_refuses_an_empty_directory(quick_path: Path, backup: Path) -> None:
     """The install refuses an empty directory, which cannot show which of two same-named clusters it belongs to."""
     with pytest.raises(Refused, match="Start the node"):
         install_backup(backup, formatted(quick_path / "n3"))
@@ -199,7 +197,7 @@ def test_a_witness_is_refused(quick_path: Path, backup: Path) -> None:
         install_backup(backup, logged(quick_path / "n3", membership=membership))
 
 
-def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, backup: Path) -> None:
+def test_a_backup_older_than_the_compaction_point_is_refused(quick_path: Path, backup: Path) -> None:
     """The install refuses a backup that is older than the log's compaction point.
 
     A single node would lose its only state and wait forever for the missing slots.
@@ -212,7 +210,7 @@ def test_a_backup_that_the_log_does_not_follow_on_is_refused(quick_path: Path, b
 
 
 @pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 200_000])
-def test_a_disk_without_room_is_left_as_it_was(quick_path: Path, backup: Path, left_bytes: int) -> None:
+def test_a_full_disk_leaves_no_partial_state(quick_path: Path, backup: Path, left_bytes: int) -> None:
     """If the disk fills up at any stage, the install is refused and leaves no partial state that would use space."""
     with small_disk(quick_path / "disk", "16m") as disk:
         directory = logged(disk / "n3")

@@ -28,7 +28,7 @@ def refusal_of(directory: Path) -> str:
     return ""
 
 
-def test_a_restore_that_is_killed_anywhere(quick_path: Path) -> None:
+def test_a_killed_restore_cannot_start_a_node_and_can_be_repeated(quick_path: Path) -> None:
     """No node starts from a partly restored directory, and repeating the command completes the restore."""
     backup, directory = quick_path / "one.backup", quick_path / "n1"
     life = lived(quick_path / "state")
@@ -48,7 +48,7 @@ def test_a_restore_that_is_killed_anywhere(quick_path: Path) -> None:
         restore()
 
 
-def test_a_backup_that_is_killed_anywhere(quick_path: Path) -> None:
+def test_a_killed_backup_leaves_no_partial_file_under_its_final_name(quick_path: Path) -> None:
     """A backup appears under its final name only when it is complete."""
     life = lived(quick_path / "state")
     life.flush()
@@ -70,7 +70,7 @@ def test_a_backup_that_is_killed_anywhere(quick_path: Path) -> None:
     assert list(path.parent.iterdir()) == [path]
 
 
-def test_a_segment_that_is_killed_anywhere(quick_path: Path) -> None:
+def test_a_killed_segment_write_is_atomic_and_can_be_retried(quick_path: Path) -> None:
     """A segment is in the archive completely or not at all, and a retry overwrites the partial file."""
 
     def write() -> None:

@@ -137,7 +137,9 @@ def test_errors_about_a_piped_backup_name_stdin(replog: Replog, backup: Path, mo
     assert (code, "stdin is not a replog backup" in text) == (4, True)
 
 
-def test_a_pipe_without_another_end_is_refused(replog: Replog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pipe_without_a_reader_or_writer_is_refused(
+    replog: Replog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(backup_streams, "READER_WAIT_S", 0.0)
     os.mkfifo(pipe := tmp_path / "one.backup")
     assert replog("backup", "create", pipe).code == 4
@@ -146,7 +148,7 @@ def test_a_pipe_without_another_end_is_refused(replog: Replog, tmp_path: Path, m
     assert replog("archive", "-").code == replog("backup", "create", "--jsno").code == 2
 
 
-def test_a_full_disk_can_be_retried(backup: Path) -> None:
+def test_a_full_disk_on_stdout_raises_a_retryable_error(backup: Path) -> None:
     with (
         open("/dev/full", "wb", buffering=0) as full,
         pytest.raises(Lacking, match="stdout"),

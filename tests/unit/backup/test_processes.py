@@ -71,7 +71,9 @@ async def is_refused(
             await client.query(b"total")
 
 
-async def test_a_cluster_comes_back_from_its_backup(tmp_path: Path, nursery: trio.Nursery) -> None:
+async def test_a_restored_cluster_has_every_command_acknowledged_before_backup(
+    tmp_path: Path, nursery: trio.Nursery
+) -> None:
     """A restored cluster has every command that was acknowledged before the backup began, exactly once.
 
     It refuses a client of the old cluster with the reason. It can be backed up and can add a member like any other.
@@ -102,7 +104,9 @@ async def test_a_cluster_comes_back_from_its_backup(tmp_path: Path, nursery: tri
         await check(cluster, saved, the_load)
 
 
-async def test_what_was_under_way_runs_once_or_nobody_knows(tmp_path: Path, nursery: trio.Nursery) -> None:
+async def test_a_restored_cluster_runs_no_in_flight_command_of_the_old_one(
+    tmp_path: Path, nursery: trio.Nursery
+) -> None:
     """A cluster that is restored at the same addresses runs none of the old cluster's in-flight commands.
 
     All old nodes are killed under load. A command that is reported as not done was not applied by the old cluster
@@ -157,7 +161,7 @@ async def test_founders_need_the_same_backup(tmp_path: Path) -> None:
     restore_backup(backups[0], tmp_path / "n2", node=NodeId(2), founders=FOUNDERS, cluster=cluster_id)
 
 
-async def test_whoever_is_left_can_still_be_saved(tmp_path: Path) -> None:
+async def test_a_backup_without_a_quorum_uses_the_surviving_node(tmp_path: Path) -> None:
     """Without a quorum, a backup takes the surviving node's state and is marked as not compared."""
     async with local_cluster(state_machine=MACHINE) as cluster:
         async with cluster.client() as client:
@@ -170,7 +174,7 @@ async def test_whoever_is_left_can_still_be_saved(tmp_path: Path) -> None:
     assert facts.slot >= slot
 
 
-async def test_a_state_is_read_in_its_directory(tmp_path: Path) -> None:
+async def test_a_backup_can_be_read_from_a_running_nodes_data_directory(tmp_path: Path) -> None:
     """A backup can be read from a running node's data directory, and includes every acknowledged command.
 
     The directory must belong to the requested node and cluster.

@@ -40,7 +40,9 @@ def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
 
 
 @pytest.mark.parametrize(("slot", "through"), [(6, 10), (8, 10), (10, 10), (12, 12)])
-def test_the_logs_follow_on_the_backup(quick_path: Path, left: Path, slot: int, through: int) -> None:
+def test_recovery_replays_the_surviving_slots_on_the_backup(
+    quick_path: Path, left: Path, slot: int, through: int
+) -> None:
     """Recovery replays the surviving slots on a backup that lies before, within or beyond them."""
     backup = saved(quick_path / "one.backup", slot)
     plan = make_plan([left], backup=backup)
@@ -54,7 +56,7 @@ def test_the_logs_follow_on_the_backup(quick_path: Path, left: Path, slot: int, 
     life.store.close()
 
 
-def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Path, left: Path) -> None:
+def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path: Path, left: Path) -> None:
     """The archive's digests reveal a recovery with the wrong state machine.
 
     Without them, a state that lacks acknowledged writes could pass as complete.
@@ -72,14 +74,14 @@ def test_the_archive_shows_that_the_replicas_ran_another_machine(quick_path: Pat
         verify_recovered(plan, quick_path / "new", make_machine=Older, **given)
 
 
-def test_the_archive_of_another_cluster_compares_nothing(quick_path: Path, left: Path) -> None:
+def test_recovery_refuses_an_archive_without_segments_of_the_cluster(quick_path: Path, left: Path) -> None:
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
     (quick_path / "log").mkdir()
     with pytest.raises(Refused, match="has no segment of cluster"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions(), archive=quick_path / "log")
 
 
-def test_another_python_than_the_backups_is_refused(
+def test_recovery_refuses_a_backup_from_another_python_version(
     quick_path: Path, left: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Recovery refuses another Python version than the backup's, because a command's recursion limit depends on it."""
@@ -89,7 +91,7 @@ def test_another_python_than_the_backups_is_refused(
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
 
 
-def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) -> None:
+def test_recovery_stops_at_a_gap_after_the_backup(quick_path: Path, left: Path) -> None:
     """If slots are missing after the backup, recovery stops there, and the plan says which backup would help."""
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 4))
     assert plan.through == 4
@@ -97,13 +99,13 @@ def test_a_backup_that_stands_before_a_gap_is_all(quick_path: Path, left: Path) 
     assert "Slots 7 to 10 survive and can be replayed on a backup of slot 6 or later" in plan.says[-1]
 
 
-def test_a_state_that_leads_on_needs_no_backup(quick_path: Path) -> None:
+def test_the_backup_is_unused_if_the_nodes_data_suffices(quick_path: Path) -> None:
     """The plan does not use the backup if the node's own data is enough."""
     directory = logged(quick_path / "n3", membership=FIVE)
     assert not make_plan([directory], backup=saved(quick_path / "one.backup", 8)).begins_with
 
 
-def test_a_quorum_goes_on_whatever_the_backup(quick_path: Path) -> None:
+def test_recovery_is_refused_if_a_quorum_survives_even_with_a_backup(quick_path: Path) -> None:
     """Recovery is refused if a quorum survives, even with a backup, because no new cluster is needed."""
     backup = saved(quick_path / "one.backup", 8)
     with pytest.raises(Refused, match="are a quorum"):
@@ -118,7 +120,7 @@ def test_a_backup_of_another_cluster_is_refused(quick_path: Path, left: Path, la
         make_plan([left], backup=backup)
 
 
-def test_a_backup_of_which_nothing_is_known_is_refused(quick_path: Path, left: Path) -> None:
+def test_a_backup_that_cannot_be_matched_to_the_log_is_refused(quick_path: Path, left: Path) -> None:
     """Recovery refuses a backup that it cannot match to the log.
 
     The log starts after the backup's slot, and a directory from an older release has no genesis file.
@@ -128,7 +130,7 @@ def test_a_backup_of_which_nothing_is_known_is_refused(quick_path: Path, left: P
         make_plan([left], backup=saved(quick_path / "one.backup", 6))
 
 
-def test_a_damaged_backup_is_no_beginning(quick_path: Path, left: Path) -> None:
+def test_a_corrupt_backup_is_reported_during_planning(quick_path: Path, left: Path) -> None:
     """A corrupt backup is reported when the plan is made, before anybody relies on the plan."""
     backup = saved(quick_path / "one.backup", 8)
     data = bytearray(backup.read_bytes())

@@ -96,7 +96,7 @@ def test_the_recorded_digests_show_whether_the_code_differs(replog: Replog, tmp_
         ("Failing", ["old reply    b'1'", "new error    b\"KeyError: 'balance'\"", "  new        not written"]),
     ],
 )
-def test_the_old_code_shows_the_command_and_both_values(
+def test_a_rehearsal_with_old_code_shows_the_differing_command_and_values(
     replog: Replog, tmp_path: Path, machine: str, lines: list[str]
 ) -> None:
     history(tmp_path)

@@ -32,7 +32,7 @@ def reborn(life: Life) -> Life:
     return life
 
 
-def test_a_retry_is_answered_or_nobody_knows(quick_path: Path) -> None:
+def test_a_retry_gets_its_cached_reply_and_later_commands_never_run(quick_path: Path) -> None:
     """A retry of a command in the backup gets its cached reply. Later commands of that session never run.
 
     The old cluster may already have applied them.
@@ -50,7 +50,7 @@ def test_a_retry_is_answered_or_nobody_knows(quick_path: Path) -> None:
     assert life.store.get(b"n/a") == b"3"
 
 
-def test_numbers_go_on_far_above(quick_path: Path) -> None:
+def test_slots_and_session_ids_resume_after_a_gap(quick_path: Path) -> None:
     """Slots resume ``GAP_SLOTS`` after the backup, so new session ids, which derive from slots, are higher too."""
     life = reborn(lived(quick_path))
     old, stood = life.session, life.applier.restored
@@ -61,7 +61,7 @@ def test_numbers_go_on_far_above(quick_path: Path) -> None:
     assert opened.session >> OFFSET_BITS == life.applier.applied_through > old >> OFFSET_BITS
 
 
-def test_it_begins_with_a_batch_of_its_own(quick_path: Path) -> None:
+def test_a_restored_cluster_gets_a_new_genesis(quick_path: Path) -> None:
     """A restored cluster gets a new genesis, so two restores of one backup under one name can be told apart."""
     life = lived(quick_path)
     first = life.store.get_record(GENESIS_KEY)
@@ -73,7 +73,7 @@ def test_it_begins_with_a_batch_of_its_own(quick_path: Path) -> None:
     assert life.store.get_record(GENESIS_KEY) == genesis_of(life.log[Slot(life.applier.applied_through - 1)]) != first
 
 
-def test_nobody_was_idle_while_the_log_stood_still(quick_path: Path) -> None:
+def test_downtime_before_a_restore_expires_no_session(quick_path: Path) -> None:
     """A day of downtime before a restore expires no session. Afterwards sessions expire as usual.
 
     A replica that has restarted expires them like one that has not.
@@ -93,7 +93,7 @@ def test_nobody_was_idle_while_the_log_stood_still(quick_path: Path) -> None:
         assert applier.sessions_open == 0
 
 
-def test_the_members_are_others(quick_path: Path) -> None:
+def test_a_restore_drops_the_old_membership(quick_path: Path) -> None:
     """A restore drops the old membership, so the new cluster starts with its own members and versions."""
     life = lived(quick_path)
     slot = Slot(life.applier.applied_through + 1)
@@ -103,13 +103,13 @@ def test_the_members_are_others(quick_path: Path) -> None:
     assert life.applier.membership is None
 
 
-def test_what_never_began_is_not_brought_back(quick_path: Path) -> None:
+def test_a_restore_refuses_an_empty_state(quick_path: Path) -> None:
     """A restore refuses an empty state, which suggests that the wrong data was backed up."""
     with pytest.raises(Refused, match="had not applied any slot"):
         begin_new_timeline(LmdbStateStore.open(quick_path, map_step_bytes=2**20), CLUSTER)
 
 
-def test_a_repeated_opening_finds_the_old_session(quick_path: Path) -> None:
+def test_a_repeated_open_session_returns_the_old_session(quick_path: Path) -> None:
     """A repeated ``OpenSession`` returns the old session, but new commands in it get ``SessionGone``."""
     life = reborn(lived(quick_path))
     (opened,) = life.slot(OpenSession(KEY))

@@ -32,7 +32,7 @@ def at(log_time: datetime, made: datetime, name: str, cluster_id: str = "c", slo
 
 
 @pytest.mark.usefixtures("is_all_whole")
-def test_of_each_period_the_newest_stays() -> None:
+def test_the_newest_backup_of_each_period_is_kept() -> None:
     """``7d4w12m`` keeps the newest backup of each of 7 days, 4 weeks and 12 months. One may count for several."""
     backups = every(12, 730)
     gone, _ = surplus(backups, parse_keep("7d4w12m"))
@@ -42,21 +42,21 @@ def test_of_each_period_the_newest_stays() -> None:
     assert len(kept) <= 7 + 4 + 12
 
 
-def test_the_newest_always_stays() -> None:
+def test_the_only_backup_is_never_deleted() -> None:
     """A policy never deletes the only backup."""
     (only,) = every(1, 1)
     assert surplus([only], parse_keep("1y")) == ([], [])
 
 
 @pytest.mark.usefixtures("is_all_whole")
-def test_each_cluster_has_its_own() -> None:
+def test_retention_applies_to_each_cluster_separately() -> None:
     """If two clusters share a directory, the policy applies to each cluster separately."""
     gone, _ = surplus([*every(1, 3, "a"), *every(2, 3, "b")], parse_keep("1d"))
     assert [backup.path.name for backup in gone] == ["a1218T11", "a1218T10", "b1218T10", "b1218T08"]
 
 
 @pytest.mark.usefixtures("is_all_whole")
-def test_a_clock_that_was_ahead_costs_no_backup() -> None:
+def test_a_backup_from_a_fast_clock_displaces_no_newer_backup() -> None:
     """Backups are ordered by log time, so one from a machine with a fast clock displaces no newer backup.
 
     The backup of a recreated cluster is kept although its slot is lower.
@@ -68,7 +68,7 @@ def test_a_clock_that_was_ahead_costs_no_backup() -> None:
     assert begun_anew not in surplus([begun_anew, *backups], parse_keep("1d"))[0]
 
 
-def test_nothing_goes_for_one_that_is_damaged(tmp_path: Path) -> None:
+def test_a_damaged_backup_displaces_no_intact_one(tmp_path: Path) -> None:
     """A truncated, empty or corrupt backup does not count as kept, so it displaces no intact one."""
     life = lived(tmp_path / "state", 200)
     paths = [place_of(tmp_path, int((NOON - timedelta(hours=hours)).timestamp() * 1000), 9) for hours in range(5)]
@@ -104,13 +104,13 @@ def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, mon
 
 
 @pytest.mark.parametrize("text", ["", "7", "d7", "7d7d", "0d", "7x", "-1d", "7d 4w", "\u0661d"])
-def test_what_keeps_nothing_is_refused(text: str) -> None:
+def test_a_malformed_policy_or_zero_count_is_refused(text: str) -> None:
     """A malformed policy or a zero count is refused, so that a typo cannot delete every backup."""
     with pytest.raises(ConfigError, match="7d4w12m"):
         parse_keep(text)
 
 
-def test_a_folder_that_nobody_made_is_made(tmp_path: Path) -> None:
+def test_a_missing_destination_is_created_as_a_directory(tmp_path: Path) -> None:
     """A missing destination is created as a directory unless its name ends in ``.backup``.
 
     Otherwise each backup would overwrite the previous one under the directory's name.
@@ -119,7 +119,7 @@ def test_a_folder_that_nobody_made_is_made(tmp_path: Path) -> None:
     assert not retention.checked(tmp_path / "one.backup").exists()
 
 
-def test_one_with_a_name_is_shown_and_never_pruned(tmp_path: Path) -> None:
+def test_a_backup_with_a_custom_name_is_listed_but_never_pruned(tmp_path: Path) -> None:
     """A backup with a custom name is listed but never pruned."""
     life = lived(tmp_path / "state", 10)
     save(life, named := tmp_path / "before-the-move.backup")
@@ -132,7 +132,7 @@ def test_one_with_a_name_is_shown_and_never_pruned(tmp_path: Path) -> None:
     assert (len(gone), named in [backup.path for backup in gone], damaged) == (2, False, [])
 
 
-def test_names_tell_the_order(tmp_path: Path) -> None:
+def test_backups_are_listed_newest_first_by_file_name(tmp_path: Path) -> None:
     """Backups are listed newest first by their file names, and other files are ignored."""
     (tmp_path / "notes.txt").touch()
     partial_of(tmp_path).touch()

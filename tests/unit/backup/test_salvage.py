@@ -39,7 +39,7 @@ def test_logs_of_two_clusters_with_the_same_name_are_told_apart(quick_path: Path
             survey([other, anew], lambda _text: None)
 
 
-def test_two_clusters_are_no_quorum(quick_path: Path) -> None:
+def test_directories_of_two_clusters_are_not_reported_as_a_quorum(quick_path: Path) -> None:
     """Directories of two clusters are not reported as a quorum. The advice to start them would mix the clusters."""
     three = Membership(version=1, voters=tuple(map(NodeId, range(1, 4))))
     both = [
@@ -50,7 +50,7 @@ def test_two_clusters_are_no_quorum(quick_path: Path) -> None:
         survey(both, lambda _text: None)
 
 
-def test_what_fills_a_gap_does_not_tell_two_logs_from_one(quick_path: Path) -> None:
+def test_logs_are_compared_by_the_slot_before_a_no_op(quick_path: Path) -> None:
     """A no-op is the same in every log, so the survey compares the slot before it. Both logs are compacted."""
     both = []
     for node, later_ms in ((1, 0), (2, SECOND_MS)):
@@ -62,7 +62,7 @@ def test_what_fills_a_gap_does_not_tell_two_logs_from_one(quick_path: Path) -> N
         survey(both, lambda _text: None)
 
 
-def test_log_time_tells_two_logs_that_have_no_slot_in_common(quick_path: Path) -> None:
+def test_log_time_distinguishes_clusters_with_no_common_slot(quick_path: Path) -> None:
     """Log time never decreases, so a lower slot with a later time belongs to another cluster."""
     long = logged(quick_path / "n1", membership=FIVE, node=NodeId(1), commands=299)
     with log_of(long) as log:
@@ -72,7 +72,7 @@ def test_log_time_tells_two_logs_that_have_no_slot_in_common(quick_path: Path) -
         survey([long, short], lambda _text: None)
 
 
-def test_a_state_says_with_which_command_its_cluster_began(quick_path: Path) -> None:
+def test_the_genesis_in_a_state_distinguishes_two_clusters(quick_path: Path) -> None:
     """The genesis in a state tells two clusters apart when their logs share no slot and have plausible times."""
     both = []
     for node, commands, later_ms in ((1, 3, 0), (2, 30, 3_600 * SECOND_MS)):
@@ -88,7 +88,7 @@ def test_a_state_says_with_which_command_its_cluster_began(quick_path: Path) -> 
         survey(both, lambda _text: None)
 
 
-def test_logs_whose_beginning_is_gone_are_told_apart(quick_path: Path) -> None:
+def test_genesis_files_distinguish_clusters_with_compacted_logs(quick_path: Path) -> None:
     """The genesis files tell two clusters apart when both logs are compacted and have plausible times."""
     both = [
         logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands, later_ms=later_ms)
@@ -111,7 +111,9 @@ def fill(path: Path, *values: bytes) -> None:
 
 @pytest.mark.parametrize("left_ms", [0, 1], ids=["barriers", "barriers and what an older ballot left"])
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_an_idle_cluster_is_one(quick_path: Path, left_ms: int, is_compacted: bool) -> None:
+def test_a_log_ending_in_untimed_slots_is_not_taken_for_another_cluster(
+    quick_path: Path, left_ms: int, is_compacted: bool
+) -> None:
     """A log that ends in many slots without a timestamp is not mistaken for another cluster's.
 
     Each leader change leaves such a slot. An operator who then left out one of the directories could lose commands.
@@ -125,14 +127,14 @@ def test_an_idle_cluster_is_one(quick_path: Path, left_ms: int, is_compacted: bo
     assert survey([short, long], lambda _text: None).judgement.chosen_through == 10 + STAMPS_SLOTS
 
 
-def test_a_log_that_lacks_its_first_slot_is_of_no_other_cluster(quick_path: Path) -> None:
+def test_a_log_without_its_first_slot_is_not_taken_for_another_cluster(quick_path: Path) -> None:
     """If a log lacks slot 1, the survey does not take its second slot for the genesis."""
     whole = logged(quick_path / "n1", membership=FIVE, node=NodeId(1))
     lacking = logged(quick_path / "n2", membership=FIVE, node=NodeId(2), first=2)
     assert survey([whole, lacking], lambda _text: None).through == 10
 
 
-def test_a_change_that_may_have_been_chosen_is_told(quick_path: Path) -> None:
+def test_the_plan_reports_a_possibly_chosen_membership_change(quick_path: Path) -> None:
     """The plan reports a membership change that was accepted and may have been chosen.
 
     n1 accepted n3 as a voter and cannot know whether n2 and n3 continued without it, so the plan is incomplete.
@@ -146,7 +148,7 @@ def test_a_change_that_may_have_been_chosen_is_told(quick_path: Path) -> None:
     assert "changed to version 2" in plan.says[1]
 
 
-def test_a_state_may_know_newer_members_than_its_log(quick_path: Path) -> None:
+def test_the_states_membership_is_used_if_newer_than_the_logs(quick_path: Path) -> None:
     """The survey uses the state's membership if it is newer than the log's.
 
     That is the case until the next start after a state came from a backup or a peer.
@@ -162,7 +164,9 @@ def test_a_state_may_know_newer_members_than_its_log(quick_path: Path) -> None:
 @pytest.mark.parametrize(
     ("state", "through"), [(None, 0), (4, 4), (10, None)], ids=["no state", "a state below the logs", "a whole state"]
 )
-def test_votes_alone_are_no_cluster(quick_path: Path, state: int | None, through: int | None) -> None:
+def test_a_quorum_without_a_usable_state_needs_recovery(
+    quick_path: Path, state: int | None, through: int | None
+) -> None:
     """A surviving quorum needs recovery if no state reaches the start of its logs. It would otherwise wait forever."""
     both = [logged(quick_path / f"n{node}", membership=PAIR, node=NodeId(node)) for node in (1, 2)]
     for path in both:

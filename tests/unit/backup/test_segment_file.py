@@ -32,7 +32,7 @@ def written(folder: Path, first: int, count: int, *, size: int = 10, previous: S
     return found
 
 
-def test_slots_come_back_in_their_order(tmp_path: Path) -> None:
+def test_slots_are_read_in_order_across_segments(tmp_path: Path) -> None:
     """Slots are read in order from the middle of one segment through all later ones."""
     segments = written(tmp_path, 5, 3)
     assert chains(tmp_path) == [segments]
@@ -44,7 +44,7 @@ def test_slots_come_back_in_their_order(tmp_path: Path) -> None:
             chain_from(tmp_path, cluster_id, Slot(slot))
 
 
-def test_the_end_of_an_archive_is_like_no_other_logs(tmp_path: Path) -> None:
+def test_end_of_goes_back_to_the_last_slot_with_a_timestamp(tmp_path: Path) -> None:
     """``end_of`` goes back to the last slot with a timestamp, even into an earlier segment.
 
     Slots without a timestamp are the same in every log, so they cannot identify one.
@@ -57,7 +57,7 @@ def test_the_end_of_an_archive_is_like_no_other_logs(tmp_path: Path) -> None:
     assert end_of([*segments, writer.finish()]) == {20: value(20), 21: NO_OP, 22: NO_OP}
 
 
-def test_a_gap_is_found_by_the_pages_alone(tmp_path: Path) -> None:
+def test_segment_headers_reveal_a_missing_or_substituted_segment(tmp_path: Path) -> None:
     """The segment headers reveal a missing or substituted segment. Deleting the oldest segment is allowed."""
     segments = written(tmp_path, 1, 4)
     kept = segments[1].path.read_bytes()
@@ -73,14 +73,14 @@ def test_a_gap_is_found_by_the_pages_alone(tmp_path: Path) -> None:
     assert chains(tmp_path) == [segments[1:]]
 
 
-def test_a_chain_may_begin_anew(tmp_path: Path) -> None:
+def test_a_segment_without_a_predecessor_starts_a_new_chain(tmp_path: Path) -> None:
     """A segment without a predecessor starts a new chain, and the gap before it is no error."""
     first, second = written(tmp_path, 1, 2), written(tmp_path, 50, 2)
     assert chains(tmp_path) == [first, second]
     assert chain_from(tmp_path, CLUSTER_ID, Slot(55)) == second
 
 
-def test_a_bit_that_flips_anywhere_is_found_and_named(tmp_path: Path) -> None:
+def test_a_flipped_bit_anywhere_raises_an_error_that_names_the_file(tmp_path: Path) -> None:
     """A flipped bit anywhere in a segment raises an error that names the file, before any slot is returned."""
     (segment,) = written(tmp_path, 1, 1)
     sound = segment.path.read_bytes()

@@ -13,7 +13,7 @@ from replog.backup.shipping import run_shipping_command
 PATIENT_S = 60.0
 
 
-async def test_a_failure_has_the_code_and_the_end_of_stderr() -> None:
+async def test_a_failure_reports_the_exit_code_and_the_tail_of_stderr() -> None:
     failure = await run_shipping_command(["sh", "-c", "seq 100000 >&2; echo denied >&2; exit 7"], PATIENT_S)
     assert failure is not None
     assert not failure.is_timeout

@@ -20,7 +20,7 @@ def measurement(system: str, operations: int = 1_000, connections: int = 16, gap
     )  # fmt: skip
 
 
-def test_a_ratio_is_to_the_row_that_it_names() -> None:
+def test_ratios_use_the_replog_row_with_the_same_connection_count() -> None:
     """Ratios use the replog row with the same connection count, even if another replog row is faster."""
     rows = [("replog", 4_000, 1), ("replog", 2_000, 16), ("etcd", 1_000, 16), ("replog-tls", 1_000, 1)]
     everybody = [Series([measurement(*row)]) for row in rows]
@@ -29,13 +29,13 @@ def test_a_ratio_is_to_the_row_that_it_names() -> None:
     assert [(one["ours_connections"], one["ours_ops_ratio"]) for one in found[2:]] == [(16, 2.0), (1, 4.0)]
 
 
-def test_reads_are_not_divided_by_puts() -> None:
+def test_no_ratio_is_computed_between_reads_and_puts() -> None:
     puts, theirs = measurement("replog"), measurement("etcd")
     reads = Series([attrs.evolve(theirs, plan=attrs.evolve(theirs.plan, work="stale"))])
     assert _ratios(reads, [Series([puts]), reads]) == {}
 
 
-def test_a_gap_that_the_window_cut_off_was_longer() -> None:
+def test_the_median_outage_is_exact_only_if_most_outages_ended_in_time() -> None:
     """The median stays exact if one of three outages outlasts its measurement, but not if two do."""
 
     def said(*gaps_ms: float) -> str:

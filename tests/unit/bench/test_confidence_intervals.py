@@ -65,7 +65,7 @@ def test_one_instance_gives_no_interval_however_many_slices_it_has() -> None:
     assert ratio.as_json("rate") == {"rate": 2.0, "rate_interval": None, "rate_verdict": "no interval"}
 
 
-def test_a_slice_without_a_partner_is_left_out() -> None:
+def test_an_unpaired_slice_is_excluded() -> None:
     ours = [one_slice(10, 0, 0), one_slice(11, 0, 1), one_slice(12, 1, 2)]
     theirs = [one_slice(20, 0, 0), one_slice(22, 1, 2)]
     assert [(a.operations, b.operations) for a, b in paired(ours, theirs)] == [(10, 20), (12, 22)]
@@ -84,7 +84,7 @@ def test_a_system_that_answered_nothing_gives_no_ratio(metric: confidence_interv
     assert estimate_ratio([(one_slice(100), one_slice(0))], metric).as_json("x")["x"] is None
 
 
-def test_latency_and_cpu_are_ours_divided_by_theirs() -> None:
+def test_latency_and_cpu_ratios_divide_replog_by_the_other_system() -> None:
     pairs = [(one_slice(400, latency_us=100), one_slice(100, latency_us=200))]
     for metric in (confidence_intervals.p50_latency, confidence_intervals.p99_latency):
         assert estimate_ratio(pairs, metric).value == pytest.approx(0.5)

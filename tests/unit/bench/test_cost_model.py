@@ -18,20 +18,20 @@ def made_of(prices: Prices, error: float = 0.0) -> list[Load]:
     ]
 
 
-def test_prices_are_found_in_what_they_made() -> None:
+def test_the_fit_recovers_exact_prices_without_noise() -> None:
     """Without noise, the fit recovers the prices exactly."""
     found = fit(made_of(Prices(slot_us=900.0, frame_us=48.0, command_us=13.0)))
     assert (found.slot_us, found.frame_us, found.command_us) == pytest.approx((900.0, 48.0, 13.0))
 
 
-def test_a_small_load_counts_as_much_as_a_large_one() -> None:
+def test_cheap_workloads_weigh_as_much_in_the_fit_as_expensive_ones() -> None:
     """Cheap workloads determine the per-command price, although the error of expensive ones exceeds that price."""
     found = fit(made_of(Prices(slot_us=900.0, frame_us=48.0, command_us=13.0), error=0.03))
     assert found.command_us == pytest.approx(13.0, rel=0.1)
     assert found.slot_us == pytest.approx(900.0, rel=0.15)
 
 
-def test_no_price_is_below_zero() -> None:
+def test_a_negative_price_is_clamped_to_zero() -> None:
     """A negative price is fixed at zero, and the other prices are refitted."""
     loads = [Load(slots=slots, frames=frames, cost=100 * slots + 5 - 4 * frames) for slots, frames in KINDS]
     found = fit(loads)

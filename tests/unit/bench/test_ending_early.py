@@ -86,7 +86,7 @@ def measure(windows: int, folder: Path) -> int:
     return measure_and_show("reads", cells, options, columns=[])
 
 
-def test_the_windows_that_are_finished_are_shown_and_written(
+def test_an_interrupted_run_shows_and_writes_completed_measurements(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The exit code is that of an interrupt, and the result file records why it is incomplete."""
@@ -99,14 +99,14 @@ def test_the_windows_that_are_finished_are_shown_and_written(
     assert json.loads(path.read_text())["failures"] == [INTERRUPTED]
 
 
-def test_where_nothing_is_finished_nothing_is_written(tmp_path: Path) -> None:
+def test_an_interrupt_before_any_measurement_writes_no_result(tmp_path: Path) -> None:
     """Without any completed measurement, the interrupt propagates."""
     with pytest.raises(KeyboardInterrupt):
         measure(0, tmp_path)
     assert not list(tmp_path.iterdir())
 
 
-def test_an_interrupt_is_known_by_what_it_broke() -> None:
+def test_a_write_failure_caused_by_ctrl_c_counts_as_an_interrupt() -> None:
     """A write failure caused by Ctrl-C counts as an interrupt; an unrelated failure propagates."""
     failures: list[str] = []
     with keep_partial_results([1], failures):
@@ -119,7 +119,7 @@ def test_an_interrupt_is_known_by_what_it_broke() -> None:
         raise OSError("a write failed")
 
 
-def test_an_error_costs_nothing_that_was_found_before() -> None:
+def test_an_error_keeps_earlier_results() -> None:
     """An error is recorded with its reason, and propagates only if there are no results yet."""
     failures: list[str] = []
     with keep_partial_results([1], failures):
@@ -130,7 +130,7 @@ def test_an_error_costs_nothing_that_was_found_before() -> None:
         raise ChildFailed("no replica leads")
 
 
-def test_a_window_that_closed_too_early_gives_no_rate() -> None:
+def test_a_rate_after_the_end_of_the_measurement_is_refused() -> None:
     """A rate for a time after the measurement is refused, because 0 would look like an outage."""
     measured = measurement(LoadPlan())
     assert rate(measured, 0.0, 1.0) == 0.0
@@ -138,13 +138,13 @@ def test_a_window_that_closed_too_early_gives_no_rate() -> None:
         rate(measured, 0.5, 1.5)
 
 
-def test_a_figure_that_is_none_is_a_dash(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_non_finite_figure_becomes_null_in_json(capsys: pytest.CaptureFixture[str]) -> None:
     """A non-finite figure, such as a percentile of no samples, becomes null in JSON."""
     print_facts([{"p50_ms": float("nan"), "p99_ms": 1.25}], is_json=False)
     assert capsys.readouterr().out.split()[-2:] == ["-", "1.25"]
 
 
-def test_the_long_run_ends_with_its_last_interval() -> None:
+def test_an_interrupted_soak_test_reports_its_rate_over_the_elapsed_time() -> None:
     """An interrupted soak test reports its rate over the elapsed time, and does not pass unchecked counters."""
     run = Endurance(plan=LoadPlan(seconds=3600.0), replicas=3, kill_every_s=0)
     sums = {"answered_sum": 500, "unknown": 0, "lost": 0, "doubled": 0}
@@ -157,7 +157,7 @@ def test_the_long_run_ends_with_its_last_interval() -> None:
 
 @pytest.mark.processes
 @pytest.mark.parametrize("command", ["codec --commands 1 --seconds 0.05", "fairness --rounds 1 --seconds 0.3"])
-def test_a_run_that_is_told_to_end_leaves_its_result_and_no_folder(tmp_path: Path, command: str) -> None:
+def test_sigterm_keeps_the_result_and_removes_the_cluster_data(tmp_path: Path, command: str) -> None:
     """SIGTERM from ``kill`` or ``timeout`` removes the clusters' data, which can be gigabytes."""
     data, results = tmp_path / "data", tmp_path / "results"
     data.mkdir()

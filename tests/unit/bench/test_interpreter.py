@@ -25,7 +25,7 @@ def test_the_option_of_a_profile_guided_build_is_recognized() -> None:
     assert build_of("CPython 3.11.7", PLAIN, distribution="").words == "CPython 3.11.7 without PGO"
 
 
-def test_debians_build_is_recognized_by_what_it_takes_out() -> None:
+def test_debians_pgo_build_is_recognized_by_its_empty_profile_flags() -> None:
     """Debian's PGO build is recognised by its empty profile flags, since it has no configure option."""
     stripped = {**PLAIN, "PGO_PROF_USE_FLAG": ""}
     assert build_of("CPython 3.11.2", stripped, distribution="debian").is_profile_guided
@@ -43,7 +43,7 @@ def test_debians_build_is_recognized_by_what_it_takes_out() -> None:
         ([], ""),
     ],
 )
-def test_the_interpreter_is_found_among_the_words(words: list[str], path: str) -> None:
+def test_the_python_option_is_read_before_argument_parsing(words: list[str], path: str) -> None:
     """``--python`` is read before parsing, because the parser must run in the chosen interpreter too."""
     assert chosen(words) == path
 
@@ -55,7 +55,7 @@ def run_with(python: str, *words: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.processes
 @pytest.mark.parametrize("python", ["/nowhere/python", "/bin/true", "/bin/false"])
-def test_what_is_no_python_is_refused_with_a_sentence(python: str) -> None:
+def test_an_unusable_interpreter_is_rejected_without_a_traceback(python: str) -> None:
     """An unusable interpreter is rejected before any measurement, without a traceback."""
     done = run_with(python)
     assert done.returncode == 4
@@ -65,7 +65,7 @@ def test_what_is_no_python_is_refused_with_a_sentence(python: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_everything_goes_on_in_the_named_interpreter(tmp_path: Path) -> None:
+def test_the_benchmark_re_executes_in_the_given_interpreter(tmp_path: Path) -> None:
     """The benchmark re-executes under a symlink to this interpreter, whose path appears in the result file."""
     link = tmp_path / "python-by-another-name"
     link.symlink_to(Path(sys.executable).resolve())
@@ -91,7 +91,7 @@ def test_a_package_that_is_missing_is_named(command: str, package: str) -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_every_command_has_one_line_in_the_list(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_summary_fits_on_one_help_line(capsys: pytest.CaptureFixture[str]) -> None:
     """Each command's summary fits on one line of an 80-column help page."""
     build_app()(["--help"])
     said = capsys.readouterr().out
@@ -99,7 +99,7 @@ def test_every_command_has_one_line_in_the_list(capsys: pytest.CaptureFixture[st
         assert any(name in line and summary in line for line in said.splitlines()), name
 
 
-def test_every_option_says_what_it_is(capsys: pytest.CaptureFixture[str]) -> None:
+def test_shared_options_have_help_texts(capsys: pytest.CaptureFixture[str]) -> None:
     """The shared options have help texts too."""
     build_app(["reads"])(["reads", "--help"])
     said = " ".join(capsys.readouterr().out.split())

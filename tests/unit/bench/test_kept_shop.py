@@ -10,7 +10,7 @@ from bench.scenarios.membership_change import fill_shop
 
 
 @pytest.mark.processes
-def test_a_shop_that_was_not_filled_is_not_kept(tmp_path: Path) -> None:
+def test_a_shop_whose_fill_failed_is_not_cached(tmp_path: Path) -> None:
     """A failed fill, provoked by a negative order count, is not cached. A complete shop is reused."""
     with pytest.raises(ValueError, match="islice"):
         fill_shop(tmp_path, -1)

@@ -27,7 +27,7 @@ def found(ledger: Ledger) -> tuple[int, int]:
     return ledger.lost, ledger.doubled
 
 
-def test_counts_that_rise_by_one_are_right() -> None:
+def test_consecutive_counter_values_show_no_loss_or_duplicate() -> None:
     """Consecutive counter values and a matching final read show no loss and no duplicate."""
     ledger = ledger_after(1, 2, 3)
     ledger.on_read(3)
@@ -35,20 +35,20 @@ def test_counts_that_rise_by_one_are_right() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 4])
-def test_a_command_of_unknown_outcome_may_be_done_or_not(count: int) -> None:
+def test_a_command_with_an_unknown_outcome_may_be_applied_or_not(count: int) -> None:
     """A command with an unknown outcome may be applied immediately, later or never."""
     ledger = ledger_after(1, 2, None, count)
     ledger.on_read(4)
     assert found(ledger) == (0, 0)
 
 
-def test_a_count_that_does_not_rise_has_lost_a_command() -> None:
+def test_a_counter_that_does_not_increase_counts_as_one_lost_command() -> None:
     """A lost command is counted once, and later replies are checked from the new value."""
     assert found(ledger_after(1, 2, 2)) == (1, 0)
     assert found(ledger_after(1, 2, 2, 3, 4)) == (1, 0)
 
 
-def test_a_count_that_rises_by_two_was_done_twice() -> None:
+def test_an_unexplained_counter_jump_counts_as_a_duplicate() -> None:
     """A counter jump is a duplicate unless an unknown outcome explains it, also after an earlier loss."""
     assert found(ledger_after(1, 3)) == (0, 1)
     assert found(ledger_after(1, 3, 4)) == (0, 1)
@@ -56,7 +56,7 @@ def test_a_count_that_rises_by_two_was_done_twice() -> None:
     assert found(ledger_after(1, 2, 2, 4)) == (1, 1)
 
 
-def test_the_last_reading_shows_what_no_answer_did() -> None:
+def test_the_final_read_detects_a_late_loss_or_duplicate() -> None:
     """The final read detects a command that was lost or applied again after its reply."""
     lost, doubled = ledger_after(1, 2), ledger_after(1, 2)
     lost.on_read(1)
@@ -71,7 +71,7 @@ RIGHT = {"answered_sum": 10, "unknown": 0, "lost": 0, "doubled": 0, "unread": 0}
 
 
 @pytest.mark.parametrize("wrong", WRONGS)
-def test_whatever_is_wrong_is_told_and_is_the_exit_code(wrong: dict[str, Any]) -> None:
+def test_a_soak_test_passes_only_if_all_counters_and_replicas_match(wrong: dict[str, Any]) -> None:
     """A soak test passes only if every counter was read and correct, and all replica states match."""
 
     def run(agree: bool | None, failures: tuple[str, ...] = (), **more: int) -> Endurance:

@@ -68,12 +68,12 @@ MANY = [
 """Rows for all known systems, with nearly equal throughput."""
 
 
-def test_no_label_stands_on_another() -> None:
+def test_labels_do_not_overlap_for_equally_fast_systems() -> None:
     """Labels do not overlap even when two systems are equally fast."""
     assert labels_apart(ROWS) == len(ROWS)
 
 
-def test_no_label_stands_on_another_where_there_are_many() -> None:
+def test_labels_do_not_overlap_in_a_crowded_chart() -> None:
     """In a crowded chart, replog's line labels every point and the other lines only their ends."""
     assert labels_apart(MANY) <= len(MANY_CLIENTS) + 2 * len(SYSTEM_TITLES)
 
@@ -105,7 +105,7 @@ def labels_apart(rows: list[dict[str, Any]]) -> int:
 
 
 @pytest.mark.parametrize("rows", [pytest.param(ROWS, marks=pytest.mark.long), MANY], ids=["some", "many"])
-def test_nothing_runs_off_the_page(rows: list[dict[str, Any]]) -> None:
+def test_title_legend_and_caption_stay_inside_the_figure(rows: list[dict[str, Any]]) -> None:
     """The title, legend and caption stay inside the figure and do not overlap the axes."""
     figure = chart(comparison.charts(result(summaries=rows)), "compare-throughput-latency").draw(LIGHT)
     figure.draw_without_rendering()
@@ -117,7 +117,7 @@ def test_nothing_runs_off_the_page(rows: list[dict[str, Any]]) -> None:
         assert not any(box.overlaps(axes.bbox) for axes in figure.axes)
 
 
-def test_a_caption_says_what_ran_and_who_is_asked() -> None:
+def test_a_caption_gives_versions_durability_and_client_routing() -> None:
     """The caption gives the Python build, one version per product, the durability and the client routing."""
     figure = chart(comparison.charts(result()), "compare-throughput-latency").draw(LIGHT)
     said = " ".join(figure.texts[1].get_text().split())
@@ -127,7 +127,7 @@ def test_a_caption_says_what_ran_and_who_is_asked() -> None:
     assert "Clients connect to: replog" in said
 
 
-def test_a_caption_calls_no_latency_a_median_of_rounds() -> None:
+def test_a_caption_explains_how_rounds_are_aggregated() -> None:
     """The caption explains how rounds are aggregated, unless there is only one round."""
     assert rounds_line(result(), "x") == "5 rounds of 6 s: rates and CPU are medians, latencies are pooled · x"
     assert rounds_line(result(settings={"rounds": 1, "seconds": 0.5})) == "one round of 0.5 s"
@@ -141,14 +141,14 @@ def test_an_old_result_without_the_build_can_be_drawn() -> None:
     assert "Python 3.11.7, its build not recorded" in " ".join(figure.texts[1].get_text().split())
 
 
-def test_a_bar_is_as_long_as_its_label_says() -> None:
+def test_a_bars_segments_are_scaled_to_the_median_total() -> None:
     """A bar's segments are scaled, because their medians need not add up to the median total."""
     widths = [width for width, _ in comparison.bar_parts(ROWS[0])]
     assert sum(widths) == pytest.approx(19.0)
     assert widths[0] / widths[1] == pytest.approx(11 / 5)
 
 
-def test_what_was_not_measured_is_not_left_white() -> None:
+def test_shorter_panels_mark_where_their_measurement_ended() -> None:
     """A column spans its longest gap, and shorter panels mark where their measurement ended."""
     facts = [
         {"system": system, "kind": "stop", "gap_ms": gap_ms, "is_over": True, "struck_at_s": 1.0,
@@ -181,7 +181,7 @@ def steady_facts(servers: int = 3) -> dict[str, Any]:
     return {"summary": found, "intervals": intervals, "samples": samples, "kills": kills}
 
 
-def test_the_long_run_shows_every_replica_and_its_absence() -> None:
+def test_the_soak_chart_shows_every_replica_and_its_downtime() -> None:
     """End labels do not overlap, downtime leaves a gap in a line, and the caption reports the checks."""
     settings = {"clients": 1_024, "connections": 16, "value_bytes": 175, "replicas": 3}
     figure = chart(soak.charts(result(facts=[steady_facts()], settings=settings)), "steady").draw(LIGHT)

@@ -16,13 +16,13 @@ def write(results: Path, command: str = "codec") -> None:
         pass
 
 
-def test_what_is_written_is_read(tmp_path: Path) -> None:
+def test_a_result_file_is_written_to_a_new_directory_and_read_back(tmp_path: Path) -> None:
     """The results directory is created if necessary."""
     write(tmp_path / "results")
     assert latest_results(tmp_path / "results")["codec"]["command"] == "codec"
 
 
-def test_a_reader_who_has_gone_takes_no_result_file(tmp_path: Path) -> None:
+def test_the_result_file_is_written_even_if_stdout_is_closed(tmp_path: Path) -> None:
     """The result file is written even if stdout is closed, as with ``| head``."""
     with (
         pytest.raises(BrokenPipeError),
@@ -32,7 +32,7 @@ def test_a_reader_who_has_gone_takes_no_result_file(tmp_path: Path) -> None:
     assert latest_results(tmp_path).keys() == {"codec"}
 
 
-def test_a_full_disk_takes_no_figures(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_table_is_still_printed_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a full disk the table is still printed, the error propagates, and no partial file remains."""
 
     def write_some(path: Path, text: str) -> None:
@@ -59,7 +59,7 @@ def test_a_full_disk_takes_no_figures(tmp_path: Path, monkeypatch: pytest.Monkey
         ('{"schema": 1, "command": "codec"}', "lacks machine, "),
     ],
 )
-def test_what_is_no_result_is_told_and_left_out(text: str, reason: str, tmp_path: Path) -> None:
+def test_an_invalid_result_file_is_reported_and_skipped(text: str, reason: str, tmp_path: Path) -> None:
     """An invalid result file does not prevent reading the other files in its directory."""
     wrong = tmp_path / "wrong.json"
     wrong.write_text(text)
@@ -69,9 +69,7 @@ def test_what_is_no_result_is_told_and_left_out(text: str, reason: str, tmp_path
     assert latest_results(tmp_path).keys() == {"codec"}
 
 
-def test_an_interpreter_that_runs_a_bare_checkout_costs_no_figures(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_result_is_written_when_replog_is_not_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def version(package: str) -> str:
         raise importlib.metadata.PackageNotFoundError(package)
 

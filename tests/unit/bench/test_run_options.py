@@ -24,33 +24,33 @@ def refusal(*words: str) -> str:
 @pytest.mark.parametrize(
     "words", [("reads", "--clients", ","), ("recovery", "--kinds", ""), ("failover", "--faults", " , ")]
 )
-def test_a_list_of_nothing_is_refused(words: tuple[str, ...]) -> None:
+def test_an_empty_list_is_rejected(words: tuple[str, ...]) -> None:
     """An empty list is rejected, because it would silently produce an empty table."""
     assert "must contain at least one value" in refusal(*words)
 
 
 @pytest.mark.parametrize("words", [("members", "--changes"), ("backup", "--orders"), ("compare", "--kills")])
-def test_less_than_none_is_refused(words: tuple[str, ...]) -> None:
+def test_a_negative_count_is_rejected(words: tuple[str, ...]) -> None:
     """A count of 0 skips a step, and a negative count is rejected."""
     assert "must be an integer of at least 0" in refusal(*words, "-1")
     build_app(words).parse_args([*words, "0"])
 
 
 @pytest.mark.parametrize("words", [("reads", "--value-bytes"), ("throughput", "--value-bytes")])
-def test_a_value_that_no_command_can_hold_is_refused(words: tuple[str, ...]) -> None:
+def test_a_value_too_large_for_one_command_is_rejected(words: tuple[str, ...]) -> None:
     """A value too large for one command is rejected, because every put would fail."""
     build_app(words).parse_args([*words, str(VALUE_BYTES_LARGEST)])
     assert "does not fit into a command" in refusal(*words, str(VALUE_BYTES_LARGEST + 1))
 
 
-def test_a_mistyped_data_folder_is_refused(tmp_path: Path) -> None:
+def test_a_missing_data_directory_is_rejected(tmp_path: Path) -> None:
     """A missing data directory is not created, because it could end up on the wrong disk."""
     mistyped = tmp_path / "dtaa"
     assert str(mistyped) in refusal("codec", "--data", str(mistyped))
     assert not mistyped.exists()
 
 
-def test_no_measurement_begins_whose_result_has_no_place(tmp_path: Path) -> None:
+def test_an_unwritable_results_directory_is_rejected_up_front(tmp_path: Path) -> None:
     """An unwritable results directory is rejected up front. A missing one is accepted, but not yet created."""
     (tmp_path / "file").touch()
     new = tmp_path / "new" / "results"

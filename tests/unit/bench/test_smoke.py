@@ -95,7 +95,7 @@ def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp
 
 
 @whole_only
-def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
+def test_bench_against_compares_a_checkout_with_itself(tmp_path: Path) -> None:
     """``bench against`` can compare this checkout with itself."""
     lines, result = measured(tmp_path, "against", str(ROOT), "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
     assert_reproducible(result, "against")
@@ -113,7 +113,7 @@ def test_a_version_is_measured_beside_another_one(tmp_path: Path) -> None:
 
 
 @whole_only
-def test_different_code_is_measured_beside_the_same_code(tmp_path: Path) -> None:
+def test_bench_deploy_reports_rate_ratios(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "deploy", "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
     assert_reproducible(result, "deploy")
     assert len(lines) == 3
@@ -121,7 +121,7 @@ def test_different_code_is_measured_beside_the_same_code(tmp_path: Path) -> None
 
 
 @whole_only
-def test_embedded_replicas_and_another_python_are_measured_beside_serve(tmp_path: Path) -> None:
+def test_bench_hosting_compares_embedding_and_another_python_with_serve(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "hosting", "--other-python", sys.executable, "--loads", "1", *SHORT)
     assert_reproducible(result, "hosting")
     other = f"serve, Python {platform.python_version()}"
@@ -143,7 +143,7 @@ def test_an_unknown_load_is_refused(words: tuple[str, ...]) -> None:
     assert f"{words[-1]}: no such" in done.stderr
 
 
-def test_what_is_no_other_version_is_refused(tmp_path: Path) -> None:
+def test_a_directory_that_is_not_a_checkout_is_rejected(tmp_path: Path) -> None:
     """The error names the directory that is not a checkout."""
     done = subprocess.run(
         [sys.executable, "-m", "bench", "against", str(tmp_path)],
@@ -154,7 +154,7 @@ def test_what_is_no_other_version_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["storage", "codec"])
-def test_what_is_inside_is_measured_without_a_cluster(command: str, tmp_path: Path) -> None:
+def test_storage_and_codec_are_measured_without_a_cluster(command: str, tmp_path: Path) -> None:
     """Each row has figures; the storage is measured beside plain LMDB."""
     few = {"storage": ["--records", "1,4", "--changed", "100"], "codec": ["--commands", "4"]}[command]
     lines, result = measured(tmp_path, command, *few, "--rounds", "1", "--seconds", "0.05")
@@ -183,7 +183,7 @@ def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
 
 
 @whole_only
-def test_the_cost_of_a_command_is_taken_apart(tmp_path: Path) -> None:
+def test_the_cost_of_a_command_is_split_into_three_fitted_costs(tmp_path: Path) -> None:
     """Each workload reports its commands per slot and per frame, and the last line has the three fitted costs."""
     lines, result = measured(tmp_path, "cost", "--rounds", "1", "--seconds", "2", "--warmup", "0.2")
     assert_reproducible(result, "cost")
@@ -215,7 +215,7 @@ def test_a_client_is_measured_beside_a_flood(words: list[str], tmp_path: Path) -
 
 
 @whole_only
-def test_handshakes_are_counted_whether_they_lead_to_anything(tmp_path: Path) -> None:
+def test_accepted_and_refused_handshakes_are_both_measured(tmp_path: Path) -> None:
     """Both accepted and rejected handshakes use measurable CPU time on the node."""
     lines, _ = measured(tmp_path, "handshakes", "--count", "20")
     assert [line["handshakes"] for line in lines] == ["accepted", "refused"]
@@ -243,7 +243,7 @@ def test_a_steady_load_is_checked_while_servers_are_killed(tmp_path: Path) -> No
 
 
 @whole_only
-def test_recovery_times_every_kind_of_return(tmp_path: Path) -> None:
+def test_restart_crash_recovery_catch_up_and_state_transfer_are_timed(tmp_path: Path) -> None:
     """Restart, crash recovery, catch-up and state transfer all finish, and the transfer fetches snapshot chunks."""
     lines, result = measured(tmp_path, "recovery", "--sizes", "500", *SHORT)
     assert_reproducible(result, "recovery")
@@ -265,7 +265,7 @@ def test_members_change_and_a_dead_node_is_replaced(tmp_path: Path) -> None:
 
 @whole_only
 @pytest.mark.parametrize("fault", FAULT_KINDS if IS_WHOLE else ["kill"])
-def test_failover_measures_a_gap_that_ends(fault: Any, tmp_path: Path) -> None:
+def test_failover_measures_an_outage_and_replies_resume(fault: Any, tmp_path: Path) -> None:
     """The fault hits the leader during the measurement, and replies stop and then resume."""
     if reason := missing_fault(fault):
         pytest.skip(reason)
@@ -280,7 +280,7 @@ def test_failover_measures_a_gap_that_ends(fault: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("peer", PEERS if IS_WHOLE else ["etcd"])
-def test_a_peer_is_measured_beside_us(peer: str, tmp_path: Path) -> None:
+def test_another_system_is_compared_with_replog(peer: str, tmp_path: Path) -> None:
     """Each system gets one line with the documented fields. The etcd case also measures the failover gap.
 
     Each peer takes up to half a minute, so only ``make bench-smoke`` runs all of them.
@@ -311,7 +311,7 @@ def test_reads_are_compared_with_reads_of_the_same_kind(peer: str, tmp_path: Pat
     assert all(line["ops_per_s"] > 0 and not line["errors"] for line in lines)
 
 
-def test_a_missing_peer_is_said_to_be_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_uninstalled_system_is_reported_as_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A system that is not installed is reported as missing, without figures."""
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
     lines, _result = measured(
@@ -323,7 +323,7 @@ def test_a_missing_peer_is_said_to_be_missing(tmp_path: Path, monkeypatch: pytes
 
 
 @whole_only
-def test_pictures_are_drawn_from_results(tmp_path: Path) -> None:
+def test_charts_are_drawn_from_results(tmp_path: Path) -> None:
     """Each chart is saved as SVG and PNG in both themes, with the machine and interpreter in its caption."""
     measured(tmp_path, "compare", "--peers", "none", "--clients", "4", "--connections", "2", "--kills", "0", *SHORT)
     done = run_bench("plot", "--results", str(tmp_path), "--figures", str(tmp_path / "figures"))
@@ -334,7 +334,7 @@ def test_pictures_are_drawn_from_results(tmp_path: Path) -> None:
     assert all("cores" in text and " PGO" in text for text in texts)
 
 
-def test_a_wrong_peer_is_a_sentence(tmp_path: Path) -> None:
+def test_an_unknown_system_error_lists_the_valid_names(tmp_path: Path) -> None:
     """An unknown system name produces an error that lists the valid names."""
     done = subprocess.run(
         [sys.executable, "-m", "bench", "compare", "--peers", "etdc", "--results", str(tmp_path)],

@@ -92,11 +92,11 @@ def test_a_candidate_waits_without_a_proposal_and_says_why(found: object, reason
     assert reason in found.reason
 
 
-def test_a_slow_founder_takes_the_place_that_names_its_directory() -> None:
+def test_a_slow_founder_formats_with_the_id_assigned_to_its_directory() -> None:
     assert step(Candidate(directory(0)), running(2, has_leader=False), DOWN) == Format(1, FIRST, b"g")
 
 
-def test_a_wiped_node_joins_under_a_new_id_and_then_replaces_its_former_self() -> None:
+def test_a_wiped_node_joins_under_a_new_id_and_replaces_its_old_id() -> None:
     join = Join(Change(1, (1, 2, 3), (4,), member(4, 0, 1)), Format(4, FIRST, b"g"), (1,))
     assert step(WIPED, running(2), running(3)) == join
     assert next_change(place(0), 4, FIRST) is None
@@ -108,7 +108,7 @@ def test_an_interrupted_join_leaves_no_learner_behind() -> None:
     assert step(WIPED, running(2), running(3, REPLACING)).change == Change(2, (1, 2, 3), (5,), member(5, 0, 1))
 
 
-def test_the_successor_of_a_witness_without_a_label_is_found_by_address_and_is_a_witness() -> None:
+def test_an_unlabelled_witness_is_matched_by_address_and_replaced_as_one() -> None:
     placement = attrs.evolve(place(0), address="10.0.0.1:1", founders={**FOUNDERS, "web-0": "10.0.0.1:1"})
     formatted_by_hand = Membership(2, (1, 2, 3), described=(Member(1, "10.0.0.1:1", is_witness=True),))
     answers = {"a": running(2, formatted_by_hand), "b": running(3, formatted_by_hand)}
@@ -136,7 +136,7 @@ def test_a_running_node_records_its_configured_address() -> None:
     assert change == Change(1, (1, 2, 3), (), Member(1, "10.0.0.9:1", directory(0)))
 
 
-def test_only_a_founder_without_data_may_call_without_proving_a_cluster() -> None:
+def test_only_a_founder_without_data_may_connect_without_a_cluster_proof() -> None:
     assert not caller_shows_cluster(place(0), directory(1), b"")
     assert caller_shows_cluster(place(0), directory(1), b"g")
     assert caller_shows_cluster(place(0), directory(3), b"")

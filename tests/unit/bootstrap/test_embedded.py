@@ -49,7 +49,7 @@ async def until_replaced(replica: replog.EmbeddedReplica, node: str) -> replog.M
 
 
 @pytest.mark.parametrize("was_initialised", [False, True], ids=["founded", "formatted-by-init"])
-async def test_a_replica_with_a_lost_directory_replaces_its_former_self(tmp_path: Path, was_initialised: bool) -> None:
+async def test_a_replica_with_a_lost_directory_replaces_its_old_member(tmp_path: Path, was_initialised: bool) -> None:
     first, *others = configs(tmp_path)
     for number, config in enumerate([first, *others] if was_initialised else [], 1):
         replog.format_directory(config.data_dir, node=f"n{number}", members=["n1", "n2", "n3"], cluster="shop")
@@ -64,7 +64,7 @@ async def test_a_replica_with_a_lost_directory_replaces_its_former_self(tmp_path
             assert await replica.query(b"kept", timeout=DEADLINE_S) == b"1"
 
 
-def test_one_founder_under_asyncio_founds_resumes_and_refuses_the_volume_of_another(tmp_path: Path) -> None:
+def test_a_sole_asyncio_founder_starts_resumes_and_refuses_foreign_data(tmp_path: Path) -> None:
     (config,) = configs(tmp_path, ("only",))
 
     async def count(config: replog.ReplicaConfig) -> bytes:

@@ -56,7 +56,9 @@ def test_a_file_lists_the_founders(tmp_path: Path) -> None:
         ("BOOTSTRAP_FOUNDING_DELAY_S", "-1", "at least 0"),
     ],
 )
-def test_a_wrong_variable_is_named(variables: pytest.MonkeyPatch, name: str, value: str, message: str) -> None:
+def test_an_invalid_environment_variable_is_named_in_the_error(
+    variables: pytest.MonkeyPatch, name: str, value: str, message: str
+) -> None:
     variables.setenv(f"REPLOG_{name}", value)
     with pytest.raises(ConfigError, match=message):
         config_from_environment()

@@ -51,7 +51,7 @@ def test_bash_completes_the_first_word(program: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_zsh_completes_from_a_folder_of_its_path(program: str, tmp_path: Path) -> None:
+def test_zsh_completion_autoloads_from_fpath(program: str, tmp_path: Path) -> None:
     """zsh runs the file as the body of a function: the file has to call what it defines."""
     path = installed(program, "zsh", tmp_path)
     lines = path.read_text().splitlines()
@@ -68,6 +68,6 @@ def test_zsh_completes_from_a_folder_of_its_path(program: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_fish_finds_a_file_of_the_programs_name(program: str, tmp_path: Path) -> None:
+def test_the_fish_script_is_named_after_the_program(program: str, tmp_path: Path) -> None:
     """The hint installs the script as ``PROGRAM.fish``. The test does not run fish."""
     assert installed(program, "fish", tmp_path).name == f"{program}.fish"

@@ -12,7 +12,7 @@ OLD = {"n1": "a1", "n2": "a2", "n3": "a3"}
 NEW = {"n1": "b1", "n2": "b2", "n3": "b3"}
 
 
-async def test_the_node_with_the_data_is_kept_even_if_the_empty_majority_disowns_it() -> None:
+async def test_the_advice_keeps_the_node_with_data_if_a_majority_is_reformatted() -> None:
     with fake_cluster(3) as nodes:
         nodes[0].status = {"incarnation": "a1", "met": OLD, "chosen_through": 9}
         for node in nodes[1:]:
@@ -26,7 +26,7 @@ async def test_the_node_with_the_data_is_kept_even_if_the_empty_majority_disowns
     assert "replace" not in advice
 
 
-async def test_a_second_history_is_an_error() -> None:
+async def test_two_different_log_histories_give_the_contradicted_verdict() -> None:
     with fake_cluster(3) as nodes:
         nodes[0].status, nodes[0].lineage = {"incarnation": "a1", "met": OLD}, Lineage(b"old")
         for node in nodes[1:]:

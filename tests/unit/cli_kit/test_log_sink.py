@@ -51,7 +51,7 @@ def read_all(reader: int) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "utf-16"])
-def test_lines_come_in_order_and_whole(pipe: tuple[int, int], encoding: str) -> None:
+def test_lines_are_flushed_at_exit_in_the_streams_encoding(pipe: tuple[int, int], encoding: str) -> None:
     """Lines written just before exit are flushed, and all lines use the stream's encoding."""
     reader, writer = pipe
     sink = LogSink(writer, encoding=encoding)
@@ -63,7 +63,7 @@ def test_lines_come_in_order_and_whole(pipe: tuple[int, int], encoding: str) -> 
     assert told.splitlines() == [f"line {number} \\udcff" for number in range(200)]
 
 
-def test_who_does_not_read_costs_lines_and_no_time(pipe: tuple[int, int]) -> None:
+def test_a_blocked_reader_causes_dropped_lines_instead_of_blocking(pipe: tuple[int, int]) -> None:
     """With a blocked reader, the buffer stays bounded, dropped lines are counted, and the final flush returns."""
     _, writer = pipe
     sink = LogSink(writer, bytes_max=50_000)
@@ -76,7 +76,7 @@ def test_who_does_not_read_costs_lines_and_no_time(pipe: tuple[int, int]) -> Non
     sink.leave()
 
 
-def test_what_was_lost_is_told_when_somebody_reads_again(pipe: tuple[int, int]) -> None:
+def test_dropped_lines_are_reported_once_writes_succeed_again(pipe: tuple[int, int]) -> None:
     """Dropped lines are reported once writes succeed again, possibly in several reports that add up to the total."""
     reader, writer = pipe
     sink = LogSink(writer, bytes_max=50_000)
@@ -99,7 +99,7 @@ def test_what_was_lost_is_told_when_somebody_reads_again(pipe: tuple[int, int]) 
     thread.join(DEADLINE_S)
 
 
-def test_a_reader_that_has_gone_is_no_error(pipe: tuple[int, int]) -> None:
+def test_lines_for_a_closed_pipe_are_counted_as_lost(pipe: tuple[int, int]) -> None:
     """The first write detects the closed pipe. Later lines are only counted as lost."""
     reader, writer = pipe
     os.close(reader)
@@ -113,7 +113,7 @@ def test_a_reader_that_has_gone_is_no_error(pipe: tuple[int, int]) -> None:
     sink.leave()
 
 
-def test_a_full_disk_loses_lines_and_is_tried_again() -> None:
+def test_a_full_disk_drops_lines_but_does_not_disable_the_sink() -> None:
     """On a full disk the line is counted as lost, but the sink does not give up on the descriptor."""
     with open("/dev/full", "wb") as full:
         sink = LogSink(full.fileno())
@@ -124,7 +124,7 @@ def test_a_full_disk_loses_lines_and_is_tried_again() -> None:
         sink.leave()
 
 
-def test_after_an_error_there_is_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sink_pauses_after_a_write_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a write error the sink pauses and buffers new lines, so that retries on a full disk do not waste CPU."""
     monkeypatch.setattr(log_sink, "_PAUSE_S", 3600.0)
     with open("/dev/full", "wb") as full:
@@ -147,7 +147,9 @@ class _NoThread:
         raise RuntimeError("can't start new thread")
 
 
-def test_without_a_thread_who_speaks_writes(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_writer_thread_the_caller_writes_without_blocking(
+    pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without a writer thread, the caller writes what fits without blocking. The rest follows later, in order."""
     reader, writer = pipe
     os.set_blocking(reader, False)
@@ -166,7 +168,7 @@ def test_without_a_thread_who_speaks_writes(pipe: tuple[int, int], monkeypatch: 
 
 
 @pytest.mark.parametrize("error", ["closed", "reader gone"])
-def test_without_a_thread_a_log_that_is_gone_is_no_error(
+def test_without_a_writer_thread_a_closed_output_does_not_raise(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch, error: str
 ) -> None:
     """Without a writer thread, neither ``write`` nor ``leave`` raises on a closed descriptor or a broken pipe."""
@@ -220,7 +222,7 @@ def probe(file: Path, count: int) -> None:
         pytest.param("closed", marks=pytest.mark.long),
     ],
 )
-def test_a_node_serves_and_stops_whatever_becomes_of_its_log(tmp_path: Path, where: str) -> None:
+def test_a_node_serves_and_stops_cleanly_with_broken_log_output(tmp_path: Path, where: str) -> None:
     """The node starts, responds and exits with 0 on SIGTERM. No log output ends up in its data files."""
     file = tmp_path / "replica.toml"
     (port,) = free_ports(1)

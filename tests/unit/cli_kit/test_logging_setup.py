@@ -19,7 +19,7 @@ def _configured_again() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("log_format", ["json", "pretty"])
-def test_a_traceback_shows_no_values(capsys: pytest.CaptureFixture[str], log_format: LogFormat) -> None:
+def test_a_traceback_omits_local_variables(capsys: pytest.CaptureFixture[str], log_format: LogFormat) -> None:
     """Tracebacks omit local variables, which can hold command payloads that readers of the log must not see."""
     configure_logging("info", log_format)
     try:

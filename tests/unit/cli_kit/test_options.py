@@ -22,7 +22,7 @@ from shop_sm.cli.app import WORDS as SHOP_WORDS
 from tests.repository.imports import files
 
 
-def test_endpoints_are_split_stripped_and_not_repeated() -> None:
+def test_endpoints_are_split_stripped_and_deduplicated() -> None:
     """Spaces, duplicates and a trailing comma in an endpoint list are ignored."""
     assert parse_endpoints("a:1, b:2 ,a:1,") == ("a:1", "b:2")
 
@@ -34,19 +34,19 @@ def test_a_range_excludes_its_end() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "a:b", "5:5", "9:3", "-2:4", "1:2:3"])
-def test_what_is_no_range_is_refused(text: str) -> None:
+def test_an_invalid_range_is_rejected(text: str) -> None:
     """An empty, negative or malformed range raises an error instead of selecting nothing."""
     with pytest.raises(ValueError, match="A:B"):
         parse_range(text)
 
 
-def test_a_cluster_has_the_same_id_by_name_on_every_machine() -> None:
+def test_a_cluster_id_is_derived_from_the_cluster_name() -> None:
     """A cluster id is the hash of the name, unless the name is itself 32 hexadecimal digits."""
     assert cluster_bytes("shop-prod") == cluster_bytes("shop-prod") != cluster_bytes("shop-test")
     assert cluster_bytes("e4" * 16) == bytes.fromhex("e4" * 16)
 
 
-def test_members_come_ascending_however_they_were_written() -> None:
+def test_members_are_sorted_by_node_id() -> None:
     """Members are sorted by node id, whatever their order on the command line."""
     assert list(parse_members(["n3=c:3", "1=a:1", "n2=b:2"]).items()) == [(1, "a:1"), (2, "b:2"), (3, "c:3")]
     with pytest.raises(ConfigError, match="'n1' is not node=host:port"):
@@ -73,7 +73,7 @@ def _flat(hint: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize("command", _commands(), ids=lambda command: f"{command.__module__}.{command.__name__}")
-def test_every_number_of_a_command_line_is_read_by_a_reader_of_ours(command: Callable[..., object]) -> None:
+def test_every_numeric_option_has_a_converter_or_validator(command: Callable[..., object]) -> None:
     """Each numeric option needs a converter or validator, because cyclopts accepts nan and rounds fractional counts."""
     hints = get_type_hints(command, include_extras=True, localns={"Path": Path})
     for name, hint in hints.items():
@@ -82,7 +82,7 @@ def test_every_number_of_a_command_line_is_read_by_a_reader_of_ours(command: Cal
             assert any(isinstance(part, Parameter) and (part.converter or part.validator) for part in said), name
 
 
-def test_a_name_of_a_cluster_that_is_no_text_is_refused() -> None:
+def test_a_cluster_name_that_is_not_valid_unicode_is_refused() -> None:
     """A name that is not valid Unicode is refused, because its cluster id would depend on the terminal's encoding."""
     with pytest.raises(ConfigError, match="not valid Unicode"):
         cluster_bytes("a\udcff")

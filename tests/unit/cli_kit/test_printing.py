@@ -44,7 +44,9 @@ def as_shown(text: str) -> str:
 
 
 @pytest.mark.parametrize("text", HOSTILE, ids=ascii)
-def test_whatever_is_printed_is_shown_as_it_is(text: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_markup_is_printed_literally_and_control_characters_are_escaped(
+    text: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Text, cells, headings, titles and notes show markup literally and escape control characters."""
     table = new_table("NAME", text, title=text)
     table.add_row(text, "after")
@@ -61,7 +63,7 @@ def test_whatever_is_printed_is_shown_as_it_is(text: str, capsys: pytest.Capture
 
 
 @pytest.mark.parametrize("text", HOSTILE, ids=ascii)
-def test_a_terminal_is_not_controlled_by_a_name(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_characters_are_escaped_on_a_terminal(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Control characters in data are escaped on a terminal too, where rich emits its own colour codes."""
     from rich.text import Text
 
@@ -78,7 +80,7 @@ def test_a_terminal_is_not_controlled_by_a_name(text: str, monkeypatch: pytest.M
     assert not MOVES & set(written)
 
 
-def test_a_command_to_copy_is_one_line_on_every_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_printed_command_is_never_wrapped(monkeypatch: pytest.MonkeyPatch) -> None:
     """A printed command is never wrapped, because a shell would run the first line of a pasted command by itself."""
     from rich.console import Group
     from rich.text import Text
@@ -98,7 +100,7 @@ def test_a_command_to_copy_is_one_line_on_every_terminal(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("columns", [20, 50, 80, 200])
-def test_a_name_to_copy_is_never_folded(
+def test_columns_marked_whole_are_never_wrapped(
     columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Columns marked ``whole`` never wrap. The other columns wrap instead, without losing any text."""
@@ -113,7 +115,7 @@ def test_a_name_to_copy_is_never_folded(
     assert "".join([names[1], *pieces]) == value
 
 
-def test_a_terminal_gets_no_blank_lines_for_the_blanks_that_pad_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trailing_table_padding_is_removed_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """Trailing padding is removed, so that short rows of an overly wide table do not wrap. Styles are kept."""
     raw = io.BytesIO()
     monkeypatch.setenv("TERM", "xterm")
@@ -130,7 +132,7 @@ def test_a_terminal_gets_no_blank_lines_for_the_blanks_that_pad_a_table(monkeypa
     assert short == "data_dir  default"
 
 
-def test_a_cell_is_as_wide_as_what_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cell_width_is_measured_after_escaping(capsys: pytest.CaptureFixture[str]) -> None:
     """Columns stay aligned, because a cell's width is measured after its control characters are escaped."""
     table = new_table("NAME", "PRICE")
     table.add_row("\x1b" * 5, "1")
@@ -141,7 +143,7 @@ def test_a_cell_is_as_wide_as_what_is_shown(capsys: pytest.CaptureFixture[str]) 
 
 
 @pytest.mark.parametrize("columns", ["0", "1", "-5", "9" * 30, "\u00b2", "wide", ""])
-def test_a_width_that_can_not_be_meant_is_not_believed(columns: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_implausible_terminal_size_is_ignored(columns: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Invalid or implausible ``COLUMNS`` and ``LINES`` values are ignored."""
     with monkeypatch.context() as patch:  # pytest reads COLUMNS for its report before it tears fixtures down
         patch.setenv("COLUMNS", columns)
@@ -150,7 +152,9 @@ def test_a_width_that_can_not_be_meant_is_not_believed(columns: str, monkeypatch
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252", "utf-8", "utf-16"])
-def test_every_encoding_takes_every_name(encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_characters_missing_from_the_output_encoding_are_escaped(
+    encoding: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Characters that the output encoding lacks are escaped, in text and in JSON."""
     raw = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(raw, encoding=encoding, write_through=True))
@@ -167,7 +171,7 @@ def test_every_encoding_takes_every_name(encoding: str, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("full", ["/dev/full", "closed"])
-def test_what_was_done_stays_done_where_nothing_can_be_printed(full: str, tmp_path: Path) -> None:
+def test_an_unwritable_stdout_does_not_fail_a_completed_command(full: str, tmp_path: Path) -> None:
     """An unwritable stdout does not fail a command whose work is done, and never causes a traceback.
 
     A command whose only job is to print exits with 2 on a full disk.
@@ -182,7 +186,7 @@ def test_what_was_done_stays_done_where_nothing_can_be_printed(full: str, tmp_pa
         assert "defect" not in ended.stderr
 
 
-def test_a_refusal_that_cannot_be_told_was_not_done(tmp_path: Path) -> None:
+def test_a_refusal_is_still_reported_if_stdout_is_unwritable(tmp_path: Path) -> None:
     """If a refusal cannot be written to stdout, stderr and the exit code still say that the command was refused."""
     program = (
         "import sys; from shop_sm.cli.output import present; from shop_sm.results import Malformed\n"
@@ -197,7 +201,7 @@ def test_a_refusal_that_cannot_be_told_was_not_done(tmp_path: Path) -> None:
     )
 
 
-def test_a_closed_stream_is_not_the_next_file(tmp_path: Path) -> None:
+def test_closed_standard_descriptors_are_reserved(tmp_path: Path) -> None:
     """Closed standard descriptors are reserved. Otherwise a data file could become stdout and receive messages."""
     program = (
         "import os, sys; from replog.cli_kit import run\n"
@@ -208,13 +212,13 @@ def test_a_closed_stream_is_not_the_next_file(tmp_path: Path) -> None:
     assert (tmp_path / "data").read_text() == "good"
 
 
-def test_only_stdout_is_forgiven() -> None:
+def test_done_suppresses_only_errors_on_stdout() -> None:
     """``done()`` suppresses only errors on stdout. An error on another file propagates."""
     with pytest.raises(OSError, match="data"), done():
         raise OSError(28, "No space left on device", "data")
 
 
-def test_no_command_has_markup_or_prints_by_itself() -> None:
+def test_commands_print_only_through_cli_kit_and_use_no_markup() -> None:
     """Commands print only through ``cli_kit``, which takes styles separately and never parses text as markup."""
     root = Path(__file__).parents[3]
     sources = [
@@ -230,7 +234,7 @@ def test_no_command_has_markup_or_prints_by_itself() -> None:
     assert {name: times for name, times in found.items() if times} == {}
 
 
-def test_what_turns_a_terminal_around_is_a_number_in_json_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_escapes_bidirectional_and_control_characters(capsys: pytest.CaptureFixture[str]) -> None:
     """JSON output escapes bidirectional and control characters. It parses to the same text and is safe to display."""
     name = "\u202egpj.exe \x9b31m \u2066 \ufeff \x7f tea \U0001f375 \u00e9"
     print_json({"name": name})
@@ -241,7 +245,7 @@ def test_what_turns_a_terminal_around_is_a_number_in_json_too(capsys: pytest.Cap
 
 
 @pytest.mark.parametrize("lack", [OSError(24, "Too many open files"), MemoryError()])
-def test_a_note_is_told_plainly_where_rich_can_not_be_loaded(
+def test_a_note_is_printed_as_plain_text_if_rich_cannot_be_loaded(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], lack: Exception
 ) -> None:
     """If rich cannot be loaded for lack of descriptors or memory, the note is printed without colours."""
@@ -254,7 +258,7 @@ def test_a_note_is_told_plainly_where_rich_can_not_be_loaded(
     assert capsys.readouterr().err == "error: it is so\n"
 
 
-def test_a_stdout_that_does_not_block_gets_all_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_non_blocking_stdout_receives_all_output(monkeypatch: pytest.MonkeyPatch) -> None:
     """Writes to a non-blocking stdout wait for space, where Python would silently drop output.
 
     Node.js gives its child processes such a stdout.

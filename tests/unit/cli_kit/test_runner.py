@@ -32,12 +32,12 @@ def error_classes() -> list[type[ReplogError]]:
 
 
 @pytest.mark.parametrize("kind", error_classes(), ids=lambda kind: kind.__name__)
-def test_every_error_of_the_library_has_a_row_in_the_table(kind: type[ReplogError]) -> None:
+def test_every_error_class_has_an_exit_code(kind: type[ReplogError]) -> None:
     """Every error class has an exit code that is a member of ``ExitCode``."""
     assert kind.exit_code in set(ExitCode)
 
 
-def test_an_error_is_a_sentence_and_a_next_step_without_traceback(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_expected_error_prints_a_message_and_advice_but_no_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     """An expected error prints a message and a next step on stderr, and sets the exit code."""
     code = run(raising(Unavailable("1 of 3 replicas reachable, 2 needed.")), [])
     output = capsys.readouterr()
@@ -57,7 +57,7 @@ def test_a_note_on_an_error_replaces_the_general_next_step(capsys: pytest.Captur
     assert "next:  shop order show o-7 tells whether it was placed." in capsys.readouterr().err
 
 
-def test_who_asked_for_json_gets_the_error_as_json_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_with_json_an_error_is_printed_as_one_object(capsys: pytest.CaptureFixture[str]) -> None:
     """Stdout holds exactly one object, also when the command failed."""
     assert run(raising(Damaged("slot 7 fails its checksum.")), ["--json"]) == 5
     fields = json.loads(capsys.readouterr().out)
@@ -67,21 +67,21 @@ def test_who_asked_for_json_gets_the_error_as_json_too(capsys: pytest.CaptureFix
     assert fields["error"]["message"] == "slot 7 fails its checksum."
 
 
-def test_a_nursery_does_not_hide_what_happened_in_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_error_in_an_exception_group_is_unwrapped(capsys: pytest.CaptureFixture[str]) -> None:
     """An error wrapped in groups is reported as if it came alone."""
     group = BaseExceptionGroup("outer", [BaseExceptionGroup("inner", [Unavailable("nobody answered.")])])
     assert run(raising(group), []) == 3
     assert "error: nobody answered." in capsys.readouterr().err
 
 
-def test_a_defect_beside_an_expected_error_is_not_hidden(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unexpected_error_in_an_exception_group_is_reported_as_a_bug(capsys: pytest.CaptureFixture[str]) -> None:
     """An exception group that contains an unexpected error is reported as a bug, with a traceback."""
     group = ExceptionGroup("both", [Unavailable("nobody answered."), KeyError("slot")])
     assert run(raising(group), []) == 1
     assert "Traceback" in capsys.readouterr().err
 
 
-def test_interrupting_is_no_defect(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ctrl_c_exits_with_130_and_no_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     """Ctrl-C ends with 130 and without a traceback, also from inside a nursery."""
     assert run(raising(KeyboardInterrupt()), []) == 130
     assert run(raising(BaseExceptionGroup("nursery", [KeyboardInterrupt()])), []) == 130
@@ -94,7 +94,7 @@ def test_a_bug_shows_its_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     assert "ZeroDivisionError" in capsys.readouterr().err
 
 
-def test_a_file_that_is_not_there_needs_no_traceback(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_missing_file_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     """A missing file is a usage error: the command prints the path and exits with 2."""
     assert run(raising(FileNotFoundError(2, "No such file or directory", "replica.toml")), []) == 2
     assert "error: replica.toml: No such file or directory" in capsys.readouterr().err
@@ -110,7 +110,7 @@ def test_a_file_that_is_not_there_needs_no_traceback(capsys: pytest.CaptureFixtu
         (errno.ENOSPC, "free some space"),
     ],
 )
-def test_what_the_system_refuses_has_a_next_step(capsys: pytest.CaptureFixture[str], number: int, step: str) -> None:
+def test_an_os_error_gets_advice_for_its_errno(capsys: pytest.CaptureFixture[str], number: int, step: str) -> None:
     """The operating system's error messages are terse, so the command adds advice for each errno."""
     assert run(raising(OSError(number, os.strerror(number), "place")), []) == 2
     assert f"error: place: {os.strerror(number)}\nnext:  {step}" in capsys.readouterr().err
@@ -125,7 +125,7 @@ def test_what_the_system_refuses_has_a_next_step(capsys: pytest.CaptureFixture[s
     ],
     ids=repr,
 )
-def test_what_is_used_up_for_now_is_worth_another_try(capsys: pytest.CaptureFixture[str], lack: Exception) -> None:
+def test_resource_exhaustion_exits_with_the_retryable_code(capsys: pytest.CaptureFixture[str], lack: Exception) -> None:
     """Resource exhaustion exits with the retryable code, so that a supervisor restarts the node.
 
     A supervisor does not restart a node that exits with a usage error.
@@ -143,7 +143,7 @@ def test_what_is_used_up_for_now_is_worth_another_try(capsys: pytest.CaptureFixt
         (OSError(errno.EAGAIN, "Resource temporarily unavailable", "file"), False),
     ],
 )
-def test_no_room_for_a_thread_is_told_from_other_lacks(
+def test_only_a_thread_or_process_failure_advises_a_higher_task_limit(
     capsys: pytest.CaptureFixture[str], lack: Exception, is_of_threads: bool
 ) -> None:
     """Only a failure to start a thread or process advises raising the task limit. No case advises more memory."""
@@ -152,13 +152,13 @@ def test_no_room_for_a_thread_is_told_from_other_lacks(
     assert ("TasksMax, pids.max, ulimit -u" in step, "memory" in step) == (is_of_threads, False)
 
 
-def test_markup_in_an_error_is_printed_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
+def test_markup_in_an_error_is_printed_literally(capsys: pytest.CaptureFixture[str]) -> None:
     """A word in square brackets is not parsed as rich markup."""
     run(raising(Unavailable("unknown key [options]")), [])
     assert "unknown key [options]" in capsys.readouterr().err
 
 
-def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_commands_return_value_is_the_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
     """A command's return value is the exit code, and None means 0."""
     app = new_app("words", "For this test.")
     app.command(lambda: 3, name="three")
@@ -186,7 +186,7 @@ def test_a_command_decides_its_code(capsys: pytest.CaptureFixture[str]) -> None:
         (["init", "d", "--node", "n1", "--member", "n1=h:1", "--member", "1=h:2"], "n1 is given twice"),
     ],
 )
-def test_a_wrong_command_line_names_the_word_and_ends_with_two(replog: Replog, words: list[str], mentions: str) -> None:
+def test_a_usage_error_quotes_the_argument_and_exits_with_2(replog: Replog, words: list[str], mentions: str) -> None:
     """A usage error quotes the offending argument and prints no traceback."""
     done = replog(*words)
     assert done.code == 2, done
@@ -200,7 +200,7 @@ def test_a_usage_error_points_to_the_help_of_its_command(replog: Replog) -> None
     assert "next:  replog init --help" in replog("init", "somewhere", "--node", "n1").err
 
 
-def test_the_help_is_that_of_the_program_that_was_started(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_help_hint_names_the_program_as_it_was_started(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
     """The help hint names the program as it was started, such as ``python -m shop_sm``."""
     monkeypatch.setattr("sys.argv", ["/lib/shop_sm/__main__.py"])
     assert "next:  python -m shop_sm leader --help" in replog("leader", "tranfer").err
@@ -229,13 +229,13 @@ def test_help_lists_every_command_without_importing_it() -> None:
         (["config", "check", "--help"], "Likely mistakes are printed as warnings on stderr."),
     ],
 )
-def test_a_command_explains_itself_in_full(replog: Replog, words: list[str], sentence: str) -> None:
+def test_subcommand_help_shows_the_full_description(replog: Replog, words: list[str], sentence: str) -> None:
     """A subcommand's ``--help`` shows its full description, not just the summary from the command list."""
     done = replog(*words)
     assert (done.code, sentence in " ".join(done.out.split())) == (0, True), done.out
 
 
-def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:
+def test_a_closed_pipe_exits_with_141_and_no_message() -> None:
     """A closed pipe, as in ``replog log tail | head``, exits with 141 and prints nothing on stderr."""
     script = (
         "import sys; from replog.cli_kit import new_app, run\n"
@@ -257,7 +257,7 @@ def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:
 
 
 @pytest.mark.parametrize("is_grouped", [False, True])
-def test_bytes_that_are_no_text_are_a_mistake_of_the_caller(
+def test_an_argument_that_is_not_valid_utf8_is_a_usage_error(
     capsys: pytest.CaptureFixture[str], is_grouped: bool
 ) -> None:
     """An argument that is not valid UTF-8 is a usage error that quotes it, even from inside an exception group."""
@@ -268,7 +268,7 @@ def test_bytes_that_are_no_text_are_a_mistake_of_the_caller(
     assert "error: 'a\\udcff' is not valid UTF-8; type it again." in capsys.readouterr().err
 
 
-def test_text_that_an_encoding_lacks_is_a_defect(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failure_to_encode_valid_text_is_reported_as_a_bug(capsys: pytest.CaptureFixture[str]) -> None:
     """Failing to encode valid Unicode text is a bug in the program, not a mistake in the arguments."""
     with pytest.raises(UnicodeEncodeError) as caught:
         "\u20ac".encode("ascii")
@@ -284,7 +284,7 @@ def test_text_that_an_encoding_lacks_is_a_defect(capsys: pytest.CaptureFixture[s
         ("replog", "msgspec"),
     ],
 )
-def test_a_file_in_the_working_directory_takes_no_modules_place(program: str, module: str, tmp_path: Path) -> None:
+def test_the_working_directory_does_not_shadow_installed_modules(program: str, module: str, tmp_path: Path) -> None:
     """``python -m`` puts the working directory first on ``sys.path``. The command moves it to the end."""
     (tmp_path / f"{module}.py").write_text("raise SystemExit(99)")
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
@@ -294,7 +294,7 @@ def test_a_file_in_the_working_directory_takes_no_modules_place(program: str, mo
     assert (done.returncode, done.stderr) == (ExitCode.OK, "")
 
 
-def test_what_is_only_in_the_working_directory_is_found(tmp_path: Path) -> None:
+def test_a_module_only_in_the_working_directory_is_found(tmp_path: Path) -> None:
     """The working directory is still searched for a module that exists nowhere else."""
     (tmp_path / "counter.py").write_text("raise SystemExit(99)")
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
@@ -311,7 +311,7 @@ INTERRUPTED = {
 
 
 @pytest.mark.parametrize("when", INTERRUPTED)
-def test_ctrl_c_before_and_after_a_command_ends_it_without_a_word(tmp_path: Path, when: str) -> None:
+def test_ctrl_c_during_import_or_at_exit_prints_no_traceback(tmp_path: Path, when: str) -> None:
     """Ctrl-C during import or at exit prints no traceback, because no work is in progress."""
     text = INTERRUPTED[when].format(ctrl_c="__import__('os').kill(__import__('os').getpid(), 2)")
     ended = _run_probe(tmp_path, text)
@@ -322,20 +322,20 @@ APART = ["unshare", "--user", "--map-root-user", "--pid", "--fork"]
 
 
 @pytest.mark.skipif(subprocess.run([*APART, "true"], capture_output=True).returncode != 0, reason="needs unshare")
-def test_the_first_process_of_a_container_ends_by_a_signal_while_it_is_loaded(tmp_path: Path) -> None:
+def test_pid_1_exits_on_sigterm_during_import(tmp_path: Path) -> None:
     """PID 1 exits on SIGTERM during import. A container runtime sends it once, then SIGKILL after ten seconds."""
     text = "import os\nassert os.getpid() == 1\nos.kill(1, 15)\ndef command(tokens): return 0"
     ended = _run_probe(tmp_path, text, before=APART)
     assert (ended.returncode, ended.stderr) == (128 + signal.SIGTERM, "")
 
 
-def test_a_hangup_without_a_terminal_ends_no_command_that_is_loaded(tmp_path: Path) -> None:
+def test_sighup_without_a_terminal_is_ignored_during_import(tmp_path: Path) -> None:
     """Without a terminal, SIGHUP means "reload". A starting command ignores it, since it reads its files anyway."""
     text = "import os\nos.kill(os.getpid(), 1)\ndef command(tokens): return 7"
     assert _run_probe(tmp_path, text, before=["setsid"]).returncode == 7
 
 
-def test_ctrl_c_within_a_command_is_an_exception(tmp_path: Path) -> None:
+def test_ctrl_c_during_a_command_raises_keyboard_interrupt(tmp_path: Path) -> None:
     """While a command runs, Ctrl-C raises ``KeyboardInterrupt``, which the command may handle."""
     text = """
 import os
@@ -348,7 +348,7 @@ def command(tokens): return run(app, tokens)
     assert _run_probe(tmp_path, text).returncode == 7
 
 
-def test_ctrl_c_struck_twice_is_told_once(tmp_path: Path) -> None:
+def test_a_second_ctrl_c_does_not_change_the_message_or_exit_code(tmp_path: Path) -> None:
     """A second Ctrl-C while the first is being reported does not change the message or the exit code."""
     text = """
 import os

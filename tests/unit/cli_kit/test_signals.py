@@ -24,7 +24,7 @@ def hangups() -> Iterator[None]:
     signal.signal(signal.SIGHUP, before)
 
 
-async def test_a_child_that_is_forked_off_ends_by_a_signal() -> None:
+async def test_sigterm_kills_a_newly_forked_child() -> None:
     """SIGTERM kills a child immediately after the fork. A state machine may terminate a child and wait for it."""
     with stopped_by_signals():
         for _ in range(20):
@@ -36,7 +36,7 @@ async def test_a_child_that_is_forked_off_ends_by_a_signal() -> None:
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGTERM  # noqa: ASYNC222 - at once
 
 
-async def test_the_first_signal_cancels_and_all_is_as_it_was() -> None:
+async def test_the_first_signal_cancels_and_the_handlers_are_restored() -> None:
     """The SIGINT and SIGTERM handlers are restored. SIGHUP stays ignored, as a closing terminal may send several."""
     before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
     with trio.fail_after(20.0), stopped_by_signals():
@@ -47,7 +47,7 @@ async def test_the_first_signal_cancels_and_all_is_as_it_was() -> None:
 
 
 @pytest.mark.parametrize(("is_there", "first"), [(True, "SIGHUP"), (False, "SIGTERM")])
-async def test_a_hangup_ends_only_what_has_a_terminal(is_there: bool, first: str) -> None:
+async def test_sighup_is_a_stop_request_only_with_a_terminal(is_there: bool, first: str) -> None:
     """Without a terminal, SIGHUP is not a stop request. An archiver that exited with 0 would not be restarted."""
     signal.signal(signal.SIGHUP, signal.SIG_DFL if is_there else pass_over)
     told: list[str] = []
@@ -59,7 +59,7 @@ async def test_a_hangup_ends_only_what_has_a_terminal(is_there: bool, first: str
 
 
 @pytest.mark.parametrize("hang", ["while True: pass", "time.sleep(60.0)"])
-def test_the_second_signal_ends_what_hangs(hang: str) -> None:
+def test_a_second_signal_ends_a_process_with_a_blocked_event_loop(hang: str) -> None:
     """A blocked event loop cannot act on the first signal, so the second signal ends the process."""
     program = f"""
 import time, trio
@@ -84,7 +84,7 @@ trio.run(main)
             process.kill()
 
 
-async def test_a_signal_that_comes_twice_at_once_hurries_nobody() -> None:
+async def test_a_signal_right_after_the_first_does_not_interrupt_cleanup() -> None:
     """Signals right after the first do not interrupt cleanup. ``timeout`` signals the process, then its group."""
     is_closed = False
     with trio.fail_after(20.0), stopped_by_signals():

@@ -89,7 +89,7 @@ async def ends(called: Any) -> None:
 
 
 @pytest.mark.parametrize("name", calls(replog.Client))
-async def test_what_cannot_be_meant_is_said_by_its_name(name: str) -> None:
+async def test_an_invalid_argument_is_named_and_the_client_stays_usable(name: str) -> None:
     """An invalid argument raises a short error that names it, and the client stays usable."""
     async with one_node() as node, connect([node.address]) as client:
         call = getattr(client, name)
@@ -108,7 +108,7 @@ async def test_what_cannot_be_meant_is_said_by_its_name(name: str) -> None:
 
 
 @pytest.mark.parametrize("call", ASKING, ids=lambda call: call.__name__)
-async def test_so_is_what_one_node_is_asked(call: Any) -> None:
+async def test_single_node_requests_reject_invalid_arguments_before_connecting(call: Any) -> None:
     """The functions that ask a single node reject invalid arguments before they connect."""
     for argument in arguments_of(call):
         for wrong in WRONG[argument]:
@@ -117,7 +117,7 @@ async def test_so_is_what_one_node_is_asked(call: Any) -> None:
                 await call(**given)
 
 
-def test_the_blocking_client_takes_the_same() -> None:
+def test_the_blocking_client_has_the_same_methods_and_argument_names() -> None:
     """The blocking client has the same methods and argument names, so it needs no validation of its own."""
     theirs, ours = calls(replog.Client), calls(blocking.Client)
     assert set(theirs) == set(ours)
@@ -126,7 +126,7 @@ def test_the_blocking_client_takes_the_same() -> None:
 
 
 @pytest.mark.parametrize("timeout", [10**400, 1e308, math.inf], ids=["whole", "large", "infinite"])
-async def test_a_time_beyond_all_times_is_for_ever(timeout: float) -> None:  # noqa: ASYNC109 - a parameter
+async def test_a_huge_or_infinite_timeout_is_accepted(timeout: float) -> None:  # noqa: ASYNC109 - a parameter
     """A huge or infinite timeout is accepted and causes no error in the deadline arithmetic."""
     async with one_node() as node, connect([node.address]) as client:
         assert (await client.submit(b"a", timeout=timeout)).reply == b"reply"
@@ -147,7 +147,7 @@ class OwnNumber(int):
     """An ``int`` subclass, like an ``IntEnum``."""
 
 
-async def test_a_subclass_is_taken_for_what_it_holds() -> None:
+async def test_subclasses_of_bytes_str_and_int_are_converted_to_the_base_type() -> None:
     """The client converts subclasses of ``bytes``, ``str`` and ``int`` to the base type.
 
     The encoder rejects subclasses, and that error would stop the client and fail every caller's calls.
@@ -162,7 +162,7 @@ async def test_a_subclass_is_taken_for_what_it_holds() -> None:
         encode_frame(Kind.CLIENT, [asked.request(1), Follow(count_checked(OwnNumber(1), "from_slot", "slots"), 1)])
 
 
-def test_a_change_that_the_door_lets_in_can_be_read_by_a_node() -> None:
+def test_a_node_accepts_the_largest_membership_change_the_client_allows() -> None:
     """A node can decode and accept the largest membership change that passes the client's validation."""
     voters = [f"n{2**32 - 2 - number}" for number in range(MEMBERS_MAX)]
     learners = [f"n{number}" for number in range(1, MEMBERS_MAX + 1)]

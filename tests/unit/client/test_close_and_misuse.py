@@ -67,7 +67,7 @@ async def one_node(script: Callable[[Visit], Any] = leads) -> AsyncIterator[Scri
 @pytest.mark.parametrize(
     "payload", ["text", 7, None, bytearray(b"a"), memoryview(b"a")], ids=lambda value: type(value).__name__
 )
-async def test_only_bytes_are_taken(payload: Any) -> None:
+async def test_a_payload_that_is_not_bytes_raises_type_error(payload: Any) -> None:
     """A payload that is not ``bytes`` raises ``TypeError`` and is not sent. The client stays usable."""
     async with one_node() as node, connect([node.address]) as client:
         for call in (client.submit, client.query):
@@ -82,7 +82,7 @@ async def test_only_bytes_are_taken(payload: Any) -> None:
 
 
 @pytest.mark.parametrize("timeout", [math.nan, -1.0, -math.inf])
-async def test_a_timeout_that_would_never_come_is_refused(timeout: float) -> None:  # noqa: ASYNC109 - a parameter
+async def test_a_nan_or_negative_timeout_raises_value_error(timeout: float) -> None:  # noqa: ASYNC109 - a parameter
     """A NaN or negative timeout raises ``ValueError`` instead of blocking forever."""
     async with connect(NOBODY) as client:
         for call in (
@@ -96,7 +96,7 @@ async def test_a_timeout_that_would_never_come_is_refused(timeout: float) -> Non
                 await call()
 
 
-async def test_the_default_timeout_is_an_option() -> None:
+async def test_the_default_timeout_comes_from_client_options() -> None:
     """A call without a timeout uses ``ClientOptions.timeout_s``."""
     async with connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:
         with trio.fail_after(2.0), pytest.raises(Unavailable):
@@ -115,7 +115,7 @@ async def test_the_default_timeout_is_an_option() -> None:
     ],
     ids=lambda wrong: str(wrong)[:30],
 )
-def test_options_that_can_not_be_meant_are_refused(wrong: dict[str, Any]) -> None:
+def test_client_options_rejects_invalid_values(wrong: dict[str, Any]) -> None:
     """``ClientOptions`` rejects an invalid value on construction and names the option."""
     with pytest.raises(ValueError, match=next(iter(wrong))):
         ClientOptions(**wrong)
@@ -134,7 +134,9 @@ def test_options_that_can_not_be_meant_are_refused(wrong: dict[str, Any]) -> Non
     ],
     ids=str,
 )
-def test_an_option_of_the_wrong_kind_is_named(wrong: dict[str, Any], error: type[Exception]) -> None:
+def test_an_option_of_the_wrong_type_or_range_is_named_in_the_error(
+    wrong: dict[str, Any], error: type[Exception]
+) -> None:
     """An option of the wrong type or out of range is named in the error. Numeric strings are not converted."""
     with pytest.raises(error, match=next(iter(wrong))):
         ClientOptions(**wrong)
@@ -162,9 +164,7 @@ def test_an_option_of_the_wrong_kind_is_named(wrong: dict[str, Any], error: type
     ],
     ids=ascii,
 )
-async def test_what_a_client_is_made_of_is_checked(
-    arguments: tuple[Any, ...], error: type[Exception], named: str
-) -> None:
+async def test_connect_validates_its_arguments(arguments: tuple[Any, ...], error: type[Exception], named: str) -> None:
     """The async and the blocking ``connect`` both validate their arguments and name the invalid one."""
     endpoints, others = arguments[0], arguments[1] if len(arguments) > 1 else {}
     with pytest.raises(error, match=named):
@@ -202,7 +202,7 @@ CALLS: list[tuple[str, tuple[Any, ...], dict[str, Any], type[Exception], str]] =
 
 
 @pytest.mark.parametrize(("method", "arguments", "others", "error", "named"), CALLS, ids=ascii)
-async def test_a_wrong_argument_is_named(
+async def test_an_invalid_argument_is_named_in_the_error(
     method: str, arguments: tuple[Any, ...], others: dict[str, Any], error: type[Exception], named: str
 ) -> None:
     """An invalid argument raises at once, even with no node reachable, and the error names the argument."""
@@ -213,7 +213,7 @@ async def test_a_wrong_argument_is_named(
 
 
 @pytest.mark.parametrize(("method", "arguments", "others", "error", "named"), CALLS, ids=ascii)
-def test_a_wrong_argument_is_named_to_a_thread(
+def test_the_blocking_client_names_an_invalid_argument(
     method: str, arguments: tuple[Any, ...], others: dict[str, Any], error: type[Exception], named: str
 ) -> None:
     """The blocking client raises the same errors for invalid arguments."""
@@ -222,7 +222,7 @@ def test_a_wrong_argument_is_named_to_a_thread(
 
 
 @pytest.mark.parametrize("ask", [replog.ask_status, replog.ask_query, replog.ask_transfer])
-async def test_asking_one_node_names_a_wrong_argument(ask: Callable[..., Any]) -> None:
+async def test_single_node_requests_name_an_invalid_argument(ask: Callable[..., Any]) -> None:
     """The functions that ask a single node validate their arguments as the client does."""
     others = (b"a",) if ask is replog.ask_query else ()
     for wrong in (7101, None, b"127.0.0.1:9", ("127.0.0.1", 9)):
@@ -236,7 +236,7 @@ async def test_asking_one_node_names_a_wrong_argument(ask: Callable[..., Any]) -
 # --- closing the client ---
 
 
-async def test_leaving_ends_every_call() -> None:
+async def test_closing_the_client_fails_every_pending_call() -> None:
     """Closing the client fails every pending call, and later calls raise at once.
 
     A command that was sent gets ``OutcomeUnknown``. All other calls get ``Unavailable``.
@@ -279,7 +279,7 @@ async def test_leaving_ends_every_call() -> None:
     }
 
 
-async def test_a_log_that_is_not_reached_yet_is_left_too() -> None:
+async def test_closing_the_client_fails_a_follow_in_its_handshake() -> None:
     """Closing the client fails a ``follow`` that is still in its handshake and has no connection to close."""
     is_greeted = trio.Event()
 
@@ -299,7 +299,7 @@ async def test_a_log_that_is_not_reached_yet_is_left_too() -> None:
             await is_greeted.wait()
 
 
-async def test_a_cancelled_block_may_still_make_calls_under_a_shield() -> None:
+async def test_a_shielded_call_works_in_a_cancelled_connect_block() -> None:
     """A shielded call in a cancelled ``connect`` block works like any other, for example to release a lock."""
     ends: list[str] = []
     async with one_node(opens_and_hangs) as node:
@@ -316,7 +316,7 @@ async def test_a_cancelled_block_may_still_make_calls_under_a_shield() -> None:
     assert ends == ["OutcomeUnknown"]
 
 
-async def test_a_task_that_is_cancelled_twice_leaves_nothing_behind() -> None:
+async def test_a_second_cancellation_during_close_leaks_no_task() -> None:
     """No asyncio task is leaked if a second cancellation arrives while the client is closing."""
 
     async def program(address: str) -> None:
@@ -341,7 +341,7 @@ async def test_a_task_that_is_cancelled_twice_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize("is_held_by_a_generator", [False, True])
-async def test_a_client_that_is_open_when_asyncio_ends_makes_no_noise(
+async def test_asyncio_logs_nothing_if_its_loop_ends_with_an_open_client(
     caplog: pytest.LogCaptureFixture, is_held_by_a_generator: bool
 ) -> None:
     """A client that is still open when the asyncio loop ends makes asyncio log nothing.
@@ -364,7 +364,7 @@ async def test_a_client_that_is_open_when_asyncio_ends_makes_no_noise(
     assert not [record.getMessage() for record in caplog.records if record.name == "asyncio"]
 
 
-async def test_a_client_that_was_never_entered_says_so() -> None:
+async def test_a_client_that_was_not_opened_with_connect_raises() -> None:
     """A client that was not opened with ``connect`` raises, because it has no task to enforce deadlines."""
     client = replog.Client(NOBODY)
     for call in (lambda: client.submit(b"a", timeout=0.1), lambda: client.query(b"a"), client.status, client.members):
@@ -373,7 +373,7 @@ async def test_a_client_that_was_never_entered_says_so() -> None:
 
 
 @pytest.mark.parametrize("duplicate", [pickle.dumps, copy.copy, copy.deepcopy])
-async def test_a_client_has_no_double(duplicate: Callable[[object], object]) -> None:
+async def test_pickling_or_copying_a_client_raises(duplicate: Callable[[object], object]) -> None:
     """Pickling or copying a client, as a process pool does, raises and advises one client per process."""
     with blocking.connect(NOBODY) as other:
         async with connect(NOBODY) as client:
@@ -382,13 +382,13 @@ async def test_a_client_has_no_double(duplicate: Callable[[object], object]) -> 
                     duplicate(each)
 
 
-def test_a_client_whose_block_nobody_keeps_says_so() -> None:
+def test_the_client_closes_when_its_context_manager_is_garbage_collected() -> None:
     """The client closes when the context manager from ``connect`` is garbage collected, and the error says so."""
     with pytest.raises(Unavailable, match="was garbage collected"):
         blocking.connect(NOBODY).__enter__().submit(b"a")
 
 
-async def test_a_client_serves_one_event_loop() -> None:
+async def test_a_call_from_another_event_loop_or_thread_raises() -> None:
     """A call from another event loop or thread raises instead of hanging."""
     async with connect(NOBODY) as client:
 
@@ -402,7 +402,7 @@ async def test_a_client_serves_one_event_loop() -> None:
             await trio.to_thread.run_sync(elsewhere)
 
 
-async def test_an_asyncio_client_serves_one_event_loop() -> None:
+async def test_a_call_raises_after_the_clients_asyncio_loop_has_ended() -> None:
     """A call raises if the client's asyncio loop has ended without closing the client."""
     client: Any = None
     kept = AsyncExitStack()
@@ -418,7 +418,7 @@ async def test_an_asyncio_client_serves_one_event_loop() -> None:
             await trio.to_thread.run_sync(asyncio.run, asyncio.wait_for(client.submit(b"a"), DEADLINE_S))
 
 
-async def test_a_client_whose_task_the_program_cancels_says_so() -> None:
+async def test_calls_fail_after_the_clients_own_task_is_cancelled() -> None:
     """Calls fail instead of hanging after the program cancels the client's own task.
 
     Programs often cancel everything in ``asyncio.all_tasks()`` at shutdown, and that includes the client's task.
@@ -450,7 +450,7 @@ async def test_a_client_whose_task_the_program_cancels_says_so() -> None:
 
 @pytest.mark.parametrize("failure", [KeyboardInterrupt, SystemExit, ExceptionGroup, KeyError])
 @pytest.mark.parametrize("run", ["trio", "asyncio"])
-def test_what_the_block_raises_comes_out_as_it_is(failure: type[BaseException], run: str) -> None:
+def test_an_exception_in_the_connect_block_propagates_unchanged(failure: type[BaseException], run: str) -> None:
     """An exception in the ``connect`` block propagates unchanged, without an ``ExceptionGroup`` around it."""
     raised = failure("mine", [KeyError()]) if failure is ExceptionGroup else failure("mine")
 
@@ -464,7 +464,7 @@ def test_what_the_block_raises_comes_out_as_it_is(failure: type[BaseException], 
 
 
 @pytest.mark.parametrize("is_used", [True, False])
-def test_a_group_inside_the_block_comes_out_as_it_is(is_used: bool) -> None:
+def test_an_exception_group_in_the_connect_block_propagates_unchanged(is_used: bool) -> None:
     """The ``ExceptionGroup`` of an asyncio task group propagates unchanged, with or without a pending call."""
 
     async def fail() -> None:
@@ -484,7 +484,7 @@ def test_a_group_inside_the_block_comes_out_as_it_is(is_used: bool) -> None:
 
 
 @pytest.mark.parametrize("run", ["trio", "asyncio"])
-def test_a_cancelled_block_is_left_in_order(run: str) -> None:
+def test_cancelling_the_connect_block_ends_a_pending_call_and_propagates(run: str) -> None:
     """Cancelling the ``connect`` block ends a pending call, and the cancellation propagates."""
 
     async def in_trio() -> str:
@@ -513,7 +513,7 @@ def in_a_process(program: str, *arguments: str) -> subprocess.CompletedProcess[s
     )
 
 
-def test_a_blocking_client_that_is_never_closed_lets_the_program_end() -> None:
+def test_an_unclosed_blocking_client_does_not_block_interpreter_exit() -> None:
     """An unclosed blocking client does not keep the interpreter from exiting."""
     program = """
 import replog.blocking
@@ -527,7 +527,7 @@ except replog.Unavailable:
     assert in_a_process(program).stdout.strip() == "done"
 
 
-def test_a_blocking_client_may_be_left_in_its_own_thread() -> None:
+def test_a_blocking_client_can_be_finalized_in_its_own_thread() -> None:
     """The garbage collector can finalize an unreferenced client in the client's own thread, which then ends."""
     program = """
 import gc, replog.blocking
@@ -545,7 +545,7 @@ print("lives" if runner._thread.is_alive() else "ended")
     assert (ended.stdout.strip(), ended.stderr) == ("ended", "")
 
 
-def test_a_call_behind_the_end_of_the_program_says_so() -> None:
+def test_a_call_during_interpreter_shutdown_raises() -> None:
     """A call from ``__del__`` during interpreter shutdown raises instead of hanging the program.
 
     The client's thread may have ended by then, so nothing would answer the call.
@@ -562,7 +562,7 @@ told = Told()
     assert "the interpreter is shutting down" in ended.stderr
 
 
-def test_a_client_made_before_a_fork_says_so_in_the_child() -> None:
+def test_an_inherited_blocking_client_raises_in_a_forked_child() -> None:
     """In a forked child, an inherited blocking client raises, and the child can still leave the block and exit.
 
     The client's thread exists only in the parent.
@@ -582,7 +582,7 @@ with replog.blocking.connect(["127.0.0.1:9"]) as client:
     assert "fork" in in_a_process(program).stdout
 
 
-def test_an_async_client_made_before_a_fork_says_so_in_the_child() -> None:
+def test_an_inherited_async_client_raises_in_a_forked_child() -> None:
     """In a forked child, an inherited async client raises, because the connection belongs to the parent."""
     program = """
 import os, trio, replog
@@ -601,7 +601,7 @@ trio.run(main)
     assert "fork" in in_a_process(program).stdout
 
 
-def test_a_child_may_leave_its_parents_block_on_asyncio() -> None:
+def test_a_forked_child_can_exit_the_parents_connect_block_on_asyncio() -> None:
     """A forked child can leave the parent's ``connect`` block with ``sys.exit`` and prints no error."""
     program = """
 import asyncio, os, sys, replog
@@ -617,7 +617,7 @@ asyncio.run(main())
     assert (ended.stdout, ended.stderr) == ("7\n", "")
 
 
-async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> None:
+async def test_closing_a_blocking_client_fails_the_calls_of_other_threads() -> None:
     """Closing a blocking client fails the pending calls of other threads, and later calls raise at once."""
     errors: list[BaseException] = []
     are_all_sent = threading.Event()
@@ -661,7 +661,7 @@ async def test_leaving_a_blocking_client_ends_the_calls_of_other_threads() -> No
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # an unclosed connection
-async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_reentrant_call_on_the_blocking_client_does_not_deadlock(monkeypatch: pytest.MonkeyPatch) -> None:
     """A re-entrant call on the blocking client never deadlocks.
 
     The garbage collector can run a ``__del__`` in the client's own thread or in the middle of another call. A signal
@@ -706,7 +706,7 @@ async def test_what_the_collector_runs_never_waits_for_itself(monkeypatch: pytes
     assert said[1:] == [b"reply"]
 
 
-async def test_a_call_that_is_interrupted_as_it_begins_is_made_or_not(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_client_stays_usable_after_ctrl_c_at_the_start_of_a_call(monkeypatch: pytest.MonkeyPatch) -> None:
     """The client stays usable if Ctrl-C arrives just after a call was handed to the client's thread.
 
     The interrupted command is sent once or not at all.
@@ -734,7 +734,7 @@ async def test_a_call_that_is_interrupted_as_it_begins_is_made_or_not(monkeypatc
             assert made in ([b"a", b"c"], [b"a", b"b", b"c"])
 
 
-async def test_a_blocking_log_ends_where_it_is_closed() -> None:
+async def test_closing_a_blocking_log_ends_a_waiting_iteration() -> None:
     """Closing a blocking log from another thread ends a waiting iteration. A second ``close`` is harmless."""
 
     def program(address: str) -> None:
@@ -750,7 +750,7 @@ async def test_a_blocking_log_ends_where_it_is_closed() -> None:
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
 
 
-def test_a_blocking_log_can_be_read_on_after_an_outage() -> None:
+def test_a_blocking_log_can_be_read_again_after_an_outage() -> None:
     """A blocking log can be read again after ``Unavailable``, like the async one. A generator would end instead."""
     with blocking.connect(NOBODY, options=ClientOptions(timeout_s=0.1)) as client:
         log = client.follow()
@@ -759,7 +759,7 @@ def test_a_blocking_log_can_be_read_on_after_an_outage() -> None:
                 next(log)
 
 
-def test_a_blocking_program_keeps_its_own_exceptions() -> None:
+def test_an_exception_in_a_blocking_connect_block_propagates_unchanged() -> None:
     """Any exception in a blocking ``connect`` block propagates unchanged, and the client's thread ends."""
     for failure in (KeyboardInterrupt("mine"), SystemExit(3), KeyError("mine")):
         with pytest.raises(type(failure)) as caught, blocking.connect(NOBODY):
@@ -768,7 +768,7 @@ def test_a_blocking_program_keeps_its_own_exceptions() -> None:
     assert not [thread for thread in threading.enumerate() if thread.name == "replog client"]
 
 
-def test_a_blocking_client_that_can_not_begin_says_so() -> None:
+def test_blocking_connect_raises_if_no_file_descriptor_is_left() -> None:
     """``connect`` raises instead of hanging if no file descriptor is left for the client's event loop."""
     program = """
 import os, resource
@@ -785,7 +785,7 @@ except OSError as error:
     assert "Too many open files" in in_a_process(program).stdout
 
 
-def test_a_blocking_client_that_is_interrupted_at_once_leaves_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_during_blocking_connect_leaks_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ctrl-C between the start of the client's thread and the start of the block leaks no thread."""
     start = blocking._Runner.start
 
@@ -799,7 +799,7 @@ def test_a_blocking_client_that_is_interrupted_at_once_leaves_no_thread(monkeypa
     assert not [thread for thread in threading.enumerate() if thread.name == "replog client"]
 
 
-def test_following_may_be_interrupted_while_it_connects() -> None:
+def test_ctrl_c_interrupts_follow_while_it_connects() -> None:
     """Ctrl-C raises ``KeyboardInterrupt`` while ``follow`` is connecting to a listener with a full backlog."""
     program = """
 import os, signal, socket, threading

@@ -47,7 +47,7 @@ def endpoints() -> Endpoints:
     return Endpoints([A, B], ClientOptions(), random.Random(1))
 
 
-async def test_who_reaches_nobody_in_time_waits_longer(
+async def test_the_dial_timeout_grows_while_all_nodes_time_out(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The dial timeout doubles, up to a limit, while all nodes time out. One fast dial resets it."""
@@ -63,7 +63,7 @@ async def test_who_reaches_nobody_in_time_waits_longer(
     assert way.given_s[-1] == TIMEOUT_S
 
 
-async def test_one_node_that_is_late_is_given_no_longer(
+async def test_the_dial_timeout_does_not_grow_for_one_unresponsive_node(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The dial timeout does not grow for one dead or hung node while another node answers quickly."""
@@ -75,7 +75,7 @@ async def test_one_node_that_is_late_is_given_no_longer(
     assert set(way.given_s) == {TIMEOUT_S}
 
 
-async def test_a_name_that_stands_for_nothing_keeps_no_cluster_out_of_reach(
+async def test_an_unknown_host_does_not_stop_the_dial_timeout_from_growing(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The dial timeout also grows when the other addresses fail without a timeout, such as an unknown host."""
@@ -92,7 +92,7 @@ async def test_a_name_that_stands_for_nothing_keeps_no_cluster_out_of_reach(
     assert given_s == [TIMEOUT_S * times for times in (1, 1, 2, 2)]
 
 
-async def test_another_cluster_is_believed_when_it_is_at_every_address(endpoints: Endpoints) -> None:
+async def test_cluster_replaced_needs_the_same_other_cluster_at_every_address(endpoints: Endpoints) -> None:
     """The dialer raises ``ClusterReplaced`` only if the same other cluster answers at every address.
 
     A single node may have a wrong address or may have been reformatted while the others are briefly down.

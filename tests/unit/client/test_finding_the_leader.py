@@ -76,7 +76,7 @@ def points_to(number: int) -> Script:
     [says_nothing, greets_and_hangs, speaks_nonsense, speaks_nonsense_later, hangs_up, knows_no_leader, refuses],
     ids=lambda script: script.__name__,
 )
-async def test_a_node_that_does_not_help_is_left_for_another(script: Script) -> None:
+async def test_the_client_skips_an_unusable_node_and_finds_the_leader(script: Script) -> None:
     """The client moves on from a useless node, finds the leader, and sends its requests there."""
     async with scripted_nodes(script, leads, script) as nodes, connect([node.address for node in nodes]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
@@ -84,7 +84,7 @@ async def test_a_node_that_does_not_help_is_left_for_another(script: Script) -> 
         assert [commands.payloads for commands in nodes[1].commands] == [[b"a"]]
 
 
-async def test_one_endpoint_is_enough() -> None:
+async def test_the_client_follows_a_redirect_from_its_only_endpoint() -> None:
     """The client follows a redirect from its only endpoint straight to the leader."""
     async with scripted_nodes(points_to(3), says_nothing, leads) as nodes, connect([nodes[0].address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
@@ -111,7 +111,7 @@ async def test_the_error_says_what_is_wrong_with_each_node(script: Script, reaso
         assert re.search(reason, str(caught.value))
 
 
-async def test_a_slow_node_is_not_a_hung_one() -> None:
+async def test_the_client_keeps_waiting_for_a_slow_node_that_answers_pings() -> None:
     """The client keeps waiting for a node that answers pings, and resends nothing."""
     is_late = trio.Event()
 
@@ -139,7 +139,7 @@ async def test_a_slow_node_is_not_a_hung_one() -> None:
         assert len(node.commands) == 1
 
 
-async def test_nodes_that_point_at_each_other_are_not_stormed() -> None:
+async def test_the_client_backs_off_in_a_redirect_loop() -> None:
     """The client backs off when two nodes redirect to each other, as they briefly may."""
     async with scripted_nodes(points_to(2), points_to(1)) as nodes, connect([node.address for node in nodes]) as client:
         with pytest.raises(Unavailable):
@@ -147,7 +147,7 @@ async def test_nodes_that_point_at_each_other_are_not_stormed() -> None:
         assert sum(node.visits for node in nodes) < 100
 
 
-async def test_a_node_that_comes_to_lead_itself_says_so() -> None:
+async def test_the_client_resends_when_the_connected_node_becomes_leader() -> None:
     """If the connected node becomes leader, the client resends its request on the same connection."""
 
     async def comes_to_lead(visit: Visit) -> None:
@@ -162,7 +162,7 @@ async def test_a_node_that_comes_to_lead_itself_says_so() -> None:
         assert node.visits == 1
 
 
-async def test_a_client_keeps_to_the_cluster_it_has_met() -> None:
+async def test_later_handshakes_carry_the_cluster_id_from_the_first() -> None:
     """Later handshakes carry the cluster id from the first one, so a node of another cluster can refuse them."""
     hellos = []
 
@@ -180,7 +180,7 @@ async def test_a_client_keeps_to_the_cluster_it_has_met() -> None:
     assert {hello.name for hello in hellos} == {"me"}
 
 
-async def test_a_cancelled_caller_leaves_the_others_alone() -> None:
+async def test_cancelling_a_call_does_not_affect_the_connection_or_later_calls() -> None:
     """Cancelling a call affects neither the connection nor later calls."""
     async with scripted_nodes(leads) as (node,), connect([node.address]) as client:
         with trio.move_on_after(0.0):

@@ -72,7 +72,7 @@ async def read_slots(addresses: list[str], count: int) -> list[int]:
     return slots
 
 
-async def test_a_node_that_only_greets_is_nobody() -> None:
+async def test_follow_raises_unavailable_if_the_only_node_hangs_after_the_handshake() -> None:
     """``follow`` raises ``Unavailable`` if the only node completes handshakes but never answers."""
     async with scripted_nodes(greets) as (node,):
         with pytest.raises(Unavailable, match="accepts connections but does not answer"):
@@ -82,13 +82,13 @@ async def test_a_node_that_only_greets_is_nobody() -> None:
 @pytest.mark.parametrize(
     "first", [tells(1, 2, then="hangs"), tells(1, 2, then="ends"), tells(1, 3)], ids=["hangs", "ends", "skips a slot"]
 )
-async def test_a_node_that_does_not_go_on_is_left_for_another(first: Script) -> None:
+async def test_follow_resumes_on_another_node_after_a_hang_disconnect_or_gap(first: Script) -> None:
     """If a node hangs, disconnects or skips a slot, ``follow`` resumes on another node without a gap."""
     async with scripted_nodes(first, tells(1, 2, 3, 4), first) as nodes:
         assert await read_slots([node.address for node in nodes], 4) == [1, 2, 3, 4]
 
 
-async def test_a_node_that_is_slow_each_time_is_borne_for_longer() -> None:
+async def test_the_follow_timeout_grows_for_a_consistently_slow_node() -> None:
     """The timeout grows for a node that is always slow. With a fixed timeout, no entry would ever arrive."""
 
     async def is_far_away(visit: Visit) -> None:
@@ -106,7 +106,7 @@ async def test_a_node_that_is_slow_each_time_is_borne_for_longer() -> None:
         assert (await anext(log)).slot == 1
 
 
-async def test_who_follows_for_ever_waits_for_the_end_of_an_outage() -> None:
+async def test_through_outages_reports_an_outage_once_and_resumes() -> None:
     """``through_outages`` reports an outage once and then resumes. An archiver must outlive an outage."""
     told: list[str] = []
 
@@ -124,7 +124,7 @@ async def test_who_follows_for_ever_waits_for_the_end_of_an_outage() -> None:
     assert ["no node is responding" in text for text in told] == [True]
 
 
-async def test_who_follows_for_ever_ends_with_the_log_and_with_the_client() -> None:
+async def test_through_outages_stops_when_the_log_or_client_is_closed() -> None:
     """``through_outages`` does not retry once the log or the client is closed.
 
     Such a retry would fail without waiting, so the retry loop would block the event loop.
@@ -139,7 +139,7 @@ async def test_who_follows_for_ever_ends_with_the_log_and_with_the_client() -> N
     assert told == []
 
 
-async def test_a_node_that_knows_no_leader_is_left_for_another() -> None:
+async def test_follow_leaves_a_node_that_knows_no_leader() -> None:
     """``follow`` leaves a node that knows no leader: it answers pings, but may be partitioned from the others."""
 
     async def is_cut_off(visit: Visit) -> None:
@@ -170,7 +170,7 @@ def has_log(entries: dict[int, bytes], gone_through: int = 0) -> Script:
     return script
 
 
-async def test_another_log_is_no_continuation() -> None:
+async def test_follow_raises_cluster_replaced_if_the_last_read_entry_changed() -> None:
     """``follow`` raises ``ClusterReplaced`` if the last entry that it read has changed after a reconnect.
 
     A cluster that was recreated under the same name has the same id, so the id does not reveal it.
@@ -199,7 +199,7 @@ def began_with(genesis: bytes, *slots: int) -> Script:
     return script
 
 
-async def test_a_log_that_began_otherwise_is_no_continuation() -> None:
+async def test_follow_raises_cluster_replaced_if_the_genesis_changed() -> None:
     """``follow`` raises ``ClusterReplaced`` if the genesis changes, even though the entries match.
 
     A new leader's entries are the same in every log. Comparing only entries could silently skip commands of the new
@@ -215,7 +215,7 @@ async def test_a_log_that_began_otherwise_is_no_continuation() -> None:
             await read_slots([node.address], 3)
 
 
-async def test_whoever_goes_on_another_day_says_which_log_he_has_read() -> None:
+async def test_follow_checks_a_saved_genesis_when_resuming() -> None:
     """A reader can resume with a saved genesis. A mismatch raises at once, even if the log is still shorter."""
     async with (
         scripted_nodes(began_with(b"one", 1, 2, 3)) as (node,),
@@ -232,7 +232,7 @@ async def test_whoever_goes_on_another_day_says_which_log_he_has_read() -> None:
                 await anext(other)
 
 
-async def test_a_restored_cluster_has_another_log() -> None:
+async def test_follow_raises_cluster_replaced_after_a_restore() -> None:
     """``follow`` raises ``ClusterReplaced`` as soon as a handshake says that the cluster was restored."""
 
     async def is_restored(visit: Visit) -> None:
@@ -248,7 +248,7 @@ async def test_a_restored_cluster_has_another_log() -> None:
             await read_slots([node.address], 2)
 
 
-async def test_a_slot_of_the_cluster_before_is_not_called_compacted() -> None:
+async def test_a_slot_from_before_a_restore_raises_cluster_replaced_not_compacted() -> None:
     """Asking a restored cluster for a slot of its predecessor raises ``ClusterReplaced``, not ``Compacted``.
 
     After ``Compacted``, a reader would reload the state and could keep data that the restored cluster never had.
@@ -265,7 +265,7 @@ async def test_a_slot_of_the_cluster_before_is_not_called_compacted() -> None:
             await read_slots([node.address], 1)
 
 
-async def test_a_log_that_has_just_dropped_the_last_entry_goes_on() -> None:
+async def test_follow_continues_after_compaction_through_the_last_read_entry() -> None:
     """``follow`` continues if the log was compacted exactly through the last entry read, since none is missing."""
     scripts = iter([has_log({1: NO_OP, 2: NO_OP}), *[has_log({3: NO_OP}, gone_through=2)] * 2])
 
@@ -276,7 +276,7 @@ async def test_a_log_that_has_just_dropped_the_last_entry_goes_on() -> None:
         assert await read_slots([node.address], 3) == [1, 2, 3]
 
 
-async def test_a_log_that_does_not_grow_is_waited_for() -> None:
+async def test_follow_stays_connected_to_an_idle_node() -> None:
     """``follow`` stays connected to an idle node that answers pings."""
     async with scripted_nodes(tells(1)) as (node,), connect([node.address], options=QUICK) as client:
         async with aclosing(client.follow(1)) as entries:
@@ -286,7 +286,7 @@ async def test_a_log_that_does_not_grow_is_waited_for() -> None:
         assert node.visits == 1
 
 
-async def test_following_says_what_is_wrong_in_errors_of_the_library() -> None:
+async def test_follow_raises_compacted_or_unavailable_when_it_cannot_read() -> None:
     """``follow`` raises ``Compacted`` if no node has the slot, and ``Unavailable`` if no node is reachable."""
     async with scripted_nodes(has_dropped_it) as (node,), connect([node.address], options=QUICK) as client:
         with pytest.raises(Compacted, match=r"begins at slot 42\. Query the state") as caught:
@@ -303,7 +303,7 @@ async def hangs(visit: Visit) -> None:
     await visit.heard()
 
 
-async def test_a_slot_that_is_gone_is_refused_however_many_nodes_hang() -> None:
+async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:
     """``follow`` raises ``Compacted`` even if some nodes hang.
 
     A dial takes as long as a failed node is avoided, so a hung node is always eligible for another attempt.
@@ -317,7 +317,7 @@ async def test_a_slot_that_is_gone_is_refused_however_many_nodes_hang() -> None:
             await anext(client.follow(1))
 
 
-async def test_a_slot_is_looked_for_at_every_node() -> None:
+async def test_follow_tries_every_member_for_a_compacted_slot() -> None:
     """``follow`` tries every member for a slot that other members have compacted."""
     async with scripted_nodes(has_dropped_it, has_dropped_it, hangs, tells(1)) as nodes:
         assert await read_slots([node.address for node in nodes[:3]], 1) == [1]
@@ -347,7 +347,7 @@ def test_an_entry_is_decoded_into_its_commands() -> None:
     ]
 
 
-def test_an_entry_without_commands_says_what_it_is() -> None:
+def test_no_op_membership_and_malformed_entries_are_decoded_as_such() -> None:
     """No-op, membership and malformed entries are each decoded as such."""
     membership = encode_value(Membership(version=2, voters=(NodeId(1), NodeId(3))))
     assert decode_entry(entry(NO_OP)).kind == "no-op"
@@ -355,7 +355,7 @@ def test_an_entry_without_commands_says_what_it_is() -> None:
     assert decode_entry(entry(b"from the future")).kind == "malformed"
 
 
-async def test_a_step_that_was_cancelled_can_be_made_again() -> None:
+async def test_iteration_resumes_after_a_cancelled_anext() -> None:
     """After a cancelled ``anext``, iteration resumes after the last delivered entry. A closed log yields nothing."""
     scripts = iter([tells(1, 2), tells(1, 2, 3, 4)])
 
@@ -386,20 +386,20 @@ async def glances(entries: AsyncIterator[LogEntry], count: int) -> int:
     return outages
 
 
-async def test_an_idle_log_may_be_looked_at_for_ever() -> None:
+async def test_polling_an_idle_log_reports_no_outage() -> None:
     """Polling an idle log for longer than ``timeout_s`` reports no outage."""
     options = ClientOptions(timeout_s=0.2)
     async with scripted_nodes(greets) as (node,), connect([node.address], options=options) as client:
         assert await glances(client.follow(1), 12) == 0
 
 
-async def test_who_only_glances_at_the_log_hears_of_an_outage() -> None:
+async def test_short_polls_still_report_an_outage() -> None:
     """Short polls still report an outage, once for each ``timeout_s`` without a reachable node."""
     async with connect(["127.0.0.1:9"], options=ClientOptions(timeout_s=0.2)) as client:
         assert 2 <= await glances(client.follow(1), 20) <= 5
 
 
-async def test_a_node_that_was_given_no_time_to_greet_is_no_outage() -> None:
+async def test_polls_cancelled_before_the_handshake_are_not_an_outage() -> None:
     """Polls that are cancelled before the handshake can finish do not count as an outage."""
 
     async def is_far_away(visit: Visit) -> None:
@@ -455,7 +455,7 @@ def struck_at(moment: int, failure: type[BaseException], log: blocking.FollowedL
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # a coroutine that never ran
 @pytest.mark.parametrize("failure", [KeyboardInterrupt, RuntimeError, Unavailable])
-async def test_what_strikes_a_waiting_thread_costs_it_no_entry(failure: type[BaseException]) -> None:
+async def test_an_exception_from_a_signal_handler_loses_no_entry(failure: type[BaseException]) -> None:
     """An exception from a signal handler at any point of ``next(log)`` loses no entry and causes no hang."""
 
     def program(address: str) -> list[int]:
@@ -478,7 +478,7 @@ async def test_what_strikes_a_waiting_thread_costs_it_no_entry(failure: type[Bas
     assert slots == list(range(1, len(slots) + 1))
 
 
-async def test_a_blocking_log_has_one_reader() -> None:
+async def test_a_blocking_log_rejects_a_second_reader_thread() -> None:
     """A second thread that reads the same log gets ``RuntimeError``. Otherwise both would get the same entry."""
 
     def program(address: str) -> None:

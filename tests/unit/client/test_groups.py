@@ -14,7 +14,7 @@ from .scripted_nodes import scripted_nodes
 from .test_finding_the_leader import leads
 
 
-async def test_many_callers_leave_in_groups_so_that_the_leader_need_not_wait_for_all_of_them() -> None:
+async def test_many_concurrent_calls_are_split_into_batches() -> None:
     count = 3 * GROUP_CALLS
     async with scripted_nodes(leads) as (node,), replog.connect([node.address]) as client:
         await client.submit_many([b"a", b"b"])  # Opens the session.
@@ -26,7 +26,7 @@ async def test_many_callers_leave_in_groups_so_that_the_leader_need_not_wait_for
         assert sizes[:3] == [GROUP_CALLS] * 3
 
 
-async def test_few_callers_leave_together() -> None:
+async def test_a_few_concurrent_calls_are_sent_in_one_batch() -> None:
     async with scripted_nodes(leads) as (node,), replog.connect([node.address]) as client:
         await client.submit_many([b"first", b"second"])
         async with trio.open_nursery() as callers:
@@ -35,7 +35,7 @@ async def test_few_callers_leave_together() -> None:
         assert [len(commands.payloads) for commands in node.commands[1:]] == [9]
 
 
-def test_no_frame_holds_more_reads_than_a_node_takes() -> None:
+def test_frames_stay_within_the_read_count_limit() -> None:
     """Frames are limited by the number of reads, however small the reads are.
 
     A node closes the connection on a frame with too many reads, and the client would resend that frame forever.

@@ -24,7 +24,7 @@ TIMEOUT_S = 5.0
 
 
 @pytest.mark.parametrize("is_other_kind", [True, False])
-async def test_an_answer_that_can_not_be_used(is_other_kind: bool) -> None:
+async def test_an_invalid_reply_raises_unavailable(is_other_kind: bool) -> None:
     """A reply of the wrong type, or one that cannot be decoded, raises ``Unavailable``.
 
     Such a reply may come from a later release.
@@ -46,7 +46,7 @@ async def test_an_answer_that_can_not_be_used(is_other_kind: bool) -> None:
                 await call()
 
 
-async def test_a_refusal_of_more_than_was_asked_holds_nobody_up() -> None:
+async def test_the_client_reconnects_if_a_node_refuses_more_reads_than_were_sent() -> None:
     """The client reconnects if a node refuses more reads than were sent.
 
     Iterating over the 2**40 refused ids would block the program's event loop.

@@ -34,7 +34,7 @@ def node_in_thread(script: Script) -> Iterator[ScriptedNode]:
         yield node
 
 
-def test_a_cancelled_caller_leaves_the_rest_of_its_group_alone(run: Run) -> None:
+def test_a_cancelled_call_does_not_affect_the_rest_of_its_batch(run: Run) -> None:
     receipts: dict[bytes, replog.Receipt] = {}
 
     async def submit(client: replog.Client, payload: bytes) -> None:

@@ -33,7 +33,7 @@ def run(pending: Pending, count: int) -> None:
     pending.settle(Replies(1, first, Slot(1), 0, [b""] * count), lambda _: None)
 
 
-def test_a_lone_command_behind_many_costs_what_any_lone_one_does() -> None:
+def test_finding_the_first_unanswered_command_stays_fast_after_many_replies() -> None:
     """Finding the first unanswered sequence number does not get slower after many answered commands."""
     fresh, used = Pending(), Pending()
     run(used, MANY)
@@ -70,7 +70,9 @@ def leave_and_return(session: ClientSession) -> None:
 
 
 @pytest.mark.parametrize("work", [refuse, leave_and_return, lambda session: session.end_overdue(0.0)])
-def test_a_full_client_looks_through_no_queue(work: Callable[[ClientSession], object]) -> None:
+def test_rejection_cancellation_and_deadline_checks_do_not_scan_the_queue(
+    work: Callable[[ClientSession], object],
+) -> None:
     """Rejecting a call, cancelling one and the periodic deadline check do not scan the queue.
 
     They run on the program's event loop, and the deadline check runs 20 times a second.
@@ -79,7 +81,7 @@ def test_a_full_client_looks_through_no_queue(work: Callable[[ClientSession], ob
     assert took_s(lambda: work(many)) < 20 * took_s(lambda: work(few))
 
 
-def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> None:
+def test_an_abandoned_call_frees_its_capacity_once_and_is_dequeued_later() -> None:
     """An abandoned call frees its capacity exactly once, and the next deadline check removes it from the queue."""
     session = crowded(10)
     gone, late, *others = session._backlog
@@ -93,7 +95,7 @@ def test_who_has_gone_leaves_room_at_once_and_the_queue_with_the_next_look() -> 
     assert not session._backlog.is_any_gone
 
 
-def test_each_caller_is_ended_when_his_time_is_over() -> None:
+def test_calls_expire_in_deadline_order() -> None:
     """Calls expire in the order of their deadlines, not in the order of submission."""
     ended: list[object] = []
     session = ClientSession(ended.append, lambda: bytes(16))

@@ -102,7 +102,7 @@ async def test_a_dropped_change_is_resubmitted_against_the_same_version(
     assert [request.if_version for request in cluster.proposals] == [1, 1, 1]
 
 
-async def test_an_open_change_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
+async def test_a_change_in_progress_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
     """The client does not resubmit a change that the leader still has in progress."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: setattr(cluster, "is_change_open", True)
@@ -111,7 +111,7 @@ async def test_an_open_change_is_not_resubmitted(autojump_clock: trio.abc.Clock)
     assert len(cluster.proposals) == 1
 
 
-async def test_a_change_that_lost_its_version_is_not_resubmitted(autojump_clock: trio.abc.Clock) -> None:
+async def test_a_change_is_not_resubmitted_after_a_version_conflict(autojump_clock: trio.abc.Clock) -> None:
     """If another operator's change commits first, the client reports a refusal and does not overwrite it."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: cluster.change_to(("n2", "n3"))
@@ -137,7 +137,7 @@ async def test_a_request_repeated_on_a_new_connection_does_not_undo_a_later_chan
     assert (len(cluster.proposals), cluster.version) == (1, 3)
 
 
-async def test_a_plan_with_an_unknown_outcome_is_not_carried_out_again(autojump_clock: trio.abc.Clock) -> None:
+async def test_a_change_with_an_unknown_outcome_is_not_retried(autojump_clock: trio.abc.Clock) -> None:
     """``submit_change`` does not retry after an unknown outcome: another operator may have moved the node since."""
     cluster = Cluster()
     cluster.on_proposed = lambda _: (cluster.change_to(THREE), cluster.change_to(THREE))

@@ -39,7 +39,7 @@ def bench() -> Bench:
     return bench
 
 
-def test_what_was_open_is_answered_or_nobody_knows(bench: Bench) -> None:
+def test_pending_commands_get_a_reply_or_an_accurate_error_after_a_restore(bench: Bench) -> None:
     """After a restore, each pending command gets its reply or an accurate error, and none runs again.
 
     ``saved`` was applied before the backup and gets its cached reply. ``late`` was sent but is not in the backup, so
@@ -66,7 +66,7 @@ def test_what_was_open_is_answered_or_nobody_knows(bench: Bench) -> None:
     assert bench.session.sessions_opened == 1
 
 
-def test_whoever_waits_is_told_that_it_is_another_cluster() -> None:
+def test_pending_requests_fail_with_cluster_replaced_or_outcome_unknown() -> None:
     """Pending requests fail with ``ClusterReplaced``, or with ``OutcomeUnknown`` if they may have taken effect.
 
     ``Unavailable`` would invite a retry, but the caller must inspect the new cluster first.

@@ -37,7 +37,7 @@ def children(spans: InMemorySpanExporter, parent: ReadableSpan) -> list[Readable
     ]
 
 
-async def test_a_call_is_a_span_with_the_leaders_part(tmp_path: Path, spans: InMemorySpanExporter) -> None:
+async def test_a_call_span_contains_non_overlapping_child_spans(tmp_path: Path, spans: InMemorySpanExporter) -> None:
     """A call's child spans lie inside it and do not overlap, and ``status --slow`` shows its trace id."""
     async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         await client.submit(b"opens the session")
@@ -63,7 +63,7 @@ def slot_of(slow: list, number: int) -> list:  # type: ignore[type-arg]
     return [slot for slot in slow if slot.slot == number]
 
 
-async def test_what_failed_is_told_by_its_kind(tmp_path: Path, spans: InMemorySpanExporter) -> None:
+async def test_a_failed_span_records_only_the_error_type(tmp_path: Path, spans: InMemorySpanExporter) -> None:
     """A failed span records only the error type, because the error text may be confidential."""
     async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         with pytest.raises(CommandFailed):
@@ -73,7 +73,7 @@ async def test_what_failed_is_told_by_its_kind(tmp_path: Path, spans: InMemorySp
     assert call.events == ()
 
 
-async def test_what_is_not_sampled_costs_nobody_anything(tmp_path: Path) -> None:
+async def test_nodes_record_no_trace_id_without_a_tracer_provider(tmp_path: Path) -> None:
     """Without a tracer provider, the nodes record no trace id."""
     assert isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
     async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
@@ -81,7 +81,7 @@ async def test_what_is_not_sampled_costs_nobody_anything(tmp_path: Path) -> None
         assert {slot.trace for member in cluster.members for slot in member.node.status().slow} == {""}
 
 
-def test_parts_end_where_the_answer_left() -> None:
+def test_leader_phases_are_centred_in_the_call_span_and_clipped() -> None:
     """The leader's phases are centred in the call's span, and time before the call began is clipped."""
     timing = Timing(0.000_001, 0.000_002, 0.000_003, 0.000_004, "n2")
     assert list(parts(timing, 0, 20_000).values()) == [
@@ -95,7 +95,7 @@ def test_parts_end_where_the_answer_left() -> None:
     assert late["apply"] == (20_000, 24_000)
 
 
-async def test_whoever_lacks_the_extra_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_missing_opentelemetry_raises_an_error_that_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     """With tracing on and OpenTelemetry missing, ``connect`` raises an error that names the extra to install."""
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
     monkeypatch.delitem(sys.modules, "replog.client.tracing")

@@ -20,7 +20,7 @@ from replog.wire.client_messages import (
 )
 
 
-def test_what_only_followers_heard_is_not_done() -> None:
+def test_a_request_refused_only_by_non_leaders_raises_unavailable() -> None:
     """A request that only non-leaders refused waits for a leader, then fails with ``Unavailable``."""
     woken: list[object] = []
     reads = Reads(woken.append, ClientOptions(), random.Random(1))
@@ -34,7 +34,7 @@ def test_what_only_followers_heard_is_not_done() -> None:
     assert type(question.error) is Unavailable
 
 
-def test_a_stale_read_that_is_refused_is_asked_again_after_a_pause() -> None:
+def test_a_refused_stale_read_is_retried_with_backoff() -> None:
     """A refused stale read is retried with backoff, because a witness has no state and refuses every retry."""
     reads = Reads(lambda _asked: None, ClientOptions(), random.Random(1))
     reads.add(Read(b"a", 9.0, is_stale=True))
@@ -54,7 +54,9 @@ def test_a_stale_read_that_is_refused_is_asked_again_after_a_pause() -> None:
         (StatusRequest(1), True, Unavailable),
     ],
 )
-def test_what_a_node_may_have_heard_may_be_done(message: Asking, is_sent: bool, kind: type[ReplogError]) -> None:
+def test_only_a_sent_mutating_request_times_out_with_outcome_unknown(
+    message: Asking, is_sent: bool, kind: type[ReplogError]
+) -> None:
     """A mutating request that was sent before a disconnect times out with ``OutcomeUnknown``.
 
     An unsent request and a read-only request time out with ``Unavailable``.
@@ -71,7 +73,7 @@ def test_what_a_node_may_have_heard_may_be_done(message: Asking, is_sent: bool, 
     assert type(question.error) is kind
 
 
-def test_a_refusal_says_nothing_of_another_leader_that_was_asked_before() -> None:
+def test_a_refusal_after_a_lost_connection_becomes_outcome_unknown() -> None:
     """A refusal becomes ``OutcomeUnknown`` if the request was first sent on a connection that was lost.
 
     The earlier leader may have started the change. The doubt carries over to a resubmission.

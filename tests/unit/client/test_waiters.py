@@ -12,7 +12,7 @@ import trio
 from tests.unit.node.stage import DEADLINE_S, stage
 
 
-async def test_whoever_parks_or_wakes_a_task_is_not_interrupted(
+async def test_code_that_parks_or_wakes_a_task_is_protected_from_keyboard_interrupt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All replog code that parks or wakes a trio task is protected from ``KeyboardInterrupt``.

@@ -28,7 +28,7 @@ class Ending(replog.LocalCluster):
         return ["false"]
 
 
-async def test_who_else_answers_at_its_address_is_no_node_of_it(tmp_path: Path) -> None:
+async def test_another_clusters_node_at_the_same_address_is_not_mistaken_for_ours(tmp_path: Path) -> None:
     """A local cluster does not mistake another cluster's node at its address for its own.
 
     Otherwise the program would write to the wrong cluster.
@@ -46,7 +46,7 @@ async def test_who_else_answers_at_its_address_is_no_node_of_it(tmp_path: Path) 
             await cluster.leader()
 
 
-def test_a_base_port_that_is_taken_is_named(tmp_path: Path) -> None:
+def test_a_base_port_in_use_is_reported_before_formatting(tmp_path: Path) -> None:
     """A base port that is in use is reported before any directory is formatted or any node is started."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -56,7 +56,7 @@ def test_a_base_port_that_is_taken_is_named(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("n*"))
 
 
-def test_where_no_other_port_is_possible_none_is_advised(tmp_path: Path) -> None:
+def test_the_error_advises_freeing_a_port_that_the_log_has_fixed(tmp_path: Path) -> None:
     """The error advises freeing the port, because after n2 has joined the log fixes the addresses of both nodes."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -70,7 +70,7 @@ def test_where_no_other_port_is_possible_none_is_advised(tmp_path: Path) -> None
             trio.run(cluster.__aenter__)
 
 
-def test_what_a_killed_program_left_is_deleted_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_temporary_folders_of_killed_programs_are_cleaned_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Creating a temporary folder deletes the ones that killed programs left behind.
 
     It keeps folders that are locked, just created or named by the user, and it does not follow symlinks.

@@ -17,7 +17,7 @@ from replog.local_cluster import start_child, subprocesses
 SLEEPS = [sys.executable, "-c", "import time; print('runs', flush=True); time.sleep(60)"]
 
 
-def test_a_child_outlives_the_thread_that_asked_for_it() -> None:
+def test_a_child_outlives_the_thread_that_started_it() -> None:
     """A child survives the thread that started it, such as a fixture's thread or one that restarts a killed node."""
     started: list[subprocess.Popen[bytes]] = []
     thread = threading.Thread(target=lambda: started.append(start_child(SLEEPS, stdout=subprocess.PIPE)))
@@ -64,7 +64,7 @@ trio.run(main)
 """
 
 
-def test_a_cluster_goes_on_when_a_forked_child_leaves_its_block() -> None:
+def test_a_cluster_survives_a_forked_child_exiting_its_context_manager() -> None:
     """The nodes and the temporary folder belong to the parent, and are cleaned up only when it leaves the block."""
     done = subprocess.run(
         [sys.executable, "-c", HAS_A_CLUSTER], capture_output=True, text=True, timeout=60, check=False
@@ -72,7 +72,7 @@ def test_a_cluster_goes_on_when_a_forked_child_leaves_its_block() -> None:
     assert done.stdout == "n1 True\nFalse\n", done.stderr
 
 
-def test_two_threads_at_once_have_one_starter(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_racing_threads_share_one_starter_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two racing threads get the same starter thread, because the kernel would kill a discarded one's children."""
     both, make = threading.Barrier(2, timeout=5.0), subprocesses._new_starter
 
@@ -110,7 +110,7 @@ def test_a_child_outlives_the_main_thread() -> None:
     assert said.stdout.split() == [b"runs", b"runs"]
 
 
-def test_what_can_not_be_started_says_so() -> None:
+def test_start_child_raises_file_not_found_for_a_missing_program() -> None:
     """``start_child`` raises ``FileNotFoundError`` for a missing program, as ``subprocess`` does."""
     with pytest.raises(FileNotFoundError):
         start_child(["/nowhere/at/all"])

@@ -138,7 +138,7 @@ def test_expiry_is_the_earliest_in_the_chain(tmp_path: Path, short: int, is_trus
     assert (found.valid_until, found.overdue(NOW)) == (NOW + 2 * DAY, found.links[3 - short])
 
 
-def test_certificates_outside_the_path_do_not_count(tmp_path: Path) -> None:
+def test_certificates_outside_the_chain_do_not_affect_expiry(tmp_path: Path) -> None:
     """An older certificate of the same CA, an unused cross-certificate and an unrelated CA all expire first."""
     older, other = issue("root", None, DAY, key=ROOT.key), issue("other", None, DAY)
     cross = issue("root", other, DAY, key=ROOT.key)
@@ -146,7 +146,7 @@ def test_certificates_outside_the_path_do_not_count(tmp_path: Path) -> None:
     assert Credentials(options, is_of_node=True).valid_until == NOW + 90 * DAY
 
 
-def test_a_ca_with_the_same_name_and_another_key_does_not_count(tmp_path: Path) -> None:
+def test_a_ca_with_the_same_name_and_another_key_does_not_affect_expiry(tmp_path: Path) -> None:
     old = issue("root", None, 2 * DAY)
     options = install(tmp_path, [issue(NODE, old, 90 * DAY)], [ROOT, old])
     assert Credentials(options, is_of_node=True).valid_until == NOW + 2 * DAY
@@ -171,7 +171,7 @@ def test_files_are_checked_often_enough_for_their_lifetime(
 
 
 @pytest.mark.parametrize(("leaf_left", "warnings"), [(DAY, 0), (90 * DAY, 1)])
-async def test_a_node_warns_of_an_intermediate_that_cuts_its_certificate_short(
+async def test_a_node_warns_of_an_intermediate_that_expires_before_its_certificate(
     tmp_path: Path, leaf_left: timedelta, warnings: int, autojump_clock: MockClock
 ) -> None:
     middle = issue("middle", ROOT, 2 * DAY)
@@ -182,7 +182,7 @@ async def test_a_node_warns_of_an_intermediate_that_cuts_its_certificate_short(
     assert [call.args[0] for call in log.warning.call_args_list] == ["certificate_expires"] * warnings
 
 
-def test_cert_check_goes_by_the_intermediate(replog: Replog, tmp_path: Path) -> None:
+def test_cert_check_reports_an_intermediates_earlier_expiry(replog: Replog, tmp_path: Path) -> None:
     middle = issue("middle", ROOT, 2 * DAY + HOUR)
     install(tmp_path, [issue(NODE, middle, 90 * DAY), middle])
     done = replog("cert", "check", tmp_path, "--json")
@@ -221,7 +221,7 @@ def test_a_node_never_uses_a_certificate_that_it_would_reject(
     assert running.reload() == "renewed"
 
 
-def test_a_client_keeps_working_files_but_may_start_with_a_ca_of_its_own(tmp_path: Path) -> None:
+def test_a_client_rejects_an_incomplete_chain_on_reload_but_may_start_with_one(tmp_path: Path) -> None:
     leaf = issue("replog://shop/client/web", MIDDLE, DAY, usages=CLIENTS_ONLY)
     running = Credentials(install(tmp_path, [leaf, MIDDLE]))
     options = install(tmp_path, [leaf])
@@ -233,7 +233,7 @@ def test_a_client_keeps_working_files_but_may_start_with_a_ca_of_its_own(tmp_pat
 
 
 @pytest.mark.parametrize(("mode", "is_usable"), [(0o440, True), (0o640, True), (0o660, False), (0o444, False)])
-def test_the_group_may_read_the_key(tmp_path: Path, mode: int, is_usable: bool) -> None:
+def test_a_key_file_may_be_group_readable_but_not_world_accessible(tmp_path: Path, mode: int, is_usable: bool) -> None:
     options = install(tmp_path, [LEAF, MIDDLE])
     os.chmod(options.key, mode)
     if is_usable:

@@ -103,7 +103,9 @@ def live(port: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("hosts", [(FULL, LIVE), (LIVE, FULL), (FULL, NOBODY, LIVE)])
-async def test_an_address_where_packets_vanish_hides_no_other(names: Callable[..., None], hosts: Sequence[str]) -> None:
+async def test_an_address_that_drops_packets_does_not_block_the_others(
+    names: Callable[..., None], hosts: Sequence[str]
+) -> None:
     """An address that drops packets does not block the others, because the attempts run in parallel."""
     names(*hosts)
     with deaf() as port, live(port.port):
@@ -113,7 +115,7 @@ async def test_an_address_where_packets_vanish_hides_no_other(names: Callable[..
         sock.close()
 
 
-async def test_who_had_no_time_for_all_addresses_goes_on_with_the_next_one(names: Callable[..., None]) -> None:
+async def test_after_a_timeout_the_next_dial_starts_at_the_next_address(names: Callable[..., None]) -> None:
     """A dial that timed out makes the next dial start at the next address.
 
     Even short dials therefore reach a working address. Later dials start at the address whose handshake succeeded.
@@ -145,7 +147,7 @@ async def say(listener: socket.socket, word: bytes = b"") -> None:
 WELCOME = encode_frame(Kind.WELCOME, Welcome(CLUSTER, 9, b""))
 
 
-async def test_an_address_that_closes_every_connection_hides_no_other(names: Callable[..., None]) -> None:
+async def test_the_next_dial_skips_an_address_that_accepts_and_closes(names: Callable[..., None]) -> None:
     """The next dial skips an address that accepts and then closes, like a proxy or tunnel without a backend."""
     names(FULL, LIVE)
     with trio.fail_after(DEADLINE_S):
@@ -164,7 +166,7 @@ async def test_an_address_that_closes_every_connection_hides_no_other(names: Cal
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-async def test_one_question_goes_to_the_address_where_somebody_greets(
+async def test_a_one_shot_request_falls_back_to_the_other_addresses(
     names: Callable[..., None], is_silent: bool
 ) -> None:
     """A one-shot request tries the other addresses itself, because a CLI command has no later dial to do so."""
@@ -178,7 +180,9 @@ async def test_one_question_goes_to_the_address_where_somebody_greets(
             nursery.cancel_scope.cancel()
 
 
-async def test_a_peer_is_looked_for_at_every_address_of_its_name(tmp_path: Path, names: Callable[..., None]) -> None:
+async def test_a_node_tries_the_next_address_if_the_wrong_peer_answers(
+    tmp_path: Path, names: Callable[..., None]
+) -> None:
     """A node finds its peer at the name's second address when a different node answers at the first."""
     names(FULL, ROOT_HOST)
     async with stage(tmp_path, count=2, starts=False) as cluster, trio.open_nursery() as nursery:
@@ -191,7 +195,7 @@ async def test_a_peer_is_looked_for_at_every_address_of_its_name(tmp_path: Path,
         nursery.cancel_scope.cancel()
 
 
-async def test_a_path_that_works_again_is_found_by_another_attempt() -> None:
+async def test_the_dialer_starts_new_attempts_while_the_first_is_pending() -> None:
     """The dialer starts new attempts alongside the first, because the kernel's SYN retransmissions back off."""
     with deaf() as port:
         found: list[socket.socket] = []
@@ -207,7 +211,7 @@ async def test_a_path_that_works_again_is_found_by_another_attempt() -> None:
         found[0].close()
 
 
-async def test_where_it_takes_long_to_connect_a_greeting_may_take_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_tcp_connect_extends_the_handshake_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow TCP connect extends the handshake timeout.
 
     A TLS handshake takes three or more round trips, so a distant node could otherwise never connect.
@@ -231,7 +235,7 @@ async def test_where_it_takes_long_to_connect_a_greeting_may_take_longer(monkeyp
         link.close()
 
 
-async def test_a_name_that_is_looked_up_slowly_is_no_way_that_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_dns_lookup_does_not_extend_the_handshake_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow DNS lookup does not extend the handshake timeout, so a hung node is abandoned as quickly as usual."""
     look_up = dialing.NAMES.addresses_of
 
@@ -244,7 +248,7 @@ async def test_a_name_that_is_looked_up_slowly_is_no_way_that_is_slow(monkeypatc
         await dial(f"{LIVE}:{listener.getsockname()[1]}", b"", "", timeout_s=0.2)
 
 
-async def test_who_connects_and_does_not_greet_may_hang_or_be_far_away() -> None:
+async def test_a_handshake_timeout_names_a_hung_node_and_a_slow_network_as_causes() -> None:
     """A handshake timeout names both possible causes, a hung node and a slow network.
 
     The dialer cannot tell them apart. After a fast connect, the timeout is not extended.
@@ -256,7 +260,7 @@ async def test_who_connects_and_does_not_greet_may_hang_or_be_far_away() -> None
         await dial(f"{LIVE}:{listener.getsockname()[1]}", b"", "", timeout_s=0.1)
 
 
-async def test_when_every_address_has_said_no_the_last_no_is_raised(names: Callable[..., None]) -> None:
+async def test_a_dial_raises_connection_refused_if_every_address_refuses(names: Callable[..., None]) -> None:
     """If every address refuses the connection, the dial raises ``ConnectionRefusedError`` without a timeout."""
     names(NOBODY, LIVE)
     with pytest.raises(ConnectionRefusedError):
@@ -270,7 +274,7 @@ async def test_a_name_without_addresses_is_an_unknown_host(names: Callable[..., 
         await connected_socket(NAME, 9)
 
 
-async def test_who_gives_up_leaves_no_attempt_behind() -> None:
+async def test_a_cancelled_dial_closes_all_its_sockets() -> None:
     """The caller's deadline cancels the dial, which closes all its sockets. Pytest would report a leaked one."""
     with deaf() as port, pytest.raises(trio.TooSlowError), trio.fail_after(2.5 * ATTEMPT_S):
         await connected_socket(FULL, port.port)

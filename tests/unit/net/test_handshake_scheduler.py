@@ -18,7 +18,7 @@ class Guest:
     is_closed: bool = False
 
 
-async def test_hosts_have_turns_and_closed_links_have_none() -> None:
+async def test_handshake_steps_are_scheduled_fairly_and_skip_closed_connections() -> None:
     """Handshake steps run one at a time, and a connection from another host waits for at most one step."""
     turns, seen = HandshakeScheduler(), list[str]()
     flood = [Guest(f"10.0.0.9:{port}") for port in range(100)]
@@ -40,7 +40,7 @@ async def test_hosts_have_turns_and_closed_links_have_none() -> None:
     assert "10.0.0.1:1" in seen[:2]
 
 
-async def test_who_gives_up_leaves_his_turn_to_others() -> None:
+async def test_a_cancelled_handshake_does_not_block_the_next_one() -> None:
     """A connection that is cancelled while it waits, as by a handshake timeout, does not block the next one."""
     turns, is_done = HandshakeScheduler(), trio.Event()
 
@@ -66,7 +66,7 @@ async def test_who_gives_up_leaves_his_turn_to_others() -> None:
             await is_done.wait()
 
 
-async def test_all_who_have_connected_are_taken_at_once() -> None:
+async def test_pending_connections_are_accepted_in_bounded_batches() -> None:
     """One call accepts up to ``AT_ONCE_MAX`` pending connections, and the next call accepts the rest."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     there = [socket.create_connection(listener.socket.getsockname()) for _ in range(AT_ONCE_MAX + 3)]

@@ -21,7 +21,7 @@ class Holding:
         self.budget.forget(self)
 
 
-def test_where_it_is_used_up_the_largest_goes() -> None:
+def test_an_exceeded_budget_closes_the_largest_connection() -> None:
     """An exceeded budget closes the largest connection, not the newest, and frees its bytes."""
     budget = Budget(100)
     small, large, newest = (Holding(budget) for _ in range(3))
@@ -32,7 +32,7 @@ def test_where_it_is_used_up_the_largest_goes() -> None:
     assert (budget.held_bytes, budget.links_closed) == (50, 1)
 
 
-def test_the_one_that_grows_may_be_the_largest() -> None:
+def test_only_the_growing_connection_is_closed_if_it_is_the_largest() -> None:
     """If the growing connection is the largest, the budget closes only that one."""
     budget = Budget(100)
     first, second = Holding(budget), Holding(budget)
@@ -41,7 +41,7 @@ def test_the_one_that_grows_may_be_the_largest() -> None:
     assert (first.is_closed, second.is_closed, budget.held_bytes) == (False, True, 40)
 
 
-def test_a_lone_link_has_its_own_limits() -> None:
+def test_a_single_connection_may_exceed_the_budget() -> None:
     """A single connection may exceed the budget, because its large reply harms no other connection."""
     budget = Budget(100)
     only = Holding(budget)
@@ -52,7 +52,7 @@ def test_a_lone_link_has_its_own_limits() -> None:
     assert not budget._shares
 
 
-def test_who_takes_nothing_goes_when_others_lack_room() -> None:
+def test_a_stalled_connection_is_closed_only_under_memory_pressure() -> None:
     """The budget closes a stalled connection only when memory is tight. A slow one that makes progress stays open."""
     budget = Budget(100)
     standing, taking = Holding(budget), Holding(budget)

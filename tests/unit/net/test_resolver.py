@@ -53,7 +53,7 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolver]:
     resolver.may_answer.set()
 
 
-async def test_many_who_ask_for_one_name_share_a_lookup(resolver: Resolver) -> None:
+async def test_concurrent_callers_share_one_lookup(resolver: Resolver) -> None:
     """Concurrent callers share one lookup, and all of them get its result."""
     names = Names()
     answers: list[list[Address]] = []
@@ -81,7 +81,7 @@ async def test_a_lookup_outlives_the_dial_that_began_it(resolver: Resolver) -> N
     assert resolver.asked == 1
 
 
-async def test_while_it_is_looked_up_a_name_is_what_it_was(resolver: Resolver) -> None:
+async def test_cached_addresses_are_used_while_a_lookup_hangs(resolver: Resolver) -> None:
     """While the resolver hangs, a known name resolves to its cached addresses."""
     names = Names()
     resolver.may_answer.set()
@@ -92,7 +92,7 @@ async def test_while_it_is_looked_up_a_name_is_what_it_was(resolver: Resolver) -
     assert NAME in names._in_flight, "the resolver has been waited for"
 
 
-async def test_a_failed_lookup_takes_nothing_away(resolver: Resolver) -> None:
+async def test_a_failed_lookup_falls_back_to_cached_addresses(resolver: Resolver) -> None:
     """A failed lookup falls back to the cached addresses. A name that is not cached raises ``UnknownHost``."""
     names = Names()
     resolver.may_answer.set()
@@ -103,7 +103,7 @@ async def test_a_failed_lookup_takes_nothing_away(resolver: Resolver) -> None:
         await names.addresses_of("other.test")
 
 
-async def test_a_new_answer_counts(resolver: Resolver) -> None:
+async def test_a_new_lookup_result_replaces_the_cached_addresses(resolver: Resolver) -> None:
     """A new lookup result replaces the cache: new addresses come first, and removed ones are dropped."""
     names = Names()
     resolver.may_answer.set()
@@ -113,7 +113,7 @@ async def test_a_new_answer_counts(resolver: Resolver) -> None:
     assert await names.addresses_of(NAME) == [here("127.0.0.3"), here("127.0.0.2")]
 
 
-async def test_where_somebody_greeted_last_is_tried_first(resolver: Resolver) -> None:
+async def test_the_address_of_the_last_successful_handshake_is_tried_first(resolver: Resolver) -> None:
     """The address of the last successful handshake comes first, whatever order the resolver returns.
 
     An address that is being tried moves to the end.
@@ -129,7 +129,7 @@ async def test_where_somebody_greeted_last_is_tried_first(resolver: Resolver) ->
     assert [address.ip[-1] for address in await names.addresses_of(NAME)] == ["3", "2", "1"]
 
 
-async def test_no_more_names_are_kept_than_the_limit(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_name_cache_is_bounded(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The cache is bounded, because some of the names come from remote nodes."""
     monkeypatch.setattr(names_module, "NAMES_MAX", 3)
     names = Names()
@@ -139,7 +139,7 @@ async def test_no_more_names_are_kept_than_the_limit(resolver: Resolver, monkeyp
     assert list(names._known) == ["6.test", "7.test", "8.test"]
 
 
-async def test_numbers_are_not_looked_up(resolver: Resolver) -> None:
+async def test_ip_literals_are_not_looked_up(resolver: Resolver) -> None:
     """IP literals need no lookup, including link-local IPv6 addresses with an interface."""
     names = Names()
     assert await names.addresses_of("127.0.0.9") == [here("127.0.0.9")]
@@ -167,7 +167,9 @@ async def test_a_link_local_address_is_dialled_over_its_interface() -> None:
         (socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution"), "at the moment .temporary failure"),
     ],
 )
-def test_why_a_name_stands_for_nothing(monkeypatch: pytest.MonkeyPatch, error: Exception, words: str) -> None:
+def test_resolver_errors_are_converted_to_unknown_host(
+    monkeypatch: pytest.MonkeyPatch, error: Exception, words: str
+) -> None:
     """``look_up`` converts every resolver error to ``UnknownHost``."""
 
     def fail(*_: object, **__: object) -> None:
@@ -178,7 +180,7 @@ def test_why_a_name_stands_for_nothing(monkeypatch: pytest.MonkeyPatch, error: E
         look_up(NAME)
 
 
-async def test_a_thread_that_can_not_be_had_is_no_defect(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failing_to_start_the_lookup_thread_raises_unknown_host(monkeypatch: pytest.MonkeyPatch) -> None:
     """A failure to start the lookup thread raises ``UnknownHost``, and the next lookup can succeed."""
 
     def refuse(_thread: threading.Thread) -> None:
@@ -192,7 +194,7 @@ async def test_a_thread_that_can_not_be_had_is_no_defect(monkeypatch: pytest.Mon
     assert await names.addresses_of("localhost")
 
 
-async def test_who_asks_a_node_by_a_slow_name_is_told_so(resolver: Resolver) -> None:
+async def test_a_one_shot_request_distinguishes_a_slow_lookup_from_an_unknown_host(resolver: Resolver) -> None:
     """A one-shot request distinguishes a slow lookup from an unknown host."""
     answer = await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=0.01)
     assert answer.problem == "its name is still being looked up"
@@ -201,7 +203,7 @@ async def test_who_asks_a_node_by_a_slow_name_is_told_so(resolver: Resolver) -> 
     assert (await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=DEADLINE_S)).problem == "unknown host"
 
 
-def test_leaving_a_client_waits_for_no_lookup(resolver: Resolver) -> None:
+def test_closing_a_client_does_not_wait_for_a_lookup(resolver: Resolver) -> None:
     """Neither closing the client nor ending the event loop waits for a lookup. The timeout error names the lookup."""
 
     async def program() -> None:
@@ -213,7 +215,7 @@ def test_leaving_a_client_waits_for_no_lookup(resolver: Resolver) -> None:
     assert not resolver.may_answer.is_set()
 
 
-def test_a_program_ends_though_a_lookup_hangs() -> None:
+def test_a_hung_lookup_does_not_block_interpreter_exit() -> None:
     """A hung lookup thread does not keep the interpreter from exiting."""
     program = """
 import socket, threading, trio, replog
@@ -230,7 +232,7 @@ except replog.Unavailable as error:
     assert "slow.name.test:9" in done.stdout
 
 
-def test_a_forked_child_looks_up_anew(resolver: Resolver) -> None:
+def test_a_forked_child_starts_its_own_lookup(resolver: Resolver) -> None:
     """A forked child starts its own lookup, because the parent's lookup thread does not exist in the child."""
     names = Names()
 

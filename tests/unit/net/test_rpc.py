@@ -10,7 +10,7 @@ from replog.wire.status import decode_status
 from tests.unit.cli.fake_nodes import fake_cluster
 
 
-async def test_a_node_answers_about_itself() -> None:
+async def test_a_one_shot_request_returns_the_welcome_and_the_reply() -> None:
     """A one-shot request returns both the node's ``Welcome`` and its reply."""
     with fake_cluster(1) as (node,):
         answer = await ask(node.address, StatusRequest(1), Status, timeout_s=5.0)
@@ -29,7 +29,7 @@ async def test_a_node_answers_about_itself() -> None:
         ("babbles", "the received bytes are not a replog frame; check whether another program uses this port"),
     ],
 )
-async def test_why_there_is_no_answer_is_said_in_words(mood: str, problem: str) -> None:
+async def test_a_failed_request_reports_a_readable_reason(mood: str, problem: str) -> None:
     """The reported problem is a readable reason for an operator, not an exception's name."""
     with fake_cluster(1) as (node,):
         node.mood = mood
@@ -37,7 +37,7 @@ async def test_why_there_is_no_answer_is_said_in_words(mood: str, problem: str) 
     assert (answer.reply, answer.problem) == (None, problem)
 
 
-async def test_a_node_that_hangs_is_told_from_a_machine_that_is_away() -> None:
+async def test_a_hung_node_is_distinguished_from_an_unreachable_host() -> None:
     """A hung process is reported as such, because its kernel still accepts connections."""
     with fake_cluster(1) as (node,):
         node.mood = "hangs"
@@ -45,7 +45,7 @@ async def test_a_node_that_hangs_is_told_from_a_machine_that_is_away() -> None:
     assert answer.problem == "accepts connections but does not answer"
 
 
-async def test_a_closed_port_refuses() -> None:
+async def test_a_closed_port_is_reported_as_connection_refused() -> None:
     """A closed port is reported as "connection refused": the machine is up, but the process is not."""
     with fake_cluster(1) as (node,):
         address = node.address
@@ -62,7 +62,7 @@ async def test_an_answer_may_be_as_large_as_a_frame() -> None:
 
 
 @pytest.mark.parametrize("address", ["node:99999", "my\u2011host:7101", "a..b:7101"])
-async def test_an_address_that_a_node_told_may_be_none(address: str) -> None:
+async def test_a_malformed_address_from_a_node_is_reported_as_a_problem(address: str) -> None:
     """A malformed address from a node is reported as a problem, so a CLI command can continue with other nodes."""
     answer = await ask(address, StatusRequest(1), Status, timeout_s=5.0)
     assert answer.reply is None

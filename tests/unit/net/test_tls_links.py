@@ -75,17 +75,17 @@ async def _talk(certificates: Path) -> None:
         assert node.bytes_sent == client.bytes_received
 
 
-async def test_what_is_said_arrives_under_trio(certificates: Path) -> None:
+async def test_small_and_large_frames_arrive_under_trio(certificates: Path) -> None:
     """Small frames and frames that span many TLS records arrive under trio."""
     await _talk(certificates)
 
 
-def test_what_is_said_arrives_under_asyncio(certificates: Path) -> None:
+def test_small_and_large_frames_arrive_under_asyncio(certificates: Path) -> None:
     """Small frames and frames that span many TLS records arrive under asyncio."""
     asyncio.run(_talk(certificates))
 
 
-async def test_what_the_socket_does_not_take_is_kept_and_counted(certificates: Path) -> None:
+async def test_unsent_bytes_are_buffered_and_count_towards_the_budget(certificates: Path) -> None:
     """Bytes that the socket does not accept are buffered in order and count towards the budget until drained."""
     budget = Budget(10**9)
     async with linked(certificates, budget) as (node, client):
@@ -102,7 +102,7 @@ async def test_what_the_socket_does_not_take_is_kept_and_counted(certificates: P
         assert (node.unsent_bytes, budget.held_bytes) == (0, 0)
 
 
-async def test_what_came_with_the_handshake_is_not_left_lying(certificates: Path) -> None:
+async def test_a_frame_that_arrives_with_the_end_of_the_handshake_is_delivered(certificates: Path) -> None:
     """A frame that arrives together with the end of the TLS handshake is delivered."""
     here, there = socket.socketpair()
     node, client = Link(here, ANYTHING), Link(there, ANYTHING)
@@ -122,7 +122,7 @@ async def test_what_came_with_the_handshake_is_not_left_lying(certificates: Path
     client.close()
 
 
-async def test_a_farewell_is_told_from_a_cut(certificates: Path) -> None:
+async def test_a_clean_close_is_distinguished_from_one_without_close_notify(certificates: Path) -> None:
     """A clean close and a close without ``close_notify`` give different messages.
 
     Neither is a security error, because processes do get killed.
@@ -138,7 +138,7 @@ async def test_a_farewell_is_told_from_a_cut(certificates: Path) -> None:
         assert not isinstance(caught.value, Untrusted)
 
 
-async def test_a_child_says_no_farewell_for_its_parent(certificates: Path) -> None:
+async def test_a_forked_child_sends_no_close_notify(certificates: Path) -> None:
     """A forked child sends no ``close_notify``. Both processes have the session keys, but only one may write."""
     async with linked(certificates) as (node, client):
         before = client._sock.fileno()
@@ -150,7 +150,7 @@ async def test_a_child_says_no_farewell_for_its_parent(certificates: Path) -> No
             await node.receive()
 
 
-async def test_a_link_that_is_closed_within_the_handshake_ends_it(certificates: Path) -> None:
+async def test_closing_a_connection_aborts_its_tls_handshake(certificates: Path) -> None:
     """Closing a connection during its TLS handshake, as an eviction does, aborts the handshake."""
     here, there = socket.socketpair()
     node = Link(here, ANYTHING)
@@ -167,7 +167,7 @@ async def test_a_link_that_is_closed_within_the_handshake_ends_it(certificates: 
     there.close()
 
 
-def test_a_changed_file_counts_for_the_next_link(tmp_path: Path) -> None:
+def test_reload_picks_up_changed_files_unless_they_are_unusable(tmp_path: Path) -> None:
     """``reload`` picks up changed files, and keeps the old credentials if a file is unusable."""
     folder = cluster_certificates(tmp_path, "shop", nodes=1)
     options = TlsOptions.in_folder(folder / "n1")
@@ -185,7 +185,7 @@ def test_a_changed_file_counts_for_the_next_link(tmp_path: Path) -> None:
     assert credentials.reload() == "other authorities"
 
 
-def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
+def test_a_node_refuses_to_reload_a_certificate_with_another_identity(tmp_path: Path) -> None:
     """A node refuses to reload a certificate with another identity, because its peers would reject it.
 
     A client may change its identity, even to one in a cluster that has replaced its own.
@@ -215,7 +215,7 @@ def test_a_renewal_makes_a_node_no_other_one(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "ask", [ask_cluster, partial(report_backup_progress, cluster_id="00"), partial(look, timeout_s=1.0)]
 )
-async def test_whoever_asks_many_hears_once_of_files_that_can_not_be_used(
+async def test_unusable_tls_files_raise_one_config_error_for_all_nodes(
     ask: Callable[..., Awaitable[object]], tmp_path: Path
 ) -> None:
     """Unusable TLS files raise one ``ConfigError``, not a group with one per node, which callers would not catch."""
@@ -223,7 +223,7 @@ async def test_whoever_asks_many_hears_once_of_files_that_can_not_be_used(
         await ask(["127.0.0.1:1", "127.0.0.1:2"], tls=tmp_path)
 
 
-def test_files_that_can_not_be_used_yet_are_used_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reload_retries_unchanged_files_that_failed_to_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``reload`` retries files that failed to load even if they have not changed since.
 
     A transient cause, such as a slow clock or a lack of file descriptors, ends without changing any file.
@@ -244,7 +244,7 @@ def _without_descriptors(_path: Path) -> bytes:
     raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
-def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificates: Path) -> None:
+def test_a_handshake_split_into_too_many_records_is_rejected(certificates: Path) -> None:
     """A handshake split into too many records is rejected early.
 
     Each record costs event-loop time, and the sender is not yet authenticated.
@@ -261,7 +261,7 @@ def test_a_handshake_in_a_hundred_thousand_pieces_is_not_gone_through(certificat
     assert node.bytes_received < 500
 
 
-def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates: Path) -> None:
+def test_a_peer_that_floods_session_tickets_is_disconnected(certificates: Path) -> None:
     """A peer that floods the connection with key updates, or with session tickets as here, is disconnected.
 
     OpenSSL processes all that have arrived in one call, and 60 KB of them take a tenth of a second.
@@ -285,7 +285,7 @@ def test_an_end_that_asks_again_and_again_and_says_nothing_is_left(certificates:
             client.recv_into(memoryview(bytearray(2**18)))
 
 
-def test_records_are_counted_however_they_are_cut() -> None:
+def test_tls_records_are_counted_however_the_stream_is_chunked() -> None:
     """``Records`` counts TLS records however the stream is chunked, and limits how many one step covers."""
     sizes = [17 + 37 * number % 300 for number in range(1000)]
     stream = b"".join(b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes)

@@ -113,7 +113,7 @@ PARTS: dict[str, Callable[[Member], tuple[Any, str]]] = {
 
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 @pytest.mark.parametrize("part", PARTS)
-async def test_a_part_of_a_turn_that_raises_leaves_nothing_half_done(
+async def test_an_exception_in_a_driver_turn_stops_the_node_without_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str, is_leader: bool
 ) -> None:
     """An exception in any part of a driver turn stops the node with that error.
@@ -145,7 +145,7 @@ async def test_a_part_of_a_turn_that_raises_leaves_nothing_half_done(
         await cluster.settled()
 
 
-async def test_half_a_slot_is_never_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_partly_applied_slot_is_never_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """When the store fails in the middle of a slot, none of the slot's writes survive.
 
     After a restart the node applies the whole slot exactly once.
@@ -231,7 +231,7 @@ async def test_a_flush_that_ends_after_the_failure_changes_nothing(
         assert not begun
 
 
-async def test_a_turn_within_a_turn_is_a_failure(tmp_path: Path) -> None:
+async def test_a_reentrant_driver_turn_fails_an_assertion(tmp_path: Path) -> None:
     """A reentrant driver turn fails an assertion, because it would see partly updated state."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         victim = await cluster.leader()
@@ -240,7 +240,7 @@ async def test_a_turn_within_a_turn_is_a_failure(tmp_path: Path) -> None:
         assert any(isinstance(inner, AssertionError) for inner in within(await victim.ended()))
 
 
-async def test_an_event_that_nobody_knows_ends_the_node_and_not_the_program(tmp_path: Path) -> None:
+async def test_an_unknown_event_stops_the_node_but_not_the_program(tmp_path: Path) -> None:
     """An unknown event from a thread stops only the node, although its handler runs in trio's own task."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a", timeout=DEADLINE_S)
@@ -260,7 +260,7 @@ async def test_a_failed_node_answers_no_read(tmp_path: Path) -> None:
         await victim.ended()
 
 
-def test_a_state_applied_by_half_is_not_touched(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_applier_refuses_to_use_a_partly_applied_state(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failure in the middle of a slot, the applier refuses to apply, query or flush."""
     applier = Applier(Ledger(), MemoryStateStore())
     applier.apply(Slot(1), NO_OP)
@@ -295,7 +295,7 @@ class Wicked(Ledger):
         return super().query(view, request)
 
 
-async def test_a_query_can_not_end_a_node(tmp_path: Path) -> None:
+async def test_an_exception_in_a_query_does_not_stop_the_node(tmp_path: Path) -> None:
     """The node survives any exception from a query, whether the query comes over the network or in-process."""
     async with stage(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
@@ -310,7 +310,7 @@ async def test_a_query_can_not_end_a_node(tmp_path: Path) -> None:
         link.close()
 
 
-async def test_ids_that_can_not_be_answered_end_their_link(tmp_path: Path) -> None:
+async def test_overflowing_request_ids_close_the_connection(tmp_path: Path) -> None:
     """The node closes a connection whose query has request ids that overflow 64 bits, and keeps serving."""
     async with stage(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
@@ -329,7 +329,7 @@ SERVING: dict[str, tuple[Callable[[Node], Any], str]] = {
 
 
 @pytest.mark.parametrize("part", SERVING)
-async def test_what_fails_for_one_client_ends_its_link_alone(
+async def test_an_error_serving_a_client_closes_only_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
 ) -> None:
     """An exception while serving a client closes only that connection, and the node serves the next one."""
@@ -350,7 +350,9 @@ async def test_what_fails_for_one_client_ends_its_link_alone(
         assert await is_serving(cluster[1])
 
 
-async def test_what_fails_on_a_peers_link_ends_that_link_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_error_handling_a_peers_messages_closes_only_its_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An exception while handling a peer's messages closes only that connection.
 
     The peers reconnect, and the cluster keeps serving in the meantime.
@@ -364,7 +366,7 @@ async def test_what_fails_on_a_peers_link_ends_that_link_alone(tmp_path: Path, m
         await cluster.settled()
 
 
-async def test_a_program_that_is_not_installed_reports_all_the_same(
+async def test_a_status_request_succeeds_without_package_metadata(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A status request succeeds even if the package metadata cannot be found at that time."""
@@ -401,7 +403,7 @@ class Interrupted(Ledger):
 
 
 @pytest.mark.parametrize("how", ["command", "query", "query in place"])
-def test_an_interrupt_waits_until_the_turn_is_over(tmp_path: Path, how: str) -> None:
+def test_keyboard_interrupt_is_deferred_until_the_driver_turn_ends(tmp_path: Path, how: str) -> None:
     """``KeyboardInterrupt`` reaches the program after the driver turn, and fails no command or query."""
     machine, nodes = Interrupted(), list[Node]()
 

@@ -42,7 +42,7 @@ def opening(number: int) -> Submit:
     return Submit(0, msgspec.msgpack.encode(OpenSession(session_key(secret))), secret)
 
 
-def test_a_link_speaks_for_so_many_sessions_and_no_more() -> None:
+def test_sessions_per_connection_are_limited() -> None:
     """The leader refuses sessions beyond a connection's limit before proposing them. Open sessions keep working."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -58,7 +58,7 @@ def test_a_link_speaks_for_so_many_sessions_and_no_more() -> None:
     assert leader.driver.applier.sessions_open == SESSIONS_A_LINK_MAX
 
 
-def test_sessions_that_have_ended_take_no_place_of_a_links() -> None:
+def test_closed_sessions_do_not_count_towards_the_connections_limit() -> None:
     """Closed sessions do not count towards a connection's limit, so a client can keep opening new ones on it."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -74,7 +74,7 @@ def test_sessions_that_have_ended_take_no_place_of_a_links() -> None:
     assert not leader.heard(SubmissionRefused)
 
 
-def test_leadership_moves_once_a_second_at_somebodys_word() -> None:
+def test_leadership_transfers_are_rate_limited() -> None:
     """Leadership transfers are rate-limited.
 
     The leader refuses repeated requests as retryable. A request succeeds again after ``HAND_OVER_INTERVAL_S``.
@@ -97,7 +97,7 @@ def test_leadership_moves_once_a_second_at_somebodys_word() -> None:
     assert other.heard(TransferAnswer)[-1].is_accepted
 
 
-def test_what_is_left_of_a_frame_whose_link_has_ended_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_rest_of_a_frame_is_dropped_once_its_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The driver drops the rest of a frame once its connection is closed, because nobody would get the replies."""
     leader = Drivers().leader()
     said = 0
@@ -114,7 +114,7 @@ def test_what_is_left_of_a_frame_whose_link_has_ended_is_dropped(monkeypatch: py
     assert not leader.driver.is_due
 
 
-def test_what_one_client_asks_holds_up_nobody_else() -> None:
+def test_slow_requests_from_one_client_do_not_starve_peers_or_other_clients() -> None:
     """Many slow requests from one client do not starve peers or other clients.
 
     The driver still handles that client's requests in order.
@@ -142,7 +142,7 @@ def test_what_one_client_asks_holds_up_nobody_else() -> None:
     assert [pong.nonce for pong in leader.heard(Pong)] == list(range(1_000))
 
 
-def test_all_that_ask_in_one_turn_how_a_node_is_have_one_answer() -> None:
+def test_status_requests_in_one_turn_share_one_report() -> None:
     """Status requests in one turn share one report, because it is the most expensive reply to build."""
     leader = Drivers().leader()
     made = iter(range(100))
@@ -153,7 +153,7 @@ def test_all_that_ask_in_one_turn_how_a_node_is_have_one_answer() -> None:
 
 
 @pytest.mark.parametrize("kind", [Kind.CLIENT, Kind.PEER])
-def test_a_frame_to_a_node_has_so_many_messages_at_most(kind: Kind) -> None:
+def test_the_decoder_rejects_a_frame_with_too_many_messages(kind: Kind) -> None:
     """The decoder rejects a frame with more than ``MESSAGES_MAX`` messages before it builds any of them."""
     with pytest.raises(FrameError, match="length"):
         decode_payload(kind, msgspec.msgpack.encode([[25, 1]] * (MESSAGES_MAX + 1)), list)
@@ -163,7 +163,7 @@ def test_a_frame_to_a_node_has_so_many_messages_at_most(kind: Kind) -> None:
     "message",
     [Query(1, True, [b""] * 60_000), ChangeMembersRequest(1, (NodeId(1),) * MEMBERS_MAX, (NodeId(2),) * MEMBERS_MAX)],
 )
-def test_a_frame_to_a_node_has_so_many_reads_and_members_at_most(message: ClientMessage) -> None:
+def test_the_decoder_rejects_a_frame_with_too_many_reads_or_members(message: ClientMessage) -> None:
     """The decoder rejects a frame with too many reads or members before it has built them all.
 
     Each item takes far more memory when decoded than it takes in the frame.
@@ -182,7 +182,7 @@ def test_a_frame_to_a_node_has_so_many_reads_and_members_at_most(message: Client
         tracemalloc.stop()
 
 
-def test_a_message_has_so_many_reads_at_most() -> None:
+def test_the_decoder_limits_the_reads_in_one_message() -> None:
     """The decoder limits the reads in one message, because each takes two bytes on the wire but many in memory."""
     with pytest.raises(FrameError, match="length"):
         decode_payload(Kind.CLIENT, msgspec.msgpack.encode([[21, 1, True, [b""] * 65_537]]), list)
@@ -198,7 +198,7 @@ class Wordy(StateMachine):
         return bytes(2**20)
 
 
-def test_a_turn_makes_so_many_bytes_of_answers_and_all_come() -> None:
+def test_query_answer_bytes_per_turn_are_limited_and_the_rest_follow() -> None:
     """One turn builds a limited volume of query answers and sends them. Later turns deliver the rest in order."""
     cluster = Drivers(machine=lambda _clock: Wordy())
     leader = cluster.leader()
@@ -212,7 +212,7 @@ def test_a_turn_makes_so_many_bytes_of_answers_and_all_come() -> None:
     assert leader.driver.dispatcher._quota.bytes == 0
 
 
-def test_reads_under_way_are_counted_in_bytes() -> None:
+def test_pending_reads_count_towards_the_byte_quota() -> None:
     """Pending reads count towards the byte quota and cause backpressure. Stepping down releases the quota."""
     cluster = Drivers(inbox_bytes_max=1_000_000)
     leader = cluster.leader()
@@ -227,7 +227,7 @@ def test_reads_under_way_are_counted_in_bytes() -> None:
     assert not leader.driver.dispatcher.held_up_s(1, 0.0)
 
 
-def test_what_waits_for_all_clients_together_is_bounded() -> None:
+def test_total_unsent_bytes_for_all_clients_are_bounded() -> None:
     """When unsent replies exceed ``clients_bytes_max``, the node closes only the connection with the most bytes."""
     cluster = Drivers(clients_bytes_max=2**20)
     leader = cluster.leader()
@@ -242,7 +242,7 @@ def test_what_waits_for_all_clients_together_is_bounded() -> None:
     assert [link.is_closed for link in links] == [False, False, False, True]
 
 
-def test_a_job_that_lacks_something_is_put_off() -> None:
+def test_a_state_job_that_runs_out_of_a_resource_is_retried() -> None:
     """A state job that runs out of a resource is retried later.
 
     A failed flush raises instead, because it is unknown how much of it reached the state file.
@@ -258,7 +258,7 @@ def test_a_job_that_lacks_something_is_put_off() -> None:
         jobs.on_done(Flush(), None, Lacking("no memory"), cluster.clock.now_s)
 
 
-def test_a_long_frame_is_not_gone_through_again_in_each_turn() -> None:
+def test_the_role_check_does_not_rescan_a_long_frame_in_each_turn() -> None:
     """The role check for a restricted client does not rescan the rest of a long frame in every turn."""
     looked_at = 0
 

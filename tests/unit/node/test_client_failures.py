@@ -151,7 +151,7 @@ def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMe
 
 @pytest.mark.parametrize("request_", [b"get", b"scan", b"silent", b"silent scan"])
 @pytest.mark.parametrize("error", [Damaged("a row fails its checksum"), StorageError("the file can't be read")])
-def test_damage_that_a_query_meets_ends_the_node(link: Link, error: StorageError, request_: bytes) -> None:
+def test_a_storage_error_during_a_query_stops_the_node(link: Link, error: StorageError, request_: bytes) -> None:
     """A storage error during a query is fatal even if the query swallows it, because the answer could be wrong."""
     with pytest.raises(StorageError) as raised:
         answered(link, Torn(error), request_)
@@ -159,7 +159,7 @@ def test_damage_that_a_query_meets_ends_the_node(link: Link, error: StorageError
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_mistake_of_the_query_is_answered(link: Link, mistake: bytes) -> None:
+def test_an_exception_in_a_query_becomes_an_error_reply(link: Link, mistake: bytes) -> None:
     """Any exception from a query becomes an error reply of bounded length, and the next query is answered."""
     (answers,) = answered(link, MemoryStateStore(), mistake)
     assert isinstance(answers, QueryAnswers)
@@ -169,7 +169,7 @@ def test_a_mistake_of_the_query_is_answered(link: Link, mistake: bytes) -> None:
     assert answers.answers[1] == b"0"
 
 
-async def test_what_can_not_be_encoded_ends_its_link_alone(link: Link) -> None:
+async def test_an_unencodable_reply_closes_only_its_connection(link: Link) -> None:
     """A reply that cannot be encoded closes its own connection. Other clients still receive their replies."""
     here, there = socket.socketpair()
     with here, there:
@@ -213,7 +213,7 @@ def told(clients: Clients, *links: NearLink) -> list[int]:
 
 
 @pytest.mark.parametrize("order", [(1, 2), (2, 1), (1, 2, 1)])
-def test_what_a_link_that_was_left_still_brings_takes_no_answers(order: tuple[int, ...]) -> None:
+def test_replies_go_to_a_clients_newest_connection(order: tuple[int, ...]) -> None:
     """Replies go to a client's newest connection, even if the old one delivers data or closes afterwards."""
     clients = new_clients()
     links = {1: NearLink(1), 2: NearLink(2)}
@@ -226,7 +226,7 @@ def test_what_a_link_that_was_left_still_brings_takes_no_answers(order: tuple[in
     assert told(clients, *links.values()) == [2]
 
 
-def test_an_answer_to_a_link_that_has_ended_goes_nowhere() -> None:
+def test_replies_to_a_closed_connection_are_dropped() -> None:
     """The node drops a session's replies after a disconnect, until the client presents the secret again."""
     clients = new_clients()
     first, second = NearLink(1), NearLink(2)
@@ -242,7 +242,7 @@ def test_an_answer_to_a_link_that_has_ended_goes_nowhere() -> None:
 # --- pending reads ---
 
 
-def test_reads_of_a_client_that_has_gone_are_forgotten() -> None:
+def test_pending_reads_of_a_disconnected_client_are_discarded() -> None:
     """The node discards the pending reads of a disconnected client.
 
     They would otherwise hold quota until their read index is applied, which may never happen.

@@ -29,7 +29,7 @@ async def stranger(leader: Member) -> Link:
 
 
 @pytest.mark.parametrize("kind", ["commands", "close"])
-async def test_a_session_is_of_no_use_to_whoever_guesses_its_number(tmp_path: Path, kind: str) -> None:
+async def test_a_session_cannot_be_used_or_closed_by_guessing_its_number(tmp_path: Path, kind: str) -> None:
     """Another client cannot use or close a session by guessing its number.
 
     The owner's next command runs and gets its own receipt, and the session stays open.
@@ -57,7 +57,7 @@ async def test_a_session_is_of_no_use_to_whoever_guesses_its_number(tmp_path: Pa
         link.close()
 
 
-async def test_an_answer_goes_to_whoever_holds_the_secret(tmp_path: Path) -> None:
+async def test_replies_go_only_to_the_holder_of_the_session_secret(tmp_path: Path) -> None:
     """The leader refuses a client that has a session's key but not its secret. Replies go only to the owner."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -76,7 +76,7 @@ async def test_an_answer_goes_to_whoever_holds_the_secret(tmp_path: Path) -> Non
         holder.close()
 
 
-async def test_poison_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
+async def test_a_deeply_nested_submission_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
     """The leader refuses a submission with a deeply nested unknown field before proposing it, and keeps serving."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         leader = await cluster.leader()
@@ -108,7 +108,7 @@ async def test_replies_larger_than_a_frame_reach_their_client(tmp_path: Path) ->
         assert client.reconnects == reconnects
 
 
-async def test_a_call_of_more_commands_than_replies_are_kept_ends(tmp_path: Path) -> None:
+async def test_a_call_with_more_commands_than_the_reply_cache_holds_completes(tmp_path: Path) -> None:
     """A call with more commands than ``replies_kept_max`` completes.
 
     The client resends the remaining commands as it acknowledges the earlier replies.
@@ -119,7 +119,7 @@ async def test_a_call_of_more_commands_than_replies_are_kept_ends(tmp_path: Path
         assert await client.query(b"total") == b"1000"
 
 
-async def test_one_frame_holds_so_much(tmp_path: Path) -> None:
+async def test_replies_are_split_into_frames_of_bounded_size(tmp_path: Path) -> None:
     """The node splits the replies for one client in one turn into frames of bounded size."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()

@@ -41,13 +41,13 @@ async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
         await cluster.settled()
 
 
-async def test_one_node_is_a_cluster(tmp_path: Path) -> None:
+async def test_a_single_node_cluster_commits_commands(tmp_path: Path) -> None:
     """A single node is a quorum by itself and commits commands."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         assert (await client.submit(b"a")).reply == b"1"
 
 
-async def test_a_backup_is_as_old_as_the_node_finds(tmp_path: Path) -> None:
+async def test_a_node_dates_a_backup_by_its_own_clock(tmp_path: Path) -> None:
     """The node dates a backup by its own clock, because the reporter's clock may differ.
 
     The node ignores a stored backup time that lies in the future, and a report for another cluster.
@@ -88,7 +88,7 @@ async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> N
         assert await client.submit_many([]) == []
 
 
-async def test_more_bytes_than_one_frame_holds(tmp_path: Path) -> None:
+async def test_large_commands_are_split_across_frames(tmp_path: Path) -> None:
     """The client splits large commands into frames that stay within the node's size limit."""
     async with (
         stage(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
@@ -101,7 +101,7 @@ async def test_more_bytes_than_one_frame_holds(tmp_path: Path) -> None:
         assert {receipt.reply for receipt in receipts} == {b"1"}
 
 
-async def test_more_reads_than_one_frame_holds(tmp_path: Path) -> None:
+async def test_concurrent_reads_are_split_across_frames(tmp_path: Path) -> None:
     """The client splits concurrent reads into frames that stay within the node's size limit."""
     async with (
         stage(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
@@ -119,7 +119,7 @@ async def test_more_reads_than_one_frame_holds(tmp_path: Path) -> None:
         assert answers == [b"0"] * 50
 
 
-async def test_large_answers_come_as_they_are_taken(tmp_path: Path) -> None:
+async def test_query_answers_arrive_even_if_together_they_exceed_the_write_buffer(tmp_path: Path) -> None:
     """Query answers arrive even if together they exceed a frame and the write buffer. One oversized answer fails."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         sizes: list[int] = []
@@ -136,7 +136,7 @@ async def test_large_answers_come_as_they_are_taken(tmp_path: Path) -> None:
             await client.query(b"?40000000")
 
 
-async def test_a_read_sees_what_was_acknowledged(tmp_path: Path) -> None:
+async def test_a_linearizable_read_sees_an_acknowledged_command(tmp_path: Path) -> None:
     """A linearizable read from another client, connected to a follower, sees the command."""
     async with stage(tmp_path) as cluster:
         (follower, *_) = await cluster.followers()
@@ -146,7 +146,7 @@ async def test_a_read_sees_what_was_acknowledged(tmp_path: Path) -> None:
                 assert await reader.query(b"a") == b"%d" % number
 
 
-async def test_a_stale_read_is_answered_by_whoever_is_connected(tmp_path: Path) -> None:
+async def test_a_stale_read_needs_no_leader_or_quorum(tmp_path: Path) -> None:
     """A stale read needs no leader and no quorum."""
     async with stage(tmp_path) as cluster:
         async with cluster.client() as client:
@@ -159,7 +159,7 @@ async def test_a_stale_read_is_answered_by_whoever_is_connected(tmp_path: Path) 
             assert await client.query(b"a", consistency="stale") == b"1"
 
 
-async def test_a_command_that_raises_is_an_answer(tmp_path: Path) -> None:
+async def test_a_command_that_raises_is_rolled_back_and_returns_the_error(tmp_path: Path) -> None:
     """A command that raises is rolled back, the client gets the exception's text, and the cluster keeps serving."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed, match="ValueError: !no"):
@@ -169,7 +169,7 @@ async def test_a_command_that_raises_is_an_answer(tmp_path: Path) -> None:
         await cluster.settled()
 
 
-async def test_a_query_that_raises_is_an_answer(tmp_path: Path) -> None:
+async def test_a_query_that_raises_returns_the_error(tmp_path: Path) -> None:
     """A query that raises fails with the exception's text, and later queries are answered."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed, match="ValueError: !no"):
@@ -179,7 +179,7 @@ async def test_a_query_that_raises_is_an_answer(tmp_path: Path) -> None:
         assert await client.query(b"a") == b"0"
 
 
-async def test_a_wrong_consistency_is_the_callers_mistake(tmp_path: Path) -> None:
+async def test_an_unknown_consistency_level_raises_value_error(tmp_path: Path) -> None:
     """The client rejects an unknown consistency level with ``ValueError``."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         with pytest.raises(ValueError, match="consistency"):
@@ -221,7 +221,7 @@ async def test_the_log_can_be_followed(tmp_path: Path) -> None:
         assert any(decode_entry(entry).commands for entry in seen)
 
 
-async def test_following_goes_on_after_a_node_is_lost(tmp_path: Path) -> None:
+async def test_follow_resumes_after_a_node_crashes(tmp_path: Path) -> None:
     """After a node crashes, ``follow`` resumes at the next slot without gaps or duplicates."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit_many([b"%d" % number for number in range(50)])
@@ -252,7 +252,7 @@ async def compact_all(cluster: Stage, client: Client) -> None:
 
 
 @pytest.mark.parametrize("down", [0, 1])
-async def test_following_what_is_compacted_away_is_refused(tmp_path: Path, down: int) -> None:
+async def test_following_a_compacted_slot_is_refused(tmp_path: Path, down: int) -> None:
     """The error names the first available slot. A node that is down does not make the client wait forever."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         await compact_all(cluster, client)
@@ -263,7 +263,7 @@ async def test_following_what_is_compacted_away_is_refused(tmp_path: Path, down:
                 pass
 
 
-async def test_a_node_says_how_it_is(tmp_path: Path) -> None:
+async def test_each_node_reports_its_own_status(tmp_path: Path) -> None:
     """Each connected node describes itself."""
     async with stage(tmp_path) as cluster:
         async with cluster.client() as client:
@@ -295,7 +295,7 @@ async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
             await client.transfer_leadership("two")
 
 
-async def test_a_follower_that_is_asked_alone_names_the_leader(tmp_path: Path) -> None:
+async def test_a_follower_asked_directly_refuses_a_transfer_and_names_the_leader(tmp_path: Path) -> None:
     """A transfer request to one specific follower is not redirected. The refusal names the leader."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -305,7 +305,7 @@ async def test_a_follower_that_is_asked_alone_names_the_leader(tmp_path: Path) -
             await ask_transfer(follower.address)
 
 
-async def test_a_hand_over_waits_for_a_leader_and_its_target(tmp_path: Path) -> None:
+async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(tmp_path: Path) -> None:
     """A transfer requested before there is a quorum completes once a leader exists and the target has started."""
     async with stage(tmp_path, starts=False) as cluster, cluster.client(1) as client, trio.open_nursery() as nursery:
         await cluster[1].start()
@@ -318,7 +318,7 @@ async def test_a_hand_over_waits_for_a_leader_and_its_target(tmp_path: Path) -> 
         await eventually(lambda: cluster[3].node.replica.is_leading)
 
 
-async def test_a_target_that_stays_away_is_refused_in_the_end(tmp_path: Path) -> None:
+async def test_a_leadership_transfer_to_a_node_that_is_down_fails(tmp_path: Path) -> None:
     """A transfer to a node that is down fails with the leader's reason, and the cluster keeps serving."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         (target, _other) = await cluster.followers()
@@ -328,7 +328,7 @@ async def test_a_target_that_stays_away_is_refused_in_the_end(tmp_path: Path) ->
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
 
 
-async def test_clients_go_on_through_changes_of_leader(tmp_path: Path) -> None:
+async def test_commands_run_exactly_once_across_leader_failovers(tmp_path: Path) -> None:
     """Every command runs exactly once across leader failovers."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         done: list[bytes] = []
@@ -375,7 +375,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         await cluster.settled()
 
 
-async def test_nobody_there_is_said_by_name(tmp_path: Path) -> None:
+async def test_unavailable_lists_each_unreachable_node(tmp_path: Path) -> None:
     """A command that was never sent raises ``Unavailable``, which lists each unreachable node and the reason."""
     async with stage(tmp_path, starts=False) as cluster, cluster.client() as client:
         with pytest.raises(Unavailable, match="definitely not done") as caught:
@@ -389,7 +389,7 @@ async def test_nobody_there_is_said_by_name(tmp_path: Path) -> None:
             await client.status(timeout=0.2)
 
 
-async def test_what_the_queue_does_not_hold_is_overload(tmp_path: Path) -> None:
+async def test_a_submission_that_does_not_fit_the_leaders_queue_is_not_applied(tmp_path: Path) -> None:
     """A submission that does not fit the leader's queue raises ``Overloaded`` at the deadline and is not applied.
 
     If the deadline falls between a retry and its refusal, the client raises ``OutcomeUnknown`` instead.
@@ -405,7 +405,7 @@ async def test_what_the_queue_does_not_hold_is_overload(tmp_path: Path) -> None:
         assert await client.query(b"x" * 64) == b"0"
 
 
-async def test_a_busy_leader_makes_clients_wait_and_keeps_them(tmp_path: Path) -> None:
+async def test_a_busy_leader_applies_backpressure_and_keeps_connections_alive(tmp_path: Path) -> None:
     """A leader whose queue is stuck applies backpressure but keeps its connections alive, so no client reconnects."""
     options = {"queue_submissions_max": 2, "window_slots": 1, "election_rounds": 40}
     async with stage(tmp_path, paxos=options) as cluster:
@@ -434,7 +434,7 @@ async def test_a_busy_leader_makes_clients_wait_and_keeps_them(tmp_path: Path) -
                 assert set(replies) == {b"1"}
 
 
-async def test_a_full_disk_is_said_and_passes(tmp_path: Path) -> None:
+async def test_commands_are_refused_while_all_disks_are_full(tmp_path: Path) -> None:
     """With all disks full, the cluster refuses commands but serves reads. It recovers once there is free space."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -474,7 +474,7 @@ async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
-async def test_a_full_disk_lets_go_of_slots_that_were_kept_beyond_the_tail(tmp_path: Path) -> None:
+async def test_a_full_disk_compacts_slots_kept_beyond_the_tail(tmp_path: Path) -> None:
     """A node with a full disk compacts the slots that it kept beyond the tail, even if no new command arrives."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         (keeper, *_) = await cluster.followers()

@@ -32,7 +32,7 @@ from .transport.test_transport import hello_of, is_dropped, say_hello
 ANOTHER = Lineage(b"another command.")
 
 
-async def test_a_node_of_the_cluster_before_is_not_heard(tmp_path: Path) -> None:
+async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: Path) -> None:
     """A recreated cluster rejects a node with the old cluster's longer log, and loses no acknowledged write."""
     (tmp_path / "before").mkdir()
     async with stage(tmp_path / "before") as before, before.client() as client:
@@ -55,7 +55,7 @@ async def test_a_node_of_the_cluster_before_is_not_heard(tmp_path: Path) -> None
             assert (await client.submit(b"a")).reply == b"2"
 
 
-async def test_a_node_greets_again_when_it_knows_how_its_cluster_began(tmp_path: Path) -> None:
+async def test_a_node_repeats_its_handshake_once_it_learns_its_genesis(tmp_path: Path) -> None:
     """A node repeats its handshake on existing connections once it learns its genesis.
 
     It closes the connection to a peer that then reports a different genesis.
@@ -85,7 +85,9 @@ async def test_a_node_greets_again_when_it_knows_how_its_cluster_began(tmp_path:
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "later"])
-async def test_who_does_not_know_how_its_cluster_began_hears_one_alone(tmp_path: Path, *, is_late: bool) -> None:
+async def test_a_node_with_an_unknown_genesis_accepts_peers_of_only_one_genesis(
+    tmp_path: Path, *, is_late: bool
+) -> None:
     """A node that does not know its genesis accepts peers of only one genesis.
 
     Otherwise it could build its log from two clusters. Once it learns its genesis, it disconnects peers that differ.
@@ -110,7 +112,7 @@ async def test_who_does_not_know_how_its_cluster_began_hears_one_alone(tmp_path:
         assert await is_dropped(first)
 
 
-async def test_a_newcomer_knows_how_its_cluster_began(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_joining_node_knows_the_genesis_before_it_has_a_log(tmp_path: Path, unused_ports: list[int]) -> None:
     """A joining node knows the genesis before it has any log, because its first peer may be of an older cluster."""
     address = f"127.0.0.1:{unused_ports[0]}"
     async with stage(tmp_path, count=1) as cluster:
@@ -125,7 +127,7 @@ async def test_a_newcomer_knows_how_its_cluster_began(tmp_path: Path, unused_por
         assert newcomer.status().applied_through == 0
 
 
-async def test_a_node_without_its_state_knows_how_its_cluster_began(tmp_path: Path) -> None:
+async def test_an_empty_state_gets_the_genesis_from_the_data_directory(tmp_path: Path) -> None:
     """An empty state gets the genesis from the data directory's file, because the log may no longer start at slot 1."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -150,7 +152,7 @@ def left_of_another(directory: Path, *founders: int) -> Path:
     return directory
 
 
-async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
+async def test_join_and_rejoin_refuse_another_clusters_directory(tmp_path: Path) -> None:
     """Join and rejoin refuse another cluster's directory and change nothing.
 
     The directory has the right cluster id, and its state would replace that of the members.
@@ -168,7 +170,7 @@ async def test_no_directory_of_another_cluster_joins(tmp_path: Path) -> None:
     assert not (directory / REJOIN_FILE).exists()
 
 
-async def test_no_directory_of_another_cluster_passes_for_a_members_own(tmp_path: Path) -> None:
+async def test_rejoin_refuses_another_clusters_directory_with_a_members_id(tmp_path: Path) -> None:
     """``rejoin`` refuses another cluster's directory even if it is intact and n3 is a member here.
 
     Otherwise the operator would start a node that every peer rejects.

@@ -61,9 +61,7 @@ class SlowLedger(Ledger):
         return super().apply(state, command)
 
 
-async def test_a_life_whose_program_read_in_the_middle_of_a_slot_is_lived_again(
-    tmp_path: Path, unused_ports: list[int]
-) -> None:
+async def test_a_recording_with_a_mid_slot_query_replays_identically(tmp_path: Path, unused_ports: list[int]) -> None:
     """A recording replays identically if the program queried in the middle of a slot.
 
     A recorded turn applies the rest of that slot.
@@ -83,7 +81,9 @@ async def test_a_life_whose_program_read_in_the_middle_of_a_slot_is_lived_again(
     assert (replayed.difference, replayed.ended) == (None, "")
 
 
-async def test_a_replica_lives_as_long_as_its_block(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_an_embedded_replica_has_the_client_api_and_keeps_data_on_reopen(
+    tmp_path: Path, unused_ports: list[int]
+) -> None:
     """An embedded replica has the client's API, and its data survives closing and reopening it."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     async with replog.open_replica(config, Ledger()) as replica:
@@ -110,7 +110,7 @@ async def test_a_replica_lives_as_long_as_its_block(tmp_path: Path, unused_ports
         assert (await replica.submit(b"a")).reply == b"3"
 
 
-async def test_a_witness_answers_nothing_of_its_own(
+async def test_a_stale_read_from_a_witness_raises_unavailable(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An embedded witness has no state, so a stale read from it raises ``Unavailable``."""
@@ -120,7 +120,9 @@ async def test_a_witness_answers_nothing_of_its_own(
             await replica.query(b"a", consistency="stale")
 
 
-async def test_a_clean_end_leaves_nothing_to_the_journal(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_node_restarts_without_its_journal_after_a_clean_shutdown(
+    tmp_path: Path, unused_ports: list[int]
+) -> None:
     """After a clean shutdown the log holds every write, so the node restarts correctly without its journal."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     journal = config.data_dir / "log" / "journal"
@@ -130,7 +132,7 @@ async def test_a_clean_end_leaves_nothing_to_the_journal(tmp_path: Path, unused_
         journal.unlink()
 
 
-async def test_a_start_that_fails_leaves_nothing_to_the_journal(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_failed_start_leaves_no_write_only_in_the_journal(tmp_path: Path, unused_ports: list[int]) -> None:
     """A start that fails after opening the journal leaves no write that exists only in the journal."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     async with replog.open_replica(config, Ledger()) as replica:
@@ -143,7 +145,9 @@ async def test_a_start_that_fails_leaves_nothing_to_the_journal(tmp_path: Path, 
         assert (await replica.submit(b"a")).reply == b"2"
 
 
-async def test_a_lone_replica_leaves_at_once(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_single_replica_shuts_down_without_waiting_for_a_transfer(
+    tmp_path: Path, unused_ports: list[int]
+) -> None:
     """A single replica has no peer to transfer leadership to, so its shutdown does not wait for a transfer."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     config = attrs.evolve(config, node=attrs.evolve(config.node, stop_timeout_s=10 * DEADLINE_S))
@@ -171,7 +175,7 @@ async def test_three_replicas_in_one_program(tmp_path: Path, unused_ports: list[
         assert (await first.submit(b"a", timeout=DEADLINE_S)).reply == b"4"
 
 
-async def test_what_the_block_raises_comes_out_as_it_is(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_an_exception_from_the_with_block_propagates_unwrapped(tmp_path: Path, unused_ports: list[int]) -> None:
     """An exception from the block is not wrapped in a group, and the replica shuts down cleanly."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with pytest.raises(KeyError, match="mine"):  # noqa: PT012 - the block is what is tested
@@ -183,7 +187,9 @@ async def test_what_the_block_raises_comes_out_as_it_is(tmp_path: Path, unused_p
         assert await replica.query(b"a") == b"1"
 
 
-async def test_a_cancelled_block_leaves_everything_in_order(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_cancelling_the_block_flushes_the_state_and_releases_the_directory(
+    tmp_path: Path, unused_ports: list[int]
+) -> None:
     """Cancelling the block while commands run flushes the state and releases the directory."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     done = 0
@@ -199,7 +205,9 @@ async def test_a_cancelled_block_leaves_everything_in_order(tmp_path: Path, unus
         assert int(await replica.query(b"a")) in (20, 21)
 
 
-async def test_a_replica_that_fails_ends_the_block_with_its_reason(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_replica_failure_cancels_the_block_and_raises_its_error(
+    tmp_path: Path, unused_ports: list[int]
+) -> None:
     """A replica's failure cancels the block wherever it waits, and the block raises the replica's error."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with trio.fail_after(DEADLINE_S), pytest.raises(StorageError, match="on purpose"):  # noqa: PT012 - as above
@@ -209,7 +217,7 @@ async def test_a_replica_that_fails_ends_the_block_with_its_reason(tmp_path: Pat
             await trio.sleep_forever()
 
 
-async def test_a_replica_that_fails_says_so_in_the_log(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_replica_logs_its_failure_immediately(tmp_path: Path, unused_ports: list[int]) -> None:
     """A replica logs its failure immediately, because the program may notice the failure only later."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with structlog.testing.capture_logs() as lines, trio.fail_after(DEADLINE_S), pytest.raises(StorageError):  # noqa: PT012
@@ -236,7 +244,7 @@ async def opened(config: ReplicaConfig) -> None:
             raise AssertionError("it must not start")
 
 
-async def test_a_replica_that_is_cancelled_while_it_starts_ends(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_replica_cancelled_during_startup_stops_cleanly(tmp_path: Path, unused_ports: list[int]) -> None:
     """A replica stops cleanly when it is cancelled at any step of its startup."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     has_started = False
@@ -269,7 +277,7 @@ async def test_an_unformatted_directory_is_refused(tmp_path: Path, unused_ports:
         await opened(config_of(tmp_path, 1, unused_ports))
 
 
-async def test_members_that_are_not_the_founded_ones_are_refused(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_configuration_that_omits_founders_is_refused(tmp_path: Path, unused_ports: list[int]) -> None:
     """A node refuses to start if its configuration omits founders, because other members form no valid quorum."""
     config = formatted(tmp_path, 1, unused_ports)
     with pytest.raises(ConfigError, match=r"no address is known for n2, n3"):
@@ -287,14 +295,14 @@ async def test_a_removed_node_needs_no_address(tmp_path: Path, unused_ports: lis
             await replog.run_replica(configs[1], Ledger())
 
 
-async def test_all_addresses_are_those_of_both_families(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_binding_to_the_ipv6_wildcard_also_accepts_ipv4(tmp_path: Path, unused_ports: list[int]) -> None:
     """Binding to ``[::]`` also accepts IPv4 connections, because users write it to mean every address."""
     config = attrs.evolve(formatted(tmp_path, 1, unused_ports[:1]), bind=f"[::]:{unused_ports[0]}", insecure=True)
     async with replog.open_replica(config, Ledger()):
         await (await trio.open_tcp_stream("127.0.0.1", unused_ports[0])).aclose()
 
 
-async def test_an_address_in_use_is_named(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_port_in_use_fails_the_start_with_a_clear_error(tmp_path: Path, unused_ports: list[int]) -> None:
     """A port that is in use fails the start with a clear error, and the node releases its data directory."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     (listener,) = await trio.open_tcp_listeners(unused_ports[0], host="127.0.0.1")
@@ -317,7 +325,7 @@ async def test_an_address_in_use_is_named(tmp_path: Path, unused_ports: list[int
         (errno.ENOMEM, Lacking, "give the process more memory"),
     ],
 )
-async def test_why_an_address_can_not_be_listened_on_says_what_to_do(
+async def test_each_listen_error_has_its_own_advice(
     tmp_path: Path,
     unused_ports: list[int],
     monkeypatch: pytest.MonkeyPatch,
@@ -345,7 +353,7 @@ async def test_why_an_address_can_not_be_listened_on_says_what_to_do(
         (socket.EAI_AGAIN, "its name can't be looked up at the moment"),
     ],
 )
-async def test_an_own_name_that_stands_for_nothing(
+async def test_an_unresolvable_bind_name_raises_unavailable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, words: str
 ) -> None:
     """An unresolvable bind name raises the retryable ``Unavailable``, because DNS may list a new host late."""
@@ -359,7 +367,7 @@ async def test_an_own_name_that_stands_for_nothing(
         await opened(config)
 
 
-async def test_a_directory_belongs_to_one_process(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_second_open_of_the_data_directory_is_refused(tmp_path: Path, unused_ports: list[int]) -> None:
     """A second open of the directory is refused, in this process or another, and the first replica keeps running."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     elsewhere = attrs.evolve(config, bind=f"127.0.0.1:{unused_ports[1]}")
@@ -382,7 +390,7 @@ async def test_a_directory_belongs_to_one_process(tmp_path: Path, unused_ports: 
 # --- the client under asyncio and in blocking programs ---
 
 
-async def test_the_client_lives_in_an_asyncio_program(tmp_path: Path) -> None:
+async def test_the_client_works_under_asyncio(tmp_path: Path) -> None:
     """The client works under asyncio: concurrent calls, a leadership transfer, cancellation and ``follow``."""
 
     async def program(endpoints: list[str]) -> None:
@@ -417,7 +425,7 @@ async def test_the_client_lives_in_an_asyncio_program(tmp_path: Path) -> None:
         await trio.to_thread.run_sync(asyncio.run, program(cluster.endpoints))
 
 
-async def test_the_blocking_client_serves_any_thread(tmp_path: Path) -> None:
+async def test_the_blocking_client_can_be_called_from_many_threads(tmp_path: Path) -> None:
     """The blocking client has the same methods as the async client, and many threads may call it at once."""
 
     def program(endpoints: list[str]) -> None:
@@ -455,7 +463,7 @@ async def test_the_blocking_client_serves_any_thread(tmp_path: Path) -> None:
         await trio.to_thread.run_sync(program, cluster.endpoints)
 
 
-async def test_a_blocking_client_without_a_cluster_says_so(unused_ports: list[int]) -> None:
+async def test_the_blocking_client_raises_unavailable_if_no_node_is_reachable(unused_ports: list[int]) -> None:
     """The blocking client raises ``Unavailable``, like the async client, when no node is reachable."""
 
     def program() -> None:
@@ -473,7 +481,7 @@ def test_importing_the_client_does_not_import_the_server() -> None:
 
 
 @pytest.mark.parametrize("endpoints", [[], ["nonsense"], ["127.0.0.1:"], [":7101"]])
-async def test_wrong_endpoints_are_said_at_once(endpoints: list[str]) -> None:
+async def test_malformed_endpoints_are_rejected_before_connecting(endpoints: list[str]) -> None:
     """``connect`` rejects malformed endpoints before it tries to connect."""
     with pytest.raises(ValueError, match=r"host:port"):
         async with replog.connect(endpoints):
@@ -488,7 +496,7 @@ class Wanderer(Ledger):
         return super().apply(state, command)
 
 
-async def test_a_working_directory_that_changes_is_no_matter(
+async def test_a_relative_data_dir_keeps_working_after_chdir(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A relative ``data_dir`` keeps working after ``chdir``. Otherwise missing files would look like lost state."""

@@ -115,7 +115,7 @@ def test_a_network_client_reads_from_a_follower_only_if_it_asks_to(tmp_path: Pat
     asyncio.run(program())
 
 
-def test_a_read_that_cannot_be_answered_says_why(run: Run, single: replog.ReplicaConfig) -> None:
+def test_a_failed_read_raises_a_specific_error(run: Run, single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         async with replog.open_replica(single, Ledger()) as replica:
             for consistency in ("stale", "linearizable"):
@@ -139,7 +139,7 @@ def test_a_stale_read_under_asyncio_runs_in_the_calling_thread(single: replog.Re
     asyncio.run(program())
 
 
-def test_a_stale_read_never_sees_a_part_of_a_slot(single: replog.ReplicaConfig) -> None:
+def test_a_stale_read_never_sees_a_partially_applied_slot(single: replog.ReplicaConfig) -> None:
     class Slow(Ledger):
         def apply(self, state: State, command: Command) -> bytes:
             time.sleep(0.002)  # The slot takes several turns, and other threads run in the middle of each.
@@ -217,7 +217,7 @@ async def test_a_trio_program_may_combine_its_own_node_and_client(single: replog
         nursery.cancel_scope.cancel()
 
 
-def test_typed_calls_and_watches_work_on_every_form(run: Run, single: replog.ReplicaConfig) -> None:
+def test_typed_calls_and_watches_work_on_async_and_blocking_replicas(run: Run, single: replog.ReplicaConfig) -> None:
     options = replog.ClientOptions(timeout_s=DEADLINE_S)
 
     async def program() -> None:
@@ -270,7 +270,7 @@ def test_each_term_is_cancelled_when_leadership_moves_and_the_next_has_a_larger_
     run(program)
 
 
-def test_a_term_passes_on_errors_and_outer_cancellations(run: Run, single: replog.ReplicaConfig) -> None:
+def test_a_term_propagates_errors_and_outer_cancellations(run: Run, single: replog.ReplicaConfig) -> None:
     async def program() -> None:
         async with replog.open_replica(single, Ledger()) as replica:
             terms = replica.leadership()
@@ -360,7 +360,7 @@ def test_the_directory_is_free_after_an_error_or_a_cancellation_at_any_step(sing
     asyncio.run(program())
 
 
-def test_a_start_that_fails_raises_the_reason(run: Run, tmp_path: Path) -> None:
+def test_opening_an_unformatted_directory_raises_refused(run: Run, tmp_path: Path) -> None:
     (tmp_path / "n1.toml").write_text('data_dir = "data"\nmembers = {n1 = "127.0.0.1:1"}\n')
 
     async def program() -> None:
@@ -407,7 +407,7 @@ def test_a_blocking_replica_serves_many_threads_and_reports_its_terms(single: re
         replica.query(b"a", consistency="stale")
 
 
-def test_a_failure_interrupts_a_blocking_block_in_the_main_thread(single: replog.ReplicaConfig) -> None:
+def test_a_failure_interrupts_a_blocking_with_block_in_the_main_thread(single: replog.ReplicaConfig) -> None:
     def embed() -> None:
         with blocking.open_replica(single, Ledger()) as replica:
             fail(replica._replica)

@@ -44,13 +44,15 @@ def config(tmp_path: Path) -> replog.ReplicaConfig:
         (None, "not None"),
     ],
 )
-async def test_what_is_no_state_machine(run: Any, machine: Any, said: str, config: replog.ReplicaConfig) -> None:
+async def test_a_non_state_machine_argument_raises_type_error(
+    run: Any, machine: Any, said: str, config: replog.ReplicaConfig
+) -> None:
     """Anything but a ``StateMachine`` instance raises ``TypeError``, because it would fail every command."""
     with pytest.raises(TypeError, match=said):
         await entered(run(config, machine))
 
 
-async def test_a_replica_is_its_own_programs(config: replog.ReplicaConfig) -> None:
+async def test_a_replica_rejects_calls_from_another_thread_or_after_close(config: replog.ReplicaConfig) -> None:
     """An embedded replica rejects calls from another thread, and calls after it was closed.
 
     Such a call could start a driver turn in the middle of another turn, which stops the node.
@@ -71,7 +73,7 @@ async def test_a_replica_is_its_own_programs(config: replog.ReplicaConfig) -> No
 
 
 @pytest.mark.parametrize("config", [{"data_dir": "x"}, b"replica.toml", None])
-async def test_what_is_no_config(config: Any) -> None:
+async def test_an_invalid_config_raises_a_type_error_that_names_load_config(config: Any) -> None:
     """The ``TypeError`` for an invalid config points to ``load_config``."""
     with pytest.raises(TypeError, match=r"replog.load_config\(path\) reads a file"):
         await entered(replog.open_replica(config, Ledger()))
@@ -109,19 +111,19 @@ def test_run_replica_under_asyncio_points_to_open_replica(config: replog.Replica
         ({"node": None}, "node must be a NodeOptions"),
     ],
 )
-def test_a_setting_that_cannot_be_meant(setting: dict[str, Any], said: str) -> None:
+def test_an_invalid_setting_is_rejected_by_name(setting: dict[str, Any], said: str) -> None:
     """``ReplicaConfig`` rejects each invalid setting with an error that names it."""
     with pytest.raises((TypeError, ValueError), match=said):
         replog.ReplicaConfig(**{"data_dir": "data", "members": MEMBERS, **setting})
 
 
-def test_text_and_numbers_are_as_good_as_paths_and_nodes() -> None:
+def test_config_accepts_str_or_path_and_node_names_or_ids() -> None:
     """A ``str`` or ``Path`` directory, and node names or node ids, give equal configurations."""
     as_text = replog.ReplicaConfig(data_dir="data", members=MEMBERS)
     assert as_text == replog.ReplicaConfig(data_dir=Path("data"), members={replog.NodeId(1): MEMBERS["n1"]})
 
 
-def test_an_address_is_exactly_text() -> None:
+def test_an_address_is_converted_to_a_plain_str() -> None:
     """An address is converted to a plain ``str``.
 
     TOML and YAML parsers return ``str`` subclasses. The encoder rejects those, so the node could send no handshake.
@@ -135,7 +137,7 @@ def test_an_address_is_exactly_text() -> None:
     "wrong", [{"members": "n1"}, {"members": b"n1"}, {"members": None}, {"members": []}, {"cluster": b"test"},
               {"cluster": " "}, {"node": "one"}, {"node": None}],
 )  # fmt: skip
-def test_names_that_format_no_directory(tmp_path: Path, wrong: dict[str, Any]) -> None:
+def test_format_directory_rejects_invalid_names_before_creating_anything(tmp_path: Path, wrong: dict[str, Any]) -> None:
     """``format_directory`` rejects invalid names before it creates anything."""
     with pytest.raises(replog.ConfigError, match=next(iter(wrong)) + "|is not a node id|not among the members"):
         replog.format_directory(tmp_path / "n1", **{"node": "n1", "members": ["n1"], "cluster": "test", **wrong})
@@ -143,7 +145,7 @@ def test_names_that_format_no_directory(tmp_path: Path, wrong: dict[str, Any]) -
 
 
 @pytest.mark.parametrize("path", [None, 7, b"data", "", "a\0b", ["data"]])
-def test_what_is_no_path(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_an_invalid_path_raises_type_error(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Invalid paths raise ``TypeError``. An empty string suggests an unset variable, not the working directory."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(TypeError, match="path must be a path"):
@@ -155,7 +157,7 @@ def test_what_is_no_path(path: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: P
 
 
 @pytest.mark.parametrize("entry", [None, b"entry", 7])
-def test_what_is_no_entry(entry: Any) -> None:
+def test_decode_entry_accepts_only_a_log_entry(entry: Any) -> None:
     """``decode_entry`` accepts only a ``LogEntry`` as ``follow`` yields it, not raw bytes."""
     with pytest.raises(TypeError, match=r"entry must be a replog.LogEntry"):
         replog.decode_entry(entry)
@@ -169,7 +171,7 @@ def test_what_is_no_entry(entry: Any) -> None:
               {"settings": {"node": {"a": float("nan")}}}, {"settings": {"bind": "\ud800"}}],
     ids=lambda wrong: ascii(wrong).partition(" object at ")[0],  # parallel test workers need identical ids
 )  # fmt: skip
-async def test_a_local_cluster_that_cannot_be_meant(tmp_path: Path, wrong: dict[str, Any]) -> None:
+async def test_local_cluster_rejects_invalid_arguments(tmp_path: Path, wrong: dict[str, Any]) -> None:
     """``local_cluster`` rejects invalid arguments before it starts a process or writes a file."""
     with pytest.raises((TypeError, ValueError), match=next(iter(wrong))):
         async with replog.local_cluster(**{"state_machine": "shop_sm:Shop", "data_dir": tmp_path / "d", **wrong}):
@@ -177,7 +179,7 @@ async def test_a_local_cluster_that_cannot_be_meant(tmp_path: Path, wrong: dict[
     assert not (tmp_path / "d").exists()
 
 
-def test_a_program_that_its_own_replicas_run_ends(tmp_path: Path) -> None:
+def test_a_state_machine_module_that_starts_a_cluster_on_import_fails(tmp_path: Path) -> None:
     """A state machine module that starts a cluster on import fails with advice.
 
     Each replica imports that module, so the clusters would otherwise recurse without end.
@@ -213,7 +215,7 @@ def test_a_local_cluster_in_an_asyncio_program(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["n9", "1", "", None, 1, b"n1", ["n1"]])
-async def test_a_node_that_a_local_cluster_has_not(tmp_path: Path, name: Any) -> None:
+async def test_local_cluster_methods_reject_an_unknown_node(tmp_path: Path, name: Any) -> None:
     """Each method rejects an unknown node with an error that lists the existing nodes."""
     cluster = replog.LocalCluster(tmp_path, {replog.NodeId(1): "127.0.0.1:9"}, "shop_sm:Shop", {})
     for method in (cluster.endpoint, cluster.data_dir, cluster.log_path, cluster.exit_code, cluster.kill):
@@ -224,7 +226,7 @@ async def test_a_node_that_a_local_cluster_has_not(tmp_path: Path, name: Any) ->
             await begin(name)
 
 
-def test_a_file_may_be_named_by_text(tmp_path: Path) -> None:
+def test_load_config_accepts_a_str_path(tmp_path: Path) -> None:
     """``load_config`` accepts the path as a ``str``."""
     (tmp_path / "replica.toml").write_text('data_dir = "data"\nmembers = {n1 = "127.0.0.1:7101"}\n')
     assert replog.load_config(str(tmp_path / "replica.toml")).data_dir == tmp_path / "data"
@@ -240,7 +242,9 @@ def lines() -> Iterator[list[structlog.types.EventDict]]:
         yield captured  # type: ignore[misc]
 
 
-async def test_replicas_of_one_program_are_told_apart_in_the_log(tmp_path: Path, lines: list[dict[str, Any]]) -> None:
+async def test_every_log_event_of_an_embedded_replica_names_its_node(
+    tmp_path: Path, lines: list[dict[str, Any]]
+) -> None:
     """Every log event of an embedded replica names its node, including election, connection and shutdown events."""
     members = dict(zip(("n1", "n2"), (f"127.0.0.1:{port}" for port in free_ports(2)), strict=True))
     for node in members:
@@ -253,7 +257,7 @@ async def test_replicas_of_one_program_are_told_apart_in_the_log(tmp_path: Path,
     assert len({line["node"] for line in lines if line["event"] == "peer_connected"}) == 2
 
 
-async def test_a_log_that_fails_ends_no_replica(config: replog.ReplicaConfig) -> None:
+async def test_a_replica_survives_logging_errors(config: replog.ReplicaConfig) -> None:
     """A replica survives a logging configuration that raises, for example on a broken pipe, and counts lost lines."""
 
     def fail(*_: object) -> Any:
@@ -271,7 +275,7 @@ async def test_a_log_that_fails_ends_no_replica(config: replog.ReplicaConfig) ->
     assert losses[LOG_LINES_LOST] > lost
 
 
-async def test_a_turn_that_takes_long_is_told(
+async def test_a_slow_driver_turn_logs_a_warning(
     config: replog.ReplicaConfig, lines: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node logs a warning with its name for a slow turn. The threshold is 0 here, so every turn is slow."""
@@ -283,7 +287,7 @@ async def test_a_turn_that_takes_long_is_told(
     assert [(line["node"], line["log_level"]) for line in said[:1]] == [("n1", "warning")]
 
 
-def test_long_turns_are_told_now_and_then(lines: list[dict[str, Any]]) -> None:
+def test_slow_turn_warnings_are_rate_limited(lines: list[dict[str, Any]]) -> None:
     """Slow-turn warnings are rate-limited so that they cannot fill the disk. Each reports the number suppressed."""
     turns = LongTurns(structlog.get_logger())
     for began_s in range(25):

@@ -136,7 +136,7 @@ async def goes_on(cluster: Stage) -> None:
 
 
 @pytest.mark.parametrize("message", kinds_of(ClientMessage), ids=lambda message: message.__name__)
-async def test_no_message_of_a_client_ends_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
+async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """An extreme client message may close its connection, but the cluster still serves other clients."""
     async with stage(tmp_path) as cluster:
         await goes_on(cluster)
@@ -148,7 +148,7 @@ async def test_no_message_of_a_client_ends_a_node(tmp_path: Path, message: type[
 
 
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)
-async def test_no_message_of_a_peer_ends_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
+async def test_extreme_peer_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """The two real nodes keep serving, whatever a fake third member sends to the leader or the follower."""
     async with stage(tmp_path) as cluster:
         await goes_on(cluster)
@@ -178,13 +178,13 @@ UNMEANT: dict[str, Message] = {
 
 
 @pytest.mark.parametrize("name", UNMEANT)
-def test_what_can_not_be_meant_is_refused(name: str) -> None:
+def test_validation_rejects_impossible_peer_messages(name: str) -> None:
     """Validation rejects impossible peer messages before they reach the Paxos core."""
     with pytest.raises(FrameError):
         check_peer_messages(SENDER, [UNMEANT[name]], PROMISE)
 
 
-def test_what_may_be_meant_is_not() -> None:
+def test_validation_accepts_messages_exactly_at_the_limits() -> None:
     """Validation accepts messages that are exactly at the limits."""
     check_peer_messages(SENDER, [Prepare(Ballot(7 + ROUNDS_AHEAD_MAX, SENDER), Slot(1)), Learn(Slot(0), ())], PROMISE)
     for query in (Query(2**64 - 2, True, [b"a"]), Query(2**64 - 1, True, []), Query(-(2**63), True, [b"a"])):
@@ -193,7 +193,7 @@ def test_what_may_be_meant_is_not() -> None:
         check_query(Query(2**64 - 1, True, [b"a"]))
 
 
-def test_a_frame_describes_so_many_members() -> None:
+def test_the_number_of_members_in_a_frame_is_limited() -> None:
     """A frame may describe only a limited number of members.
 
     A real client requests one change at a time, and a frame full of changes would occupy the leader for half a minute.
@@ -205,7 +205,7 @@ def test_a_frame_describes_so_many_members() -> None:
         check_client_messages([*asked, asked[0]])
 
 
-def test_a_round_that_a_quorum_of_the_others_has_come_to_is_believed() -> None:
+def test_a_far_higher_ballot_is_accepted_once_a_quorum_reports_its_round() -> None:
     """A node accepts a ballot far above its promise once a quorum of the other members reports that round.
 
     One erroneous ballot may have moved the cluster to that round without this node's knowledge.

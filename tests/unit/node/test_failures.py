@@ -54,7 +54,7 @@ TASKS: dict[str, Callable[[Member], Any]] = {
 
 
 @pytest.mark.parametrize("task", TASKS)
-async def test_a_task_that_raises_ends_the_node_with_its_error(tmp_path: Path, task: str) -> None:
+async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: Path, task: str) -> None:
     """An exception in any task stops the node. The others keep serving, and the node catches up after a restart."""
     options = {"log_tail_slots": 0, "idle_timeout_s": 0.1}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
@@ -83,7 +83,7 @@ async def test_a_task_that_raises_ends_the_node_with_its_error(tmp_path: Path, t
         await cluster.settled()
 
 
-async def test_a_node_that_waits_for_its_disk_says_so_meanwhile(
+async def test_disk_stalled_is_logged_while_a_write_blocks_the_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A follower logs ``disk_stalled`` while a write blocks its event loop.
@@ -114,7 +114,7 @@ async def test_a_node_that_waits_for_its_disk_says_so_meanwhile(
         pytest.fail("no write was made on the event loop")
 
 
-async def test_a_peers_file_that_cannot_be_written_ends_the_node(tmp_path: Path) -> None:
+async def test_a_failure_to_write_the_peers_file_stops_the_node(tmp_path: Path) -> None:
     """A node stops if it cannot write its file of known peers, because it must not forget a peer it has met (P9)."""
     async with stage(tmp_path, starts=False) as cluster:
         (tmp_path / "n1").mkdir()
@@ -126,7 +126,7 @@ async def test_a_peers_file_that_cannot_be_written_ends_the_node(tmp_path: Path)
         assert any(isinstance(inner, StorageError) for inner in within(error)), error
 
 
-async def test_an_image_that_cannot_be_opened_ends_the_node_that_sends_it(tmp_path: Path) -> None:
+async def test_a_failure_to_open_a_snapshot_stops_the_sender(tmp_path: Path) -> None:
     """An exception while opening a snapshot stops the sending node, like an exception in any other task."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
@@ -140,7 +140,7 @@ async def test_an_image_that_cannot_be_opened_ends_the_node_that_sends_it(tmp_pa
         assert any(isinstance(inner, Broken) for inner in within(await sender.ended()))
 
 
-async def test_an_image_that_cannot_be_stored_ends_the_node_that_receives_it(tmp_path: Path) -> None:
+async def test_a_failure_to_store_a_snapshot_chunk_stops_the_receiver(tmp_path: Path) -> None:
     """An exception while storing a snapshot chunk stops the receiving node."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
@@ -175,7 +175,7 @@ async def store_as_chosen(cluster: Stage, member: Member, slot: int) -> None:
 
 
 @pytest.mark.parametrize("piece_bytes", [100, 2**20])
-async def test_a_node_below_the_floor_receives_the_state(tmp_path: Path, piece_bytes: int) -> None:
+async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp_path: Path, piece_bytes: int) -> None:
     """A node behind the compaction point catches up from a snapshot of one or many chunks while commands continue."""
     options = {"log_tail_slots": 2, "state_piece_bytes": piece_bytes}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
@@ -192,7 +192,7 @@ async def test_a_node_below_the_floor_receives_the_state(tmp_path: Path, piece_b
             assert await reader.query(b"59", consistency="stale") == b"1"
 
 
-async def test_a_transfer_that_is_cut_off_goes_on(tmp_path: Path) -> None:
+async def test_a_snapshot_transfer_survives_a_crash_of_its_sender(tmp_path: Path) -> None:
     """A snapshot transfer survives a crash of its sender. Some node sends the rest or a new snapshot."""
     options = {"log_tail_slots": 2, "state_piece_bytes": 50}
     async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
@@ -212,7 +212,7 @@ async def test_a_transfer_that_is_cut_off_goes_on(tmp_path: Path) -> None:
             assert await reader.query(b"59", consistency="stale") == b"1"
 
 
-async def test_damage_in_what_is_chosen_is_repaired_before_it_is_applied(tmp_path: Path) -> None:
+async def test_a_corrupt_chosen_slot_is_repaired_before_it_is_applied(tmp_path: Path) -> None:
     """A node that finds a corrupt slot while replaying its log fetches the slot from a peer and continues (P10)."""
     async with stage(tmp_path, node={"flush_interval_s": 60.0, "scrub_interval_s": 60.0}) as cluster:
         async with cluster.client() as client:
@@ -229,7 +229,7 @@ async def test_damage_in_what_is_chosen_is_repaired_before_it_is_applied(tmp_pat
         assert "damage_repaired" in {line["event"] for line in lines}
 
 
-async def test_damage_is_found_and_repaired_without_being_needed(tmp_path: Path) -> None:
+async def test_the_scrub_repairs_a_corrupt_slot_that_nothing_reads(tmp_path: Path) -> None:
     """The scrub finds and repairs a corrupt slot that nothing reads, while the peers still have a copy."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         receipts = [await client.submit(b"%d" % number) for number in range(10)]
@@ -241,7 +241,7 @@ async def test_damage_is_found_and_repaired_without_being_needed(tmp_path: Path)
         assert victim.is_running
 
 
-async def test_damage_in_a_promise_makes_a_node_abstain(tmp_path: Path) -> None:
+async def test_a_corrupt_promise_makes_a_node_abstain(tmp_path: Path) -> None:
     """A node with a corrupt promise stops voting and reports that in its status. The others keep serving (P9)."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -256,7 +256,7 @@ async def test_damage_in_a_promise_makes_a_node_abstain(tmp_path: Path) -> None:
         assert "promise" in status.problem
 
 
-async def test_a_state_machine_that_differs_is_caught(tmp_path: Path) -> None:
+async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Path) -> None:
     """A node whose state diverges from the majority stops and reports the slot. The others keep serving."""
     async with (
         stage(
@@ -277,7 +277,7 @@ async def test_a_state_machine_that_differs_is_caught(tmp_path: Path) -> None:
         assert len(cluster.running) == 2
 
 
-async def test_states_that_all_differ_are_told_by_all_for_as_long_as_they_do(tmp_path: Path) -> None:
+async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_path: Path) -> None:
     """If all digests differ, no majority is right. Every node keeps running and reports it in its status and log."""
     with capture_logs() as logs:
         async with (
@@ -302,7 +302,7 @@ async def test_states_that_all_differ_are_told_by_all_for_as_long_as_they_do(tmp
 
 
 @pytest.mark.parametrize("error", [StorageFull, AddressSpaceFull])
-async def test_a_state_without_room_is_waited_for(tmp_path: Path, error: type[ReplogError]) -> None:
+async def test_a_flush_that_lacks_space_is_retried(tmp_path: Path, error: type[ReplogError]) -> None:
     """A node retries a flush that lacks space, and keeps the unflushed state in memory until it succeeds.
 
     The status distinguishes a full disk from exhausted address space, so that the operator fixes the right one.
@@ -325,7 +325,7 @@ async def test_a_state_without_room_is_waited_for(tmp_path: Path, error: type[Re
         await eventually(lambda: member.state.durable_through == member.node.applied_through)
 
 
-async def test_a_log_at_its_quota_is_told_from_a_full_disk(tmp_path: Path) -> None:
+async def test_status_distinguishes_the_log_quota_from_a_full_disk(tmp_path: Path) -> None:
     """The status distinguishes a log at its quota from a full disk, because the disk itself still has free space."""
     async with stage(tmp_path, count=2, starts=False) as cluster:
         with_quota, without = cluster.members
@@ -341,7 +341,7 @@ async def test_a_log_at_its_quota_is_told_from_a_full_disk(tmp_path: Path) -> No
         await eventually(lambda: not with_quota.node.status().is_quota_full)
 
 
-async def test_a_clean_stop_hands_over_and_flushes(tmp_path: Path) -> None:
+async def test_a_graceful_stop_transfers_leadership_and_flushes(tmp_path: Path) -> None:
     """A graceful stop transfers leadership and flushes, so clients wait for no timeout and no replay is needed."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -353,7 +353,7 @@ async def test_a_clean_stop_hands_over_and_flushes(tmp_path: Path) -> None:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
-async def test_everything_is_there_after_all_crash_together(tmp_path: Path) -> None:
+async def test_acknowledged_commands_survive_a_crash_of_all_nodes(tmp_path: Path) -> None:
     """Acknowledged commands survive a crash of all nodes, because a quorum logged them even if no state was flushed."""
     async with stage(tmp_path, node={"flush_interval_s": 60.0}) as cluster, cluster.client() as client:
         for _ in range(3):
@@ -366,7 +366,7 @@ async def test_everything_is_there_after_all_crash_together(tmp_path: Path) -> N
         await cluster.settled()
 
 
-async def test_applying_waits_for_a_flush_that_is_slower(tmp_path: Path) -> None:
+async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_path: Path) -> None:
     """Unflushed keys are bounded: reaching the limit starts a flush early, and applying waits for that flush."""
     keys_max, commands = 8, 60
     gate = threading.Event()

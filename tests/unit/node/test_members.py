@@ -60,7 +60,7 @@ async def test_one_node_grows_to_three(tmp_path: Path) -> None:
         await eventually(lambda: cluster[2].node.transport.peers_connected == {1, 3}, "the newcomers are linked too")
 
 
-async def test_all_members_are_replaced_and_a_client_follows(tmp_path: Path) -> None:
+async def test_a_client_keeps_working_after_all_members_are_replaced(tmp_path: Path) -> None:
     """A client that was given only the founders keeps working after {1,2,3} -> {4,5,6} in one step (M11)."""
     async with stage(tmp_path, count=3, newcomers=3) as cluster, cluster.client(1, 2, 3) as client:
         await submit(client, [b"a"] * 5)
@@ -77,7 +77,7 @@ async def test_all_members_are_replaced_and_a_client_follows(tmp_path: Path) -> 
         assert reply == b"11"
 
 
-async def test_a_client_learns_newcomers_from_the_node_that_it_stays_with(tmp_path: Path) -> None:
+async def test_a_client_learns_new_members_over_its_existing_connection(tmp_path: Path) -> None:
     """A client learns the new members of {1} -> {1,2,3} over its existing connection to n1.
 
     It can therefore fail over when n1 crashes, although it has never connected to another node.
@@ -94,7 +94,7 @@ async def test_a_client_learns_newcomers_from_the_node_that_it_stays_with(tmp_pa
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"5"
 
 
-async def test_a_node_that_was_away_finds_members_it_never_heard_of(tmp_path: Path) -> None:
+async def test_a_node_that_missed_a_change_catches_up_from_the_new_members(tmp_path: Path) -> None:
     """n3 catches up after missing {1,2,3} -> {3,4,5}, with n1 and n2 gone.
 
     The new members know its address and connect to it (M6).
@@ -118,7 +118,7 @@ async def test_a_node_that_was_away_finds_members_it_never_heard_of(tmp_path: Pa
         await cluster.settled()
 
 
-async def test_a_member_that_moved_is_found_where_the_log_says(tmp_path: Path) -> None:
+async def test_nodes_learn_a_members_new_address_from_the_log(tmp_path: Path) -> None:
     """A membership change in the log tells every node the new address of a member that moved."""
     async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client(2, 3) as client:
         await submit(client, [b"a"])
@@ -133,7 +133,7 @@ async def test_a_member_that_moved_is_found_where_the_log_says(tmp_path: Path) -
         assert cluster[2].node.status().members["n1"] == moved.address
 
 
-async def test_a_removed_node_ends_and_a_restarted_one_too(tmp_path: Path) -> None:
+async def test_a_removed_node_exits_and_exits_again_after_a_restart(tmp_path: Path) -> None:
     """A removed node exits once the others no longer need it, and again after a restart (M7).
 
     The leader's status lists the removed node and says that its data may be wiped (M9).
@@ -149,7 +149,7 @@ async def test_a_removed_node_ends_and_a_restarted_one_too(tmp_path: Path) -> No
         assert isinstance(await cluster[3].ended(), MemberRemoved)
 
 
-async def test_a_node_that_was_removed_while_it_was_down_ends(tmp_path: Path) -> None:
+async def test_a_node_removed_while_it_was_down_learns_of_it_and_exits(tmp_path: Path) -> None:
     """A node that was removed while it was down learns of it and exits (M7).
 
     No peer connects to it any more, so it must connect to the members that it knows.
@@ -162,7 +162,7 @@ async def test_a_node_that_was_removed_while_it_was_down_ends(tmp_path: Path) ->
         assert isinstance(await cluster[3].ended(), MemberRemoved)
 
 
-async def test_the_leader_says_how_far_a_newcomer_is(tmp_path: Path) -> None:
+async def test_the_leader_reports_a_learners_lag(tmp_path: Path) -> None:
     """The leader reports no lag for a learner that is down, and a lag of 0 once the learner has caught up."""
     async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
@@ -226,7 +226,7 @@ async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:
         assert (await client.submit(b"a")).reply == b"4"
 
 
-async def test_a_change_is_refused_with_its_code_and_its_next_step(tmp_path: Path) -> None:
+async def test_an_invalid_change_is_refused_with_a_code_and_advice(tmp_path: Path) -> None:
     """An invalid change is refused with a code and advice, and changes nothing (M10).
 
     Requesting the current membership succeeds.
@@ -260,7 +260,7 @@ async def test_a_change_is_refused_with_its_code_and_its_next_step(tmp_path: Pat
                 await client.change_members(**wrong)
 
 
-async def test_two_operators_at_once(tmp_path: Path) -> None:
+async def test_one_of_two_concurrent_changes_with_the_same_if_version_is_refused(tmp_path: Path) -> None:
     """Of two concurrent changes with the same ``if_version``, the log order picks one, and the other is refused."""
     async with stage(tmp_path, count=3) as cluster, cluster.client() as one, cluster.client() as other:
         outcomes: list[str] = []
@@ -280,7 +280,7 @@ async def test_two_operators_at_once(tmp_path: Path) -> None:
         assert len({member.node.replica.membership for member in cluster.running}) <= 2
 
 
-async def test_two_directories_that_join_at_one_address(tmp_path: Path) -> None:
+async def test_of_two_directories_with_one_node_id_the_unrecorded_one_is_refused(tmp_path: Path) -> None:
     """When two directories claim the same node id, the one whose incarnation is not in the log is refused."""
     async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client() as client:
         asked = partial(client.change_members, ["n1"], ["n2"], addresses={"n2": cluster[2].address}, if_version=1)
@@ -290,7 +290,7 @@ async def test_two_directories_that_join_at_one_address(tmp_path: Path) -> None:
             await asked(incarnations={"n2": "bb"})
 
 
-async def test_a_change_that_is_told_as_lost_and_was_made_strands_no_directory(
+async def test_a_join_keeps_its_node_id_if_a_committed_change_is_reported_refused(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A joining directory keeps its new node id if the change was committed but reported as refused.
@@ -313,7 +313,7 @@ async def test_a_change_that_is_told_as_lost_and_was_made_strands_no_directory(
         assert rejoined.members.incarnations["n3"] == rejoined.identity.incarnation.hex()
 
 
-async def test_a_removed_node_is_told_which_option_it_needs_to_rejoin(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_removed_node_needs_the_address_option_to_rejoin(tmp_path: Path, unused_ports: list[int]) -> None:
     """The log forgets the address of a removed node."""
     directory, address = tmp_path / "new", f"127.0.0.1:{unused_ports[0]}"
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
@@ -324,7 +324,7 @@ async def test_a_removed_node_is_told_which_option_it_needs_to_rejoin(tmp_path: 
         assert (await rejoin_directory(client, directory, address)).members.learners == ("n3",)
 
 
-async def test_a_follower_of_the_log_sees_the_change(tmp_path: Path) -> None:
+async def test_follow_yields_a_membership_entry(tmp_path: Path) -> None:
     """``follow`` yields a membership entry with the voters, the learners and their addresses."""
     async with stage(tmp_path, count=3) as cluster, cluster.client() as client:
         await client.change_members(["n1", "n2"], ["n3"])

@@ -16,7 +16,7 @@ from replog.paxos.effects import NoChange
 from .stage import DEADLINE_S, stage
 
 
-async def test_join_finishes_when_the_leader_is_cut_off_while_it_proposes(
+async def test_join_finishes_when_the_leader_is_partitioned_while_it_proposes(
     tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first proposer's messages no longer reach any peer, but its clients stay connected to it."""

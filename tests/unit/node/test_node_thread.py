@@ -72,7 +72,7 @@ async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path
     assert depths == [depths[0]] * 3
 
 
-async def test_a_replica_logs_with_the_programs_bound_variables(tmp_path: Path, unused_ports: list[int]) -> None:
+async def test_a_replica_logs_with_the_programs_context_variables(tmp_path: Path, unused_ports: list[int]) -> None:
     """The program's context variables appear on log events from both a driver turn and a node task."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     with (

@@ -49,7 +49,7 @@ def answers(ended: subprocess.CompletedProcess[str]) -> list[str]:
     return [line for line in ended.stdout.splitlines() if line.isdecimal()]
 
 
-def test_a_handler_that_ends_the_program_fails_no_command(tmp_path: Path, unused_ports: list[int]) -> None:
+def test_a_signal_handler_that_exits_does_not_fail_the_running_command(tmp_path: Path, unused_ports: list[int]) -> None:
     """A signal handler that exits during a command does not fail it. The command is applied after the restart."""
     config = formatted(tmp_path, 1, unused_ports[:1])
     words = [sys.executable, "-c", PROGRAM, str(config.data_dir), *config.members.values()]
@@ -59,7 +59,7 @@ def test_a_handler_that_ends_the_program_fails_no_command(tmp_path: Path, unused
     assert answers(after) == ["3"], after.stderr
 
 
-def test_a_write_that_a_handler_interrupts_is_no_fault_of_the_disk(tmp_path: Path) -> None:
+def test_a_write_interrupted_by_a_signal_handler_is_not_a_disk_error(tmp_path: Path) -> None:
     """The store reports an interruption, not a disk error, but it still refuses further writes."""
     failure = Failure()
     with pytest.raises(SystemExit):

@@ -10,7 +10,7 @@ from .stage import MemoryState, eventually, stage
 
 
 @pytest.mark.parametrize("tail_slots", [2, 1000])
-async def test_a_node_whose_state_was_removed_fills_it_again(tmp_path: Path, tail_slots: int) -> None:
+async def test_a_node_rebuilds_a_deleted_state_from_its_log_or_a_snapshot(tmp_path: Path, tail_slots: int) -> None:
     """The node replays its own log if that starts at slot 1, and otherwise installs a snapshot from a peer."""
     async with stage(tmp_path, node={"log_tail_slots": tail_slots}) as cluster, cluster.client() as client:
         for number in range(30):

@@ -129,7 +129,7 @@ async def test_finalizing_disconnects_a_joining_node_of_the_previous_release(tmp
         assert await is_dropped(link)
 
 
-async def test_a_client_without_a_common_wire_version_is_told_both_releases(tmp_path: Path) -> None:
+async def test_a_wire_version_mismatch_refusal_names_both_releases(tmp_path: Path) -> None:
     async with stage(tmp_path, count=1) as cluster:
         link, welcome = await say_hello(cluster[1], Hello(b"", 0, b"", profile=Profile("0.9.0", 7, 8)))
         link.close()

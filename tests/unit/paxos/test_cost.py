@@ -5,7 +5,7 @@ from __future__ import annotations
 from .cost import Trio
 
 
-def test_a_batch_goes_from_its_submissions_to_its_release_on_all_three() -> None:
+def test_each_batch_takes_one_slot_and_is_released_on_all_three_nodes() -> None:
     """Each batch takes one slot. Followers release it at the latest when the next batch announces that it is chosen."""
     trio = Trio()
     for _ in range(10):

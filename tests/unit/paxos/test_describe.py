@@ -84,12 +84,12 @@ def test_every_message_is_one_readable_line(message: Message, words: str) -> Non
     assert describe_message(N1, N2, message) == f"n1 -> n2 {words}"
 
 
-def test_no_message_is_forgotten() -> None:
+def test_every_message_type_has_an_example() -> None:
     """``TOLD`` has an example of every type in the ``Message`` union."""
     assert {type(message) for message, _ in TOLD} == set(get_args(Message))
 
 
-def test_writes_and_notices_are_told_too() -> None:
+def test_writes_and_notices_have_one_line_descriptions() -> None:
     """Log writes and notices have one-line descriptions in the same style as messages."""
     write = LogWrite(B, (record(7, B),), Slot(6))
     assert describe_write(N1, write) == "n1 writes promise 3.n1, slots 7@3.n1, chosen through 6"

@@ -22,7 +22,7 @@ def test_any_two_quorums_share_a_voter(count: int) -> None:
     assert not any(membership.is_quorum(nodes) for nodes in combinations(voters, membership.quorum_count - 1))
 
 
-def test_strangers_and_learners_do_not_make_a_quorum() -> None:
+def test_non_members_and_learners_do_not_count_towards_a_quorum() -> None:
     """Only voters count, however many others answered."""
     membership = Membership(1, (NodeId(1), NodeId(2), NodeId(3)), (NodeId(4), NodeId(5)))
     assert not membership.is_quorum([NodeId(1), NodeId(4), NodeId(5), NodeId(9)])
@@ -52,13 +52,13 @@ def test_only_a_membership_is_decoded_as_one() -> None:
     assert decode_membership(bent) is None
 
 
-def test_values_survive_their_bytes() -> None:
+def test_values_round_trip_through_their_encoding() -> None:
     """What a leader encodes is what the Applier decodes."""
     batch = Batch(1_700_000_000_000, [b"", b"\x00" * 300])
     assert decode_value(encode_value(batch)) == batch
 
 
-def test_what_is_said_of_members_is_said_of_members() -> None:
+def test_member_descriptions_are_validated() -> None:
     """Descriptions must be of members, unique, sorted by id and within the size limits.
 
     A member without a description gets an empty one.
@@ -74,14 +74,14 @@ def test_what_is_said_of_members_is_said_of_members() -> None:
             Membership(2, (NodeId(1), NodeId(2)), (NodeId(3),), NodeId(4), described)
 
 
-def test_what_is_told_anew_stands_in_the_place_of_what_was_known() -> None:
+def test_a_new_address_keeps_the_incarnation_and_removal_drops_the_record() -> None:
     """A new address keeps the known incarnation. The description of a removed member is dropped."""
     known = (Member(NodeId(1), "a:1", b"i"), Member(NodeId(2), "b:2"))
     told = (Member(NodeId(1), "c:3"), Member(NodeId(3)))
     assert merge_member_info(known, told, {NodeId(1), NodeId(3)}) == (Member(NodeId(1), "c:3", b"i"),)
 
 
-def test_removed_are_the_ids_that_are_used_up() -> None:
+def test_removed_returns_only_the_highest_removed_ids() -> None:
     """``removed`` returns only the highest removed ids, because ids can be large and a full list has no bound."""
     membership = Membership(4, (NodeId(2), NodeId(5)), (NodeId(7),), NodeId(9))
     assert membership.removed(16) == (1, 3, 4, 6, 8)

@@ -26,7 +26,9 @@ WRONG = ("1", b"1", [], {}, object(), 1j, type)
     [(kind, field) for kind in CLASSES for field in attrs.fields(kind)],
     ids=lambda value: getattr(value, "name", None) or getattr(value, "__name__", ""),
 )
-def test_a_value_of_another_kind_is_named(kind: type, field: attrs.Attribute[Any]) -> None:
+def test_a_value_of_the_wrong_type_raises_a_type_error_naming_the_field(
+    kind: type, field: attrs.Attribute[Any]
+) -> None:
     """The ``TypeError`` starts with the field's name.
 
     A bool does not count as a number. ``None`` is rejected unless it is the field's default.
@@ -45,7 +47,7 @@ def test_a_value_of_another_kind_is_named(kind: type, field: attrs.Attribute[Any
 
 @pytest.mark.parametrize("value", [float("inf"), float("nan"), 1e300, 10**12])
 @pytest.mark.parametrize("kind", CLASSES[1:], ids=lambda kind: kind.__name__)
-def test_a_time_that_nothing_can_wait_for_is_refused(kind: type, value: float) -> None:
+def test_a_huge_or_non_finite_duration_is_refused(kind: type, value: float) -> None:
     """Such a duration would crash the node the first time that it waited for it."""
     for field in attrs.fields(kind):
         if field.type == "float":
@@ -53,7 +55,7 @@ def test_a_time_that_nothing_can_wait_for_is_refused(kind: type, value: float) -
                 kind(**{field.name: value})
 
 
-def test_a_field_of_a_kind_that_nobody_checks_is_noticed_at_once() -> None:
+def test_defining_a_field_whose_type_has_no_validator_fails() -> None:
     """Defining a field whose type has no check fails, so the developer who adds the field must add the check."""
     with pytest.raises(AssertionError, match="name has no kind that is checked: str"):
 

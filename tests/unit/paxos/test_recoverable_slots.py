@@ -116,7 +116,7 @@ def patterns(past: Past) -> Iterator[tuple[NodeId, ...]]:
 
 
 @pytest.mark.parametrize("voters", [3, 4, 5])
-def test_what_is_called_sure_is_there_and_what_is_lost_is_named(voters: int) -> None:
+def test_recovered_slots_are_correct_and_possible_loss_is_reported(voters: int) -> None:
     """Slots reported as chosen have the chosen values, and a result that lacks a chosen value is not complete.
 
     The test tries every set of survivors below a quorum in 400 random histories, and checks that each outcome occurs.
@@ -150,7 +150,7 @@ def test_what_is_called_sure_is_there_and_what_is_lost_is_named(voters: int) -> 
     assert bool(met["complete"]) == (voters == 4), "half of an even number took part in everything"
 
 
-def test_a_node_that_cant_trust_its_log_counts_as_lost() -> None:
+def test_a_record_missing_from_an_untrusted_log_proves_nothing() -> None:
     """Recovery uses the records of an untrusted log, but a record's absence from that log proves nothing."""
     membership = Membership(1, tuple(map(NodeId, (1, 2, 3, 4))))
     value = encode_value(Batch(0, [b"a"]))
@@ -194,7 +194,7 @@ def changed(
 
 
 @pytest.mark.parametrize("voters", ["12 123", "123 12345", "123 124", "1234 123", "12 34", "1 12"])
-def test_a_change_of_members_that_only_some_have_accepted(voters: str) -> None:
+def test_a_partly_accepted_membership_change_causes_no_silent_data_loss(voters: str) -> None:
     """Recovery either finds the acknowledged command or reports that data may be lost.
 
     Survivors that lack the command never count as a quorum that could continue without recovery. The test tries every
@@ -226,7 +226,9 @@ def test_a_change_of_members_that_only_some_have_accepted(voters: str) -> None:
     [(20, 20, True), (80, 80, False), (90, 80, True), (80, 0, True)],
     ids=["it has the slots", "a state came in their place", "all have passed the floor since", "they have passed it"],
 )
-def test_a_witness_that_lacks_slots_of_no_log_is_no_help(floor: int, installed_through: int, goes_on: bool) -> None:
+def test_a_witness_counts_towards_a_quorum_only_if_it_can_catch_up(
+    floor: int, installed_through: int, goes_on: bool
+) -> None:
     """W2: a full replica and a witness are a quorum only if the witness can catch up. No data is lost either way."""
     one, two, three = map(NodeId, (1, 2, 3))
     membership = Membership(1, (one, two, three), described=(Member(three, is_witness=True),))

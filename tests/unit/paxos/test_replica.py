@@ -154,7 +154,7 @@ class SlowTrio(Trio):
             self.take(target)
 
 
-def test_a_candidate_waits_for_promises_of_which_more_arrives() -> None:
+def test_a_candidate_keeps_waiting_while_promise_chunks_arrive() -> None:
     """A candidate keeps waiting while the pieces of a promise arrive.
 
     Each piece arrives within an election timeout, but all of them together take five timeouts. A new ballot would make
@@ -168,7 +168,7 @@ def test_a_candidate_waits_for_promises_of_which_more_arrives() -> None:
 
 
 @pytest.mark.parametrize(("round_trip_s", "rounds"), [(0.09, 3), (0.11, 3), (0.19, 3), (0.28, 4)])
-def test_a_leader_is_stable_over_round_trips_of_all_election_rounds_but_one(round_trip_s: float, rounds: int) -> None:
+def test_a_leader_is_stable_when_a_round_trip_exceeds_a_heartbeat_interval(round_trip_s: float, rounds: int) -> None:
     """A reply counts in the round in which it arrives, so a round trip may take more than one heartbeat interval."""
     trio = FarTrio(round_trip_s / 2, PaxosOptions(election_rounds=rounds, resend_interval_s=0.5))
     trio.run(5.0)
@@ -179,7 +179,7 @@ def test_a_leader_is_stable_over_round_trips_of_all_election_rounds_but_one(roun
     assert {replica.leader for replica in trio.replicas.values()} == {leader}
 
 
-def test_a_node_that_has_stepped_down_does_not_name_itself() -> None:
+def test_a_node_that_stepped_down_does_not_report_itself_as_leader() -> None:
     """A former leader names no leader until it hears one. Otherwise clients would take it for the leader again."""
     trio = Trio()
     trio.run(1.0)
@@ -203,7 +203,7 @@ def test_three_replicas_elect_one_leader_and_keep_it() -> None:
     assert {replica.leader for replica in trio.replicas.values()} == {trio.leader()}
 
 
-def test_a_submission_is_released_everywhere_in_the_same_slot() -> None:
+def test_all_replicas_commit_a_submission_in_the_same_slot() -> None:
     """All replicas release the same values in the same slots: the barrier, then the submission."""
     trio = Trio()
     trio.run(1.0)
@@ -244,7 +244,7 @@ def test_a_crashed_leader_is_replaced_within_three_rounds_of_a_closed_link() -> 
     assert any(b"x" in one.value for one in trio.released[trio.leader()])
 
 
-def test_leadership_is_handed_over_on_request() -> None:
+def test_leadership_is_transferred_on_request() -> None:
     """The requested node leads within 20 ms of the transfer."""
     trio = Trio()
     trio.run(1.0)
@@ -255,7 +255,7 @@ def test_leadership_is_handed_over_on_request() -> None:
     assert trio.leader() == target
 
 
-def test_a_hand_over_that_can_not_work_is_refused_with_its_reason() -> None:
+def test_an_impossible_leadership_transfer_is_refused_with_a_reason() -> None:
     """A transfer is refused on a follower, and for a target that leads, is no voter, is full or is unreachable.
 
     Only the refusals for a full or unreachable target are temporary (``may_pass``).
@@ -283,7 +283,7 @@ def test_a_hand_over_that_can_not_work_is_refused_with_its_reason() -> None:
     assert refused(leading, None, "no other voter is reachable", may_pass=True)
 
 
-def test_a_leader_whose_disk_hangs_hands_over() -> None:
+def test_a_leader_with_a_stalled_disk_transfers_leadership() -> None:
     """A leader with a stalled disk is replaced, so clients wait only for ``disk_stall_s`` and an election."""
     trio = Trio()
     trio.run(1.0)
@@ -295,7 +295,7 @@ def test_a_leader_whose_disk_hangs_hands_over() -> None:
     assert (old, NoticeKind.DISK_STALLED) in trio.notices
 
 
-def test_a_leader_whose_disk_hangs_stays_where_the_others_were_as_slow() -> None:
+def test_a_leader_with_a_stalled_disk_stays_if_followers_were_also_slow() -> None:
     """The followers are idle, but their last writes were slow too, so a transfer would not help."""
     trio = Trio()
     trio.run(2.0)
@@ -311,7 +311,7 @@ def test_a_leader_whose_disk_hangs_stays_where_the_others_were_as_slow() -> None
     assert trio.leader() == leader
 
 
-def test_a_leader_whose_disk_is_full_hands_over_and_refuses() -> None:
+def test_a_leader_with_a_full_disk_refuses_commands_and_is_replaced() -> None:
     """A leader with a full disk refuses new commands with ``STORAGE_FULL``, and another node takes over."""
     trio = Trio()
     trio.run(1.0)
@@ -346,7 +346,7 @@ def test_reads_are_refused_when_leadership_is_lost() -> None:
     assert [read for _, effects in trio.effects for read in effects.reads_refused] == [7]
 
 
-def test_a_node_that_was_away_learns_what_it_missed() -> None:
+def test_a_node_that_was_down_catches_up() -> None:
     """A node that was down catches up from a peer's log, four slots at a time."""
     trio = Trio(options=PaxosOptions(piece_slots_max=4))
     trio.run(1.0)
@@ -373,7 +373,7 @@ def alone(start: Recovered, options: PaxosOptions | None = None) -> Replica:
     )
 
 
-def test_strangers_are_ignored() -> None:
+def test_messages_from_non_members_are_ignored() -> None:
     """A message from outside the membership changes nothing."""
     replica = alone(recovered())
     replica.on_message(NodeId(9), Prepare(ballot(9, 9), Slot(1)))
@@ -426,27 +426,27 @@ def first_stamp(replica: Replica) -> int:
     return stamps[0]
 
 
-def test_a_new_leader_begins_above_what_it_adopts() -> None:
+def test_a_new_leaders_timestamp_exceeds_that_of_an_adopted_value() -> None:
     """P11: the previous leader's timestamp is only in an accepted value that is not known to be chosen."""
     late = record(1, ballot(1), encode_value(Batch(LATE_MS, [b"y"])))
     start = recovered(promise=ballot(1), accepted=(late,), membership=Membership(1, (N1,)))
     assert first_stamp(alone(start)) > LATE_MS
 
 
-def test_a_new_leader_begins_above_what_it_has_not_applied() -> None:
+def test_a_new_leaders_timestamp_exceeds_that_of_an_unapplied_slot() -> None:
     """P11: the node gets the log's newest timestamp at startup, even if that slot is not applied yet."""
     start = recovered(chosen_through=1, membership=Membership(1, (N1,)))
     assert first_stamp(alone(msgspec.structs.replace(start, log_time_ms=LATE_MS))) > LATE_MS
 
 
-def test_a_new_leader_begins_above_its_state() -> None:
+def test_a_new_leaders_timestamp_exceeds_that_of_its_applied_state() -> None:
     """P11: the timestamp comes from the applied state, because the log may be compacted up to that slot."""
     replica = alone(recovered(chosen_through=1, compacted_through=1, membership=Membership(1, (N1,))))
     replica.on_applied(Slot(1), Slot(0), b"", LATE_MS)
     assert first_stamp(replica) > LATE_MS
 
 
-def test_a_new_leader_begins_above_what_it_has_learned() -> None:
+def test_a_new_leaders_timestamp_exceeds_that_of_a_learned_batch() -> None:
     """P11: a follower releases the last leader's batch and takes over before it has applied it."""
     trio = Trio()
     for wall_ms in (0, LATE_MS, 0):  # all clocks leap and come back
@@ -467,7 +467,7 @@ def test_a_new_leader_begins_above_what_it_has_learned() -> None:
     assert stamps[1] > LATE_MS
 
 
-def test_a_position_waits_for_the_next_write_to_go_with() -> None:
+def test_chosen_through_is_written_together_with_the_next_slot() -> None:
     """The leader writes a new ``chosen_through`` together with the next slot, and not in a write of its own."""
     trio = Trio()
     trio.run(1.0)
@@ -480,7 +480,7 @@ def test_a_position_waits_for_the_next_write_to_go_with() -> None:
     assert [(write.slots[-1].slot, write.chosen_through) for write in writes] == [(2, 1), (3, 2), (4, 3)]
 
 
-def test_an_answer_that_rests_on_an_earlier_write_waits_for_it() -> None:
+def test_a_repeated_prepare_is_answered_only_once_the_promise_is_durable() -> None:
     """P1: a repeated Prepare is not answered until the write of the promise is durable."""
     replica = alone(recovered())
     replica.on_message(N2, Prepare(ballot(1, 2), Slot(1)))
@@ -493,7 +493,7 @@ def test_an_answer_that_rests_on_an_earlier_write_waits_for_it() -> None:
     assert [outbound.target for outbound in replica.take_effects().send] == [N2]
 
 
-def test_slots_below_the_floor_are_answered_with_the_floor() -> None:
+def test_a_request_for_compacted_slots_is_answered_with_below_floor() -> None:
     """A peer that requests compacted slots gets ``BelowFloor``, and can then fetch a snapshot."""
     replica = alone(recovered(chosen_through=9, compacted_through=4))
     replica.on_message(N2, LearnRequest(Slot(3), Slot(9)))
@@ -507,7 +507,7 @@ def test_slots_below_the_floor_are_answered_with_the_floor() -> None:
     assert [outbound.message for outbound in replica.take_effects().send] == [Learn(Slot(9), (record(5, ballot(1)),))]
 
 
-def test_a_state_in_place_moves_floor_and_log_on() -> None:
+def test_a_snapshot_install_advances_chosen_through_and_compaction_point() -> None:
     """After a snapshot install, ``chosen_through`` and the compaction point are at the snapshot's slot."""
     replica = alone(recovered(promise=ballot(2), accepted=(record(1, ballot(1)),)))
     replica.on_message(N2, BelowFloor(Slot(40), Slot(60)))
@@ -520,7 +520,7 @@ def test_a_state_in_place_moves_floor_and_log_on() -> None:
     assert (replica.chosen_through, replica.compacted_through, replica.goal) == (50, 50, 60)
 
 
-def test_a_damaged_slot_is_asked_for_and_an_abstaining_node_says_so() -> None:
+def test_a_corrupt_slot_is_requested_and_abstention_is_reported() -> None:
     """P10: the replica requests a corrupt chosen slot from a peer, and reports in its replies that it abstains."""
     replica = alone(recovered(chosen_through=9, damaged_reason="the promise record is damaged"))
     assert not replica.is_voting
@@ -534,7 +534,7 @@ def test_a_damaged_slot_is_asked_for_and_an_abstaining_node_says_so() -> None:
     assert replica.local_state.abstain_reason
 
 
-def test_a_higher_membership_in_the_log_is_adopted() -> None:
+def test_a_newer_membership_in_the_log_is_adopted() -> None:
     """Quorums follow the newest membership released; a node that is no voter any more stops voting."""
     replica = alone(recovered())
     wider = Membership(2, (N2, N3, N4), (N1,))
@@ -546,7 +546,7 @@ def test_a_higher_membership_in_the_log_is_adopted() -> None:
     assert (replica.membership, replica.is_voting) == (wider, False)
 
 
-def test_a_quorum_with_another_digest_stops_the_odd_one() -> None:
+def test_a_node_reports_divergence_if_a_quorum_has_another_digest() -> None:
     """A node reports divergence, with the slot, when a quorum has another digest for that slot."""
     replica = alone(recovered(chosen_through=16))
     replica.on_applied(Slot(16), Slot(16), b"mine")
@@ -559,7 +559,7 @@ def test_a_quorum_with_another_digest_stops_the_odd_one() -> None:
     assert notice.facts["slot"] == 16
 
 
-def test_one_contradiction_does_not_stop_a_node() -> None:
+def test_a_digest_mismatch_with_one_peer_does_not_stop_a_node() -> None:
     """One peer with another digest does not prove divergence. Only a quorum does."""
     replica = alone(recovered(chosen_through=16))
     replica.on_applied(Slot(16), Slot(16), b"mine")
@@ -571,7 +571,7 @@ def test_one_contradiction_does_not_stop_a_node() -> None:
     assert NoticeKind.STATE_DIVERGED not in [one.kind for one in replica.take_effects().notices]
 
 
-def test_a_refused_candidate_is_patient() -> None:
+def test_nacks_depose_a_leader_and_a_stale_transfer_starts_no_campaign() -> None:
     """Nacks from a quorum depose the leader. A late TransferLeadership for another ballot starts no campaign."""
     trio = Trio()
     trio.run(1.0)
@@ -595,7 +595,7 @@ def below_the_floor() -> tuple[Replica, list[AcceptedSlot]]:
 
 
 @pytest.mark.parametrize("is_written_first", [False, True])
-def test_lessons_above_an_installed_state_are_kept(*, is_written_first: bool) -> None:
+def test_learned_slots_above_an_installed_snapshot_are_kept(*, is_written_first: bool) -> None:
     """P5, P7: learned slots above the snapshot stay chosen, so a deposed leader's Accept cannot overwrite them."""
     replica, lessons = below_the_floor()
     replica.on_message(N2, Learn(Slot(74), tuple(lessons)))
@@ -616,7 +616,7 @@ def test_lessons_above_an_installed_state_are_kept(*, is_written_first: bool) ->
     assert released == list(range(11 if is_written_first else 51, 75))
 
 
-def test_a_floor_may_be_reported_before_the_state_that_it_belongs_to() -> None:
+def test_compaction_may_be_reported_before_its_snapshot_install() -> None:
     """Compaction runs concurrently with a snapshot install, so the replica may hear of the compaction first."""
     replica, _lessons = below_the_floor()
     replica.on_compacted(Slot(50))
@@ -625,7 +625,7 @@ def test_a_floor_may_be_reported_before_the_state_that_it_belongs_to() -> None:
     assert (replica.chosen_through, replica.compacted_through) == (50, 50)
 
 
-def test_a_state_that_is_skipped_drops_nothing() -> None:
+def test_a_skipped_snapshot_leaves_the_log_positions_unchanged() -> None:
     """A skipped snapshot leaves the log positions unchanged, and the replica requests the missing data again."""
     replica, _lessons = below_the_floor()
     replica.on_state_skipped()
@@ -633,7 +633,7 @@ def test_a_state_that_is_skipped_drops_nothing() -> None:
     assert replica.take_effects().send
 
 
-def test_a_member_that_goes_leaves_nothing_behind() -> None:
+def test_peer_state_of_a_removed_member_is_dropped() -> None:
     """The replica drops its state for a removed member, and adds a peer record for a new one.
 
     The removed node can still request slots, as a guest, until its connection closes.
@@ -657,7 +657,7 @@ def test_a_member_that_goes_leaves_nothing_behind() -> None:
     assert not replica._peers.guests
 
 
-def test_a_leader_that_was_replaced_unnoticed_proposes_nothing_where_others_have_chosen() -> None:
+def test_a_stale_leader_does_not_propose_in_an_already_chosen_slot() -> None:
     """P5, P8: a leader that learns its next slot from a peer proposes nothing there.
 
     It steps down at the end of the heartbeat round, and drops the waiting submission.
@@ -681,7 +681,7 @@ def test_a_leader_that_was_replaced_unnoticed_proposes_nothing_where_others_have
     assert [one.facts["dropped"] for one in notices if one.kind is NoticeKind.STEPPED_DOWN] == [1]
 
 
-def test_nothing_is_in_flight_over_a_closed_link() -> None:
+def test_no_accept_is_sent_to_a_disconnected_peer_until_it_reconnects() -> None:
     """The leader sends no Accept to a disconnected peer. It sends the open proposal when the peer reconnects."""
     trio = Trio()
     trio.run(1.0)
@@ -720,7 +720,7 @@ BROKEN: dict[str, Callable[[Replica], object]] = {
 
 
 @pytest.mark.parametrize("broken", BROKEN.values(), ids=BROKEN)
-def test_what_does_not_fit_together_is_found_between_two_inputs(broken: Callable[[Replica], object]) -> None:
+def test_check_invariants_detects_inconsistent_replica_state(broken: Callable[[Replica], object]) -> None:
     """``check_invariants`` passes on a healthy leader, and fails after each corruption in ``BROKEN``."""
     trio = Trio()
     trio.run(1.0)
@@ -731,7 +731,7 @@ def test_what_does_not_fit_together_is_found_between_two_inputs(broken: Callable
         replica.check_invariants()
 
 
-def test_a_candidate_that_has_its_quorum_is_given_time_to_learn() -> None:
+def test_a_candidate_with_a_quorum_gets_another_timeout_to_catch_up() -> None:
     """P4: a candidate with a quorum of promises gets another election timeout to catch up.
 
     Catching up takes one more round trip. One timeout for both steps would be too short for distant members.
@@ -750,7 +750,7 @@ def test_a_candidate_that_has_its_quorum_is_given_time_to_learn() -> None:
     assert replica.role is Role.FOLLOWING
 
 
-def test_a_leader_that_was_outrun_begins_anew_above_what_is_chosen() -> None:
+def test_a_leader_that_learns_slots_it_did_not_propose_steps_down() -> None:
     """A leader that learns slots which it has not proposed steps down, and new commands go above those slots.
 
     The disks of n1 and n2 were rolled back, so only n3 knows slots 3 to 9. A proposal in those slots could never be

@@ -77,7 +77,7 @@ def program(
 
 
 @pytest.mark.parametrize(("child", "code"), [("os._exit(7)", 7), ("os.execvp('false', ['false'])", 1)])
-def test_a_child_that_leaves_harms_nothing(place: tuple[str, int], child: str, code: int) -> None:
+def test_the_parent_replica_survives_a_childs_exit_or_exec(place: tuple[str, int], child: str, code: int) -> None:
     """The replica keeps running in the parent after the child exits or execs."""
     done, errors = program(place, child=child).communicate(timeout=2 * DEADLINE_S)
     lines = done.splitlines()
@@ -86,7 +86,7 @@ def test_a_child_that_leaves_harms_nothing(place: tuple[str, int], child: str, c
     assert lines[-1] == "left"
 
 
-def test_a_multiprocessing_worker_harms_nothing(place: tuple[str, int]) -> None:
+def test_the_parent_replica_survives_a_multiprocessing_worker(place: tuple[str, int]) -> None:
     """``multiprocessing`` ends its children with ``os._exit``, even if their function calls ``sys.exit``."""
     in_parent = """worker = multiprocessing.get_context("fork").Process(target=sys.exit, args=(7,))
             worker.start()
@@ -96,7 +96,7 @@ def test_a_multiprocessing_worker_harms_nothing(place: tuple[str, int]) -> None:
     assert done.splitlines() == ["worker 7", "2", "3", "4", "left"], errors
 
 
-def test_a_child_that_unwinds_the_replica_writes_nothing(place: tuple[str, int]) -> None:
+def test_sys_exit_in_a_forked_child_leaves_the_stored_data_intact(place: tuple[str, int]) -> None:
     """A child that calls ``sys.exit`` may stall the event loop of its parent, but the stored data stays intact."""
     done, errors = program(place, child="sys.exit(7)", in_parent=WAIT_AND_EXIT).communicate(timeout=2 * DEADLINE_S)
     assert done.splitlines() == ["child 7"], errors
@@ -108,7 +108,7 @@ def test_a_child_that_unwinds_the_replica_writes_nothing(place: tuple[str, int])
     assert trio.run(reopen) == b"2"
 
 
-def test_a_child_is_told_whose_replica_it_is(place: tuple[str, int]) -> None:
+def test_replica_calls_in_a_forked_child_fail_with_a_fork_error(place: tuple[str, int]) -> None:
     """Calls on the replica in a forked child fail immediately, with an error that mentions the fork."""
     in_child = """for ask in (lambda: replica.submit(b"a"), lambda: replica.query(b"a", consistency="stale")):
                 try:
@@ -122,7 +122,7 @@ def test_a_child_is_told_whose_replica_it_is(place: tuple[str, int]) -> None:
 
 
 @pytest.mark.parametrize("end", ["orderly", "killed"])
-def test_a_child_that_stays_holds_neither_lock_nor_port(place: tuple[str, int], end: str) -> None:
+def test_a_running_forked_child_holds_neither_lock_nor_port(place: tuple[str, int], end: str) -> None:
     """While a forked child is still alive, another process can open the directory and listen on the same port."""
     stays = "print('here', os.getpid(), flush=True); signal.pause()"  # prints after it released both
     with program(place, child=stays, in_parent="pass") as parent:
@@ -146,7 +146,7 @@ def test_a_child_that_stays_holds_neither_lock_nor_port(place: tuple[str, int], 
             os.kill(child, signal.SIGKILL)
 
 
-def test_who_really_holds_the_lock_is_named(tmp_path: Path) -> None:
+def test_the_lock_error_names_the_process_that_inherited_the_lock(tmp_path: Path) -> None:
     """If a process inherited the lock from one that has exited, the error names both and says which one exited."""
     code = (
         "import subprocess, sys; from pathlib import Path; from replog.storage.datadir.layout import DirectoryLock\n"
@@ -197,7 +197,7 @@ print("left", flush=True)
 """
 
 
-def test_a_child_that_comes_back_out_of_a_command_ends(place: tuple[str, int]) -> None:
+def test_a_forked_child_that_returns_from_apply_or_query_is_terminated(place: tuple[str, int]) -> None:
     """A forked child that returns from ``apply`` or ``query`` is terminated, and the parent keeps running.
 
     Otherwise the child would run the replica's loop forever, even after its parent has exited.
@@ -210,7 +210,7 @@ def test_a_child_that_comes_back_out_of_a_command_ends(place: tuple[str, int]) -
     assert done.stderr.count("returned from apply or query; exiting it") == 6
 
 
-def test_a_child_that_stays_in_the_loop_does_not_spin(place: tuple[str, int]) -> None:
+def test_node_tasks_stay_idle_in_a_forked_child(place: tuple[str, int]) -> None:
     """The node's tasks stay idle in a forked child, although the timer inherited from the parent still fires."""
     in_child = """class Steps(trio.abc.Instrument):
                 count = 0

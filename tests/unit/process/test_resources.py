@@ -46,20 +46,20 @@ LACKS = [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EINTR, er
 
 
 @pytest.mark.parametrize("code", LACKS)
-def test_a_lack_is_known_whoever_says_it(code: int) -> None:
+def test_exhaustion_is_recognized_from_errno_and_from_lmdb_error_text(code: int) -> None:
     """Resource exhaustion is recognized both from an ``OSError``'s errno and from the text of an LMDB error."""
     assert exhaustion_errno(OSError(code, os.strerror(code))) == code
     assert exhaustion_errno(lmdb.Error(f"/data/log: {os.strerror(code)}")) == code
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "x"), OSError(errno.ENOSPC, "x"), lmdb.CorruptedError("x"), None])
-def test_a_failed_disk_is_no_lack(error: BaseException | None) -> None:
+def test_a_disk_failure_is_not_resource_exhaustion(error: BaseException | None) -> None:
     """An I/O error, a full disk and LMDB corruption do not count as resource exhaustion."""
     assert exhaustion_errno(error) == 0
     assert error is None or lacking("x", error) is None
 
 
-def test_no_thread_and_no_memory_are_lacks() -> None:
+def test_thread_start_and_memory_errors_are_resource_exhaustion() -> None:
     """The interpreter's errors for a failed thread start and for lack of memory count as resource exhaustion."""
     assert exhaustion_errno(RuntimeError("can't start new thread")) == errno.EAGAIN
     assert exhaustion_errno(MemoryError()) == errno.ENOMEM
@@ -97,7 +97,7 @@ def said(error: ReplogError) -> str:
 
 
 @pytest.mark.parametrize("code", LACKS)
-def test_a_node_that_can_not_open_its_files_says_what_it_lacks(
+def test_opening_files_raises_lacking_while_a_resource_is_exhausted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     """Opening the directory, log or state raises ``Lacking`` while a resource is exhausted, and succeeds afterwards."""
@@ -122,7 +122,7 @@ def test_a_node_that_can_not_open_its_files_says_what_it_lacks(
 
 
 @pytest.mark.parametrize("folder", ["", "log", "state"])
-def test_a_file_system_that_is_mounted_for_reading_only_is_a_lack(
+def test_a_read_only_file_system_gives_advice_to_remount(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str
 ) -> None:
     """A read-only file system under any part of the directory gives advice to remount it, not to remove data."""
@@ -146,7 +146,7 @@ def test_a_file_system_that_is_mounted_for_reading_only_is_a_lack(
     assert "remove" not in str(raised.value)
 
 
-def test_a_peer_that_can_not_be_remembered_is_let_in_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_peer_is_refused_until_it_can_be_persisted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node refuses a new peer for as long as it cannot store it, because it must not forget a peer it has met."""
     peers = KnownPeers(tmp_path)
     with monkeypatch.context() as broken:
@@ -156,7 +156,7 @@ def test_a_peer_that_can_not_be_remembered_is_let_in_later(tmp_path: Path, monke
     assert "another incarnation" in KnownPeers(tmp_path).refusal_of(NodeId(2), b"3" * 16)
 
 
-def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) -> None:
+def test_a_first_start_on_a_full_disk_fails_with_a_retryable_error(tmp_path: Path) -> None:
     """A first start that cannot write its files reports a retryable error, and succeeds once there is space."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
@@ -175,7 +175,7 @@ def test_a_first_start_without_room_is_none_of_a_damaged_disk(tmp_path: Path) ->
         opened().close()
 
 
-def test_a_start_without_room_for_the_table_of_readers_is_none_of_a_damaged_disk(tmp_path: Path) -> None:
+def test_no_space_for_the_lmdb_lock_file_is_not_reported_as_corruption(tmp_path: Path) -> None:
     """A lack of space to recreate LMDB's lock file raises ``Lacking``, with no advice to remove the store."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
@@ -196,7 +196,7 @@ def test_a_start_without_room_for_the_table_of_readers_is_none_of_a_damaged_disk
             opened().close()
 
 
-def test_the_scrub_of_the_state_needs_no_descriptor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_state_scrub_needs_no_new_file_descriptor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The scrub opens no file, because it runs every second and clients may have used up all file descriptors."""
     store = LmdbStateStore.open(tmp_path / "state")
     with monkeypatch.context() as broken:
@@ -217,7 +217,7 @@ def address_space(left_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
 
 
-def test_a_map_that_can_not_grow_stays(tmp_path: Path) -> None:
+def test_an_lmdb_map_that_cannot_grow_stays_usable(tmp_path: Path) -> None:
     """A map that cannot grow stays usable.
 
     LMDB unmaps the old region first, so after a failed resize a reader would report corruption or crash.
@@ -236,7 +236,7 @@ def test_a_map_that_can_not_grow_stays(tmp_path: Path) -> None:
     env.close()
 
 
-def test_what_was_written_opens_where_address_space_is_short(tmp_path: Path) -> None:
+def test_existing_stores_open_under_a_tight_address_space_limit(tmp_path: Path) -> None:
     """Existing stores open under a tight address-space limit, both for a node and for a read-only command."""
     path = tmp_path / "data"
     format_directory(path, node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
@@ -254,7 +254,7 @@ def test_what_was_written_opens_where_address_space_is_short(tmp_path: Path) -> 
         store.close()
 
 
-def test_a_state_is_sent_where_address_space_is_short(tmp_path: Path) -> None:
+def test_a_snapshot_opens_under_a_tight_address_space_limit(tmp_path: Path) -> None:
     """Opening a snapshot enlarges the map only as far as the address space allows."""
     store = LmdbStateStore.open(tmp_path / "state", map_step_bytes=2**20)
     with address_space(2**28):
@@ -265,7 +265,7 @@ def test_a_state_is_sent_where_address_space_is_short(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_flush_waits_for_address_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flush_that_lacks_address_space_can_be_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A flush that lacks address space is treated like a full disk: reads continue, and a retry succeeds."""
     store = LmdbStateStore.open(tmp_path / "state", map_step_bytes=2**20)
     store.write({b"%d" % number: bytes(2**20) for number in range(4)})
@@ -285,27 +285,27 @@ def lacking_memory() -> None:
     raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
 
 
-def test_a_lack_in_a_write_stays_a_lack(tmp_path: Path) -> None:
+def test_resource_exhaustion_in_a_write_is_not_reported_as_corruption(tmp_path: Path) -> None:
     """A ``Lacking`` error in a write stays ``Lacking``. An LMDB environment that closed itself is not corruption."""
     assert isinstance(Failure().of(tmp_path, Lacking("no room")), Lacking)
     assert exhaustion_errno(lmdb.Error("Attempt to operate on closed/deleted/dropped object.")) == errno.ENOMEM
 
 
-def test_the_size_of_the_stores_counts_for_the_limit_of_address_space() -> None:
+def test_the_required_address_space_grows_with_the_store_size() -> None:
     """The address space that a node needs grows with the size of its stores."""
     with address_space(2 * ADDRESS_SPACE_MIN):
         assert "address space" not in "".join(small_limits())
         assert "address space" in "".join(small_limits(2 * ADDRESS_SPACE_MIN))
 
 
-def test_a_process_that_can_not_run_every_command_says_so() -> None:
+def test_small_limits_warns_if_a_command_could_run_out_of_memory() -> None:
     """``small_limits`` warns in advance if a command could run out of memory, whichever limit is the cause."""
     assert "that a command may take" not in "".join(small_limits())
     with address_space(COMMAND_MEMORY_BYTES // 2):
         assert "that a command may take" in "".join(small_limits())
 
 
-def test_a_small_cgroup_limit_is_reported_but_explains_no_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_small_cgroup_limit_is_reported_but_ignored_by_has_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """A small cgroup limit is reported, but ``has_memory`` ignores it.
 
     Otherwise a command that asks for an absurd amount would stop every node in a small container.
@@ -348,7 +348,7 @@ async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatc
         assert len(probes) == 2
 
 
-def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reader_waits_for_a_free_lmdb_reader_slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A reader waits for a free LMDB reader slot. If none becomes free, it raises ``Lacking``, not a disk error."""
     monkeypatch.setattr(environment, "READERS_MAX", 4)
     monkeypatch.setattr(environment, "_FULL_PAUSE_S", 0.0)
@@ -366,7 +366,7 @@ def test_a_full_table_of_readers_is_waited_for(tmp_path: Path, monkeypatch: pyte
     env.close()
 
 
-def test_a_process_of_the_same_id_in_another_container_is_no_damage(tmp_path: Path) -> None:
+def test_a_pid_collision_across_containers_is_not_reported_as_corruption(tmp_path: Path) -> None:
     """A reader with the same PID in another container causes ``Lacking``, not a corruption error.
 
     LMDB marks each reader with a file lock at the offset of its PID, and each container numbers its PIDs from 1.
@@ -395,7 +395,7 @@ def test_a_process_of_the_same_id_in_another_container_is_no_damage(tmp_path: Pa
     directory.close()
 
 
-def test_a_thousand_look_at_a_time(tmp_path: Path) -> None:
+def test_the_lmdb_reader_table_has_at_least_1024_slots(tmp_path: Path) -> None:
     """LMDB's reader table has room for a thousand concurrent readers plus the few that the node needs."""
     assert environment.READERS_MAX >= 1024
     path = tmp_path / "log"

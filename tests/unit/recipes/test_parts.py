@@ -56,7 +56,7 @@ def test_a_key_expires_unless_it_is_written_again(app: Sandbox) -> None:
         app.call(App.kv.put, "a", 1, ttl=-SECOND)
 
 
-def test_a_scan_has_pages(app: Sandbox) -> None:
+def test_a_scan_is_paginated(app: Sandbox) -> None:
     for key in ("a", "b/1", "b/10", "b/2", "c"):
         app.call(App.kv.put, key, 0)
     assert list(app.call(App.kv.scan, "b/", limit=2)) == ["b/1", "b/10"]

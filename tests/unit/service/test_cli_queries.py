@@ -60,7 +60,7 @@ def echo(hint: Any, texts: dict[str, str], method: str = "echo") -> Any:
         (Any, "on", "on"),
     ],
 )
-def test_text_becomes_a_value_and_json(hint: Any, text: str, shown: object) -> None:
+def test_argument_text_is_parsed_by_type_and_shown_as_json(hint: Any, text: str, shown: object) -> None:
     assert echo(hint, {"value": text}) == shown
 
 

@@ -120,12 +120,12 @@ MIGRATED = "bids = replog.Table[str, Bid]()\n bids.migrate(to=2, old={}, up=Bid,
         ("", "part = Incomplete()", r"Incomplete\.rows is the class"),
     ],
 )
-def test_a_wrong_declaration_names_its_cause(keywords: str, body: str, message: str) -> None:
+def test_an_invalid_declaration_raises_an_error_naming_the_cause(keywords: str, body: str, message: str) -> None:
     with pytest.raises(TypeError, match=message):
         exec(f"class New(replog.Service, {keywords}):\n {body}", {**globals(), "Queue": Queue})
 
 
-def test_a_wrong_old_type_is_named_at_start() -> None:
+def test_a_wrong_old_type_in_a_migration_is_reported_at_start() -> None:
     class New(replog.Service, version=2):
         bids = replog.Table[str, Bid]()
         bids.migrate(to=2, old=Bid, up=lambda bid: bid, down=lambda bid: bid)
@@ -134,7 +134,7 @@ def test_a_wrong_old_type_is_named_at_start() -> None:
         Sandbox(Plain()).restart(New())
 
 
-def test_a_record_result_asks_for_a_return_annotation() -> None:
+def test_returning_a_record_requires_a_return_annotation() -> None:
     class Unannotated(replog.Service):
         @replog.command
         def bid(self):  # type: ignore[no-untyped-def]

@@ -74,7 +74,7 @@ def test_equal_numbers_of_different_types_are_one_key() -> None:
 @pytest.mark.parametrize(
     ("value", "error"), [(float("nan"), ValueError), (Decimal("1E99999"), ValueError), ([1], TypeError)]
 )
-def test_a_value_without_an_order_is_refused(value: object, error: type[Exception]) -> None:
+def test_an_unorderable_value_is_refused(value: object, error: type[Exception]) -> None:
     with pytest.raises(error):
         keys.encode(value)
 

@@ -151,7 +151,7 @@ class Mistakes(Flags):
         self.at(datetime(2031, 1, 1), self.expire, "a")
 
 
-def test_a_rejection_undoes_writes_and_timers_and_travels_whole() -> None:
+def test_a_rejection_rolls_back_writes_and_timers_and_keeps_its_arguments() -> None:
     sandbox = Sandbox(Mistakes())
     sandbox.call(Mistakes.set, "kept", "on", ttl=2 * HOUR)
     with pytest.raises(Conflict) as raised:
@@ -189,7 +189,7 @@ def test_the_arguments_of_a_rejection_count_in_the_digest() -> None:
     assert sandboxes[0].digest == sandboxes[1].digest != sandboxes[2].digest
 
 
-def test_the_caller_gets_the_class_that_the_method_sees_or_the_base_class() -> None:
+def test_a_rejection_decodes_to_the_methods_class_or_the_base_class() -> None:
     homonym = type("Conflict", (replog.Rejected,), {"__module__": "elsewhere"})
     codec = vars(Flags.set)["_replog_method"]
     with pytest.raises(Conflict) as raised:
@@ -213,7 +213,7 @@ def test_the_caller_gets_the_class_that_the_method_sees_or_the_base_class() -> N
         ((Mistakes.naive_time,), TypeError, "time zone"),
     ],
 )
-def test_a_mistake_fails_the_call_with_its_traceback(call: Any, cause: type[Exception], message: str) -> None:
+def test_a_bug_in_a_method_fails_the_call_with_its_traceback(call: Any, cause: type[Exception], message: str) -> None:
     sandbox = Sandbox(Mistakes())
     with pytest.raises(replog.CommandFailed, match=message) as raised:
         sandbox.call(*call)
@@ -261,7 +261,7 @@ def test_each_timer_runs_at_its_own_time_and_a_failure_blocks_no_other() -> None
     assert list(map(type, ticker.timer_failures)) == [ZeroDivisionError]
 
 
-def test_the_sandbox_outlives_its_session_and_refuses_to_go_back() -> None:
+def test_the_sandbox_survives_session_expiry_and_refuses_to_rewind_time() -> None:
     flags = Sandbox(Flags())
     for revision in (1, 2, 3):
         assert flags.call(Flags.set, "a", "b").revision == revision

@@ -73,7 +73,7 @@ def test_a_table_and_its_indexes_follow_a_model(seed: int) -> None:
     run(body)
 
 
-def test_none_is_a_row_and_a_table_does_not_see_one_with_a_longer_name() -> None:
+def test_none_is_a_valid_row_and_tables_sharing_a_name_prefix_are_isolated() -> None:
     def body(self: Tables) -> None:
         self.lists_too["a"] = None
         assert (dict(self.lists_too), dict(self.lists)) == ({"a": None}, {})

@@ -185,7 +185,7 @@ def test_only_a_strict_decoder_refuses_unknown_fields() -> None:
         (dict[str, list[Line]] | None, {"k": [Line("a"), Line(5)]}, "['k'][1].sku"),  # type: ignore[arg-type]
     ],
 )
-def test_a_value_of_another_type_is_refused_and_located(hint: Any, value: object, path: str) -> None:
+def test_a_value_of_the_wrong_type_is_refused_with_its_location(hint: Any, value: object, path: str) -> None:
     with pytest.raises(Mismatch) as raised:
         encode(hint, value)
     assert raised.value.path == path

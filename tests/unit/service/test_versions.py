@@ -213,7 +213,7 @@ def test_an_override_takes_over_when_its_version_is_active() -> None:
     assert sandbox.call(Doubling.add, 1, 1) == 3
 
 
-def test_a_new_version_alone_does_not_excuse_a_change() -> None:
+def test_a_version_bump_alone_does_not_allow_a_schema_change() -> None:
     class NewIndex(V1, version=2):
         by_balance = V1.accounts.index(abs)
 

@@ -132,7 +132,9 @@ class OneReplica:
 
 
 @pytest.mark.parametrize("damage", DAMAGES, ids=lambda damage: damage.__name__)
-async def test_every_damage_is_found_in_pages_and_in_one_walk(damage: Callable[[ShopUnderTest], None]) -> None:
+async def test_the_invariant_check_and_the_paged_audit_both_detect_corruption(
+    damage: Callable[[ShopUnderTest], None],
+) -> None:
     """Both the invariant check and the paged audit detect a state that is corrupt in one place."""
     shop = busy_shop()
     damage(shop)
@@ -160,7 +162,7 @@ def test_pages_of_any_size_cover_every_record_once(limit: int) -> None:
     assert set(sums.values()) == {0}
 
 
-async def test_a_replica_that_moves_is_walked_again_and_never_called_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_state_that_changes_mid_audit_is_rescanned_without_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """An audit does not check balances across a state that changed during the scan.
 
     If the replica stops changing, a later scan succeeds. If it keeps changing, the audit reports no slot and no
@@ -185,7 +187,7 @@ async def test_a_replica_that_moves_is_walked_again_and_never_called_wrong(monke
     assert restless.violations == []
 
 
-async def test_replicas_at_one_slot_that_differ_are_named() -> None:
+async def test_replicas_that_differ_at_the_same_slot_are_reported() -> None:
     """Replicas with different record counts disagree only if they were audited at the same slot."""
     shop = busy_shop()
     one = await audit_replica(OneReplica(shop))
@@ -206,7 +208,7 @@ def as_told_before(answer: Any) -> Any:
     return answer
 
 
-async def test_replicas_of_two_releases_show_the_same_shop() -> None:
+async def test_an_audit_ignores_fields_that_older_replicas_do_not_send() -> None:
     """An audit during a rolling upgrade ignores the fields that older replicas do not send."""
     shop = busy_shop()
     shop.do(SetTerms("USD", 190_000))
@@ -216,7 +218,7 @@ async def test_replicas_of_two_releases_show_the_same_shop() -> None:
     assert disagreements([newer, older]) == []
 
 
-async def test_one_endpoint_leads_to_every_replica() -> None:
+async def test_replicas_are_discovered_from_one_endpoint() -> None:
     """Discovery from one endpoint also uses the membership that the other nodes report.
 
     It reports the unreachable member, and skips the witness and the removed node.

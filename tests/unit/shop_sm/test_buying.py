@@ -44,12 +44,12 @@ def taxed_shop() -> ShopUnderTest:
 
 
 @pytest.mark.parametrize(("amount", "tax"), [(0, 0), (2, 0), (4, 1), (6, 2), (10, 2), (50, 12), (1_000_001, 250_000)])
-def test_half_of_a_minor_unit_goes_to_the_even_neighbour(amount: int, tax: int) -> None:
+def test_tax_rounds_half_to_even(amount: int, tax: int) -> None:
     """Tax rounds half to even. At 25 %, the tax on 2 is 0.5 and rounds to 0; the tax on 6 is 1.5 and rounds to 2."""
     assert tax_minor(amount, 250_000) == tax
 
 
-def test_a_cart_says_what_the_check_out_will_cost() -> None:
+def test_checkout_accepts_only_the_total_that_the_cart_shows() -> None:
     """A cart shows its total with per-line tax and shipping. Checkout accepts only that total and empties the cart."""
     shop = taxed_shop()
     shop.do(SetCart("ann", "tea", 3))
@@ -78,7 +78,7 @@ def test_a_cart_says_what_the_check_out_will_cost() -> None:
     assert shop.violations() == []
 
 
-def test_a_cart_that_changed_in_another_tab_is_left_alone() -> None:
+def test_checkout_with_a_stale_cart_revision_leaves_the_cart_unchanged() -> None:
     """Checkout with an outdated cart revision places the order and leaves the cart unchanged."""
     shop = taxed_shop()
     shown = shop.do(SetCart("ann", "tea", 1))
@@ -90,7 +90,7 @@ def test_a_cart_that_changed_in_another_tab_is_left_alone() -> None:
     assert len(cart.lines) == 2
 
 
-def test_a_cart_is_filled_as_it_was_seen_or_not_at_all() -> None:
+def test_fill_cart_is_atomic_and_refuses_a_stale_revision() -> None:
     """``FillCart`` is atomic, and is refused if a checkout has changed the cart's revision in the meantime."""
     shop = taxed_shop()
     lines = [Wanted("tea", 1), Wanted("pot", 1)]
@@ -106,7 +106,7 @@ def test_a_cart_is_filled_as_it_was_seen_or_not_at_all() -> None:
 
 
 @pytest.mark.parametrize("cancelled", [(1,), (4,), (1, 3), (1, 1, 1, 1)])
-def test_what_is_left_of_a_large_order_is_not_sent_for_nothing(cancelled: tuple[int, ...]) -> None:
+def test_a_partial_cancellation_below_the_threshold_adds_shipping(cancelled: tuple[int, ...]) -> None:
     """A partial cancellation that drops an order below the free shipping threshold adds the shipping charge.
 
     The remainder costs the same as a new order for those units, and no cancellation raises the total.
@@ -127,7 +127,7 @@ def test_what_is_left_of_a_large_order_is_not_sent_for_nothing(cancelled: tuple[
     assert shop.violations() == []
 
 
-def test_cancelling_one_cheap_thing_makes_no_order_dearer() -> None:
+def test_added_shipping_is_capped_at_the_price_of_the_cancelled_goods() -> None:
     """The shipping charge added by a partial cancellation is capped at the price of the cancelled goods.
 
     An order placed without ``keeps_terms`` keeps its free shipping.
@@ -149,7 +149,7 @@ def test_cancelling_one_cheap_thing_makes_no_order_dearer() -> None:
     assert shop.violations() == []
 
 
-def test_a_part_of_a_paid_order_comes_back_once() -> None:
+def test_a_repeated_partial_cancellation_restocks_and_owes_a_refund_once() -> None:
     """A repeated partial cancellation restocks the goods and owes the refund only once.
 
     The rest of the order can still be cancelled.
@@ -174,7 +174,7 @@ def test_a_part_of_a_paid_order_comes_back_once() -> None:
     assert shop.violations() == []
 
 
-def test_what_comes_back_is_in_stock_and_its_price_is_owed_once() -> None:
+def test_a_return_restocks_and_owes_a_refund_once() -> None:
     """A return restocks the goods and owes the refund only once, and may cover all remaining units.
 
     An order accepts returns only after shipping, and partial cancellations only before.
@@ -202,7 +202,7 @@ def test_what_comes_back_is_in_stock_and_its_price_is_owed_once() -> None:
     assert shop.violations() == []
 
 
-def test_a_return_is_no_cancellation_of_the_same_name() -> None:
+def test_a_return_and_a_cancellation_cannot_share_a_reference() -> None:
     """A return that reuses a cancellation's reference is refused rather than treated as a retry, and vice versa."""
     shop = taxed_shop()
     placed = shop.do(CheckOut("o-1", "ann", [Wanted("tea", 4)]))
@@ -221,7 +221,7 @@ def test_a_return_is_no_cancellation_of_the_same_name() -> None:
     assert shop.stock("tea") == (8, 0, 2)
 
 
-def test_a_key_has_one_answer_for_a_day() -> None:
+def test_an_idempotency_key_caches_its_result_for_a_day() -> None:
     """An idempotency key caches its result for a day, even if the result is a refusal.
 
     A different request with the same key is refused. Keys are scoped by customer, and expired keys are deleted.
@@ -241,7 +241,7 @@ def test_a_key_has_one_answer_for_a_day() -> None:
     assert shop.violations() == []
 
 
-def test_accounts_keep_a_hash_and_end_sessions() -> None:
+def test_accounts_store_a_password_hash_and_can_revoke_sessions() -> None:
     """Account names are unique, a repeated sign-up changes nothing, and a plaintext password is refused.
 
     ``ChangeLogin`` increments the counter that revokes existing sessions.
@@ -256,7 +256,7 @@ def test_accounts_keep_a_hash_and_end_sessions() -> None:
     assert isinstance(shop.do(SignUp("c-3", "Bob", "secret")), r.InvalidField)
 
 
-def test_events_are_numbered_and_begin_when_somebody_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_numbered_events_are_recorded_after_open_feed(monkeypatch: pytest.MonkeyPatch) -> None:
     """After ``OpenFeed``, each change records a numbered event with its kind and subject. Old events are deleted."""
     shop = stocked_shop()
     shop.do(OpenFeed())

@@ -48,7 +48,7 @@ def test_a_change_raises_the_revision_and_the_same_content_does_not() -> None:
     assert shop.violations() == []
 
 
-def test_withdrawing_is_a_revision_and_putting_revives() -> None:
+def test_withdrawing_raises_the_revision_and_put_product_relists() -> None:
     """``PutProduct`` puts a withdrawn product back on sale unless ``keeps_withdrawn`` is set."""
     shop = stocked_shop()
     assert shop.do(WithdrawProduct("tea")) == ProductStored("tea", 2)
@@ -96,7 +96,7 @@ def test_a_field_out_of_bounds_is_refused_by_name(command: PutProduct | Register
     assert shop.totals().product_count == shop.totals().customer_count == 0
 
 
-def test_an_adjustment_happens_once_under_its_reference() -> None:
+def test_a_stock_adjustment_is_applied_once_per_reference() -> None:
     """A repeated stock adjustment with the same reference is applied once and returns the original result."""
     shop = stocked_shop()
     assert shop.do(AdjustStock("tea", 5, "delivery-2")) == StockAdjusted("tea", 15)
@@ -139,7 +139,7 @@ def test_a_customers_name_is_unique() -> None:
 
 
 @pytest.mark.parametrize("currency", ["XYZ", "XAU", "usd", "US", "USDX", "\u0406UR"])
-def test_what_is_no_currency_is_refused(currency: str) -> None:
+def test_an_unknown_currency_is_refused(currency: str) -> None:
     """An unknown currency is refused, because a price has no meaning without the currency's number of decimals."""
     shop = ShopUnderTest()
     refusal = InvalidField("currency", "must be one of ISO 4217, like USD")
@@ -148,7 +148,7 @@ def test_what_is_no_currency_is_refused(currency: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["a/b", "..", "-x", "[/]", "a b", "a&b=c?#%"])
-def test_what_was_stored_under_a_looser_rule_is_found_and_changed(name: str) -> None:
+def test_records_with_ids_that_are_now_invalid_stay_usable(name: str) -> None:
     """Existing records stay readable and usable even if current validation would reject their ids."""
     shop = stocked_shop()
     for kind, record in ((keys.PRODUCT, b"tea"), (keys.CUSTOMER, b"ann")):
@@ -167,7 +167,7 @@ def test_what_was_stored_under_a_looser_rule_is_found_and_changed(name: str) -> 
     assert isinstance(shop.do(CancelOrder(name)), OrderAdvanced)
 
 
-def test_a_change_of_what_was_seen_is_refused_once_it_is_another() -> None:
+def test_a_product_change_with_a_stale_revision_is_refused() -> None:
     """``ChangeProduct`` is refused if the product's revision is not the expected one.
 
     Repeating the same change is not a conflict. Revision 0 means that the product does not exist.

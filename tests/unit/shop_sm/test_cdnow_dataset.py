@@ -21,7 +21,7 @@ def sample() -> list[cdnow_dataset.Purchase]:
         return cdnow_dataset.read_purchases(path)
 
 
-def test_the_sample_sums_to_what_is_known() -> None:
+def test_the_sample_has_the_known_totals() -> None:
     """The sample has 6,919 orders from 2,357 customers, with 16,479 CDs for 244,091.94 dollars."""
     assert cdnow_dataset.totals_of(sample()) == cdnow_dataset.SAMPLE_TOTALS
 
@@ -45,7 +45,7 @@ def test_any_order_splits_into_at_most_two_prices_exactly(units: int, cents: int
     assert all(quantity > 0 for _, quantity in parts)
 
 
-def test_the_catalogue_holds_what_the_file_sells_and_no_more() -> None:
+def test_the_import_stocks_exactly_what_its_orders_consume() -> None:
     """For each product, the import adds exactly as much stock as its orders consume."""
     imported = cdnow_dataset.Import("sample", sample())
     stock = {c.sku: c.delta for c in imported.catalogue() if isinstance(c, AdjustStock)}
@@ -58,7 +58,7 @@ def test_the_catalogue_holds_what_the_file_sells_and_no_more() -> None:
     assert stock == dict(wanted)
 
 
-def test_the_first_orders_come_out_to_the_cent_and_once() -> None:
+def test_loading_the_first_orders_twice_gives_exact_totals() -> None:
     """Loading 500 orders twice gives the file's totals, no remaining stock and no invariant violation."""
     imported = cdnow_dataset.Import("sample", sample()[:500])
     shop = ShopUnderTest()
@@ -79,7 +79,7 @@ def test_the_first_orders_come_out_to_the_cent_and_once() -> None:
     assert shop.violations() == []
 
 
-def test_both_kinds_of_file_are_read(tmp_path: Path) -> None:
+def test_the_master_and_sample_file_formats_are_parsed(tmp_path: Path) -> None:
     """The parser reads both the master file (header, one customer column) and the sample (no header, two)."""
     path = tmp_path / "orders.txt"
     path.write_bytes(b" customer_id  date number_of_cds  dollar_value\r\n 00001 19970101  1   11.77\r\n")
@@ -94,7 +94,7 @@ def test_both_kinds_of_file_are_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "line", ["00001 19970101 1", "x 19970101 1 1.00", "1 19971301 1 1.00", "1 19970101 0 1.00", "1 19970101 1 1.005"]
 )
-def test_a_line_that_is_no_order_stops_the_import(tmp_path: Path, line: str) -> None:
+def test_a_malformed_line_stops_the_import(tmp_path: Path, line: str) -> None:
     """A malformed line raises a ``FileError`` that gives the line number."""
     path = tmp_path / "orders.txt"
     path.write_text(f"00001 19970101 1 1.00\n{line}\n")
@@ -112,7 +112,7 @@ def test_a_line_that_is_no_order_stops_the_import(tmp_path: Path, line: str) -> 
         b'Sales\n\nDollar value,Date,Customer ID,Number of CDs\n"$11.50",1997-01-01,7,2\n',
     ],
 )
-def test_a_file_saved_in_another_way_gives_the_same_order(tmp_path: Path, data: bytes) -> None:
+def test_other_encodings_and_layouts_give_the_same_order(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "orders.txt"
     path.write_bytes(data)
     (one,) = cdnow_dataset.read_purchases(path)
@@ -127,7 +127,7 @@ def test_columns_under_unknown_names_are_not_read_by_position(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("text", ["", "customer_id date number_of_cds dollar_value\n"])
-def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: str) -> None:
+def test_a_file_without_orders_is_an_error(tmp_path: Path, text: str) -> None:
     """A file without orders is an error, because the export that wrote it may have been interrupted."""
     path = tmp_path / "orders.txt"
     path.write_text(text)
@@ -136,7 +136,7 @@ def test_a_file_without_an_order_is_not_loaded_in_silence(tmp_path: Path, text: 
 
 
 @pytest.mark.parametrize("date", ["19700101", "19600229", "21490607", "99991231"])
-def test_a_day_on_which_nothing_can_be_booked_stops_the_import(tmp_path: Path, date: str) -> None:
+def test_a_date_outside_the_bookable_range_stops_the_import(tmp_path: Path, date: str) -> None:
     """A date outside the bookable range is an error.
 
     This includes 1970-01-01, which programs write for a missing date. The shop would book such an order on the day of

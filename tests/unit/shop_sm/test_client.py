@@ -34,7 +34,7 @@ async def opened_shop() -> ShopClient:
     return shop
 
 
-async def test_an_order_goes_through_its_life_by_typed_calls() -> None:
+async def test_typed_calls_take_an_order_from_placement_to_delivery() -> None:
     """The client takes an order from placement to delivery, and each call returns a typed result."""
     shop = await opened_shop()
     placed = await shop.place_order("o-1", "ann", [("tea", 2)])
@@ -50,7 +50,7 @@ async def test_an_order_goes_through_its_life_by_typed_calls() -> None:
     assert isinstance(await shop.cancel_order("o-9"), UnknownOrder)
 
 
-async def test_a_cart_is_bought_and_a_part_of_it_given_back() -> None:
+async def test_the_client_covers_checkout_partial_cancellation_and_refund() -> None:
     """The client covers sign-up, a cart with tax and shipping, checkout, partial cancellation and refund."""
     shop = await opened_shop()
     assert isinstance(await shop.sign_up("bea", "Bea", "$argon2id$"), CustomerRegistered)
@@ -70,7 +70,7 @@ async def test_a_cart_is_bought_and_a_part_of_it_given_back() -> None:
     assert isinstance(await shop.refund_lines("o-1", "too-much"), LinesRefunded)
 
 
-async def test_questions_have_typed_answers() -> None:
+async def test_queries_return_typed_answers() -> None:
     """A query returns a typed answer, or ``NotFound`` if the record does not exist."""
     shop = await opened_shop()
     assert isinstance(await shop.product("tea"), ProductAnswer)
@@ -80,7 +80,7 @@ async def test_questions_have_typed_answers() -> None:
     assert (await shop.totals()).product_count == 1
 
 
-async def test_lists_are_paged_unseen() -> None:
+async def test_iterators_fetch_pages_transparently() -> None:
     """The client's iterators fetch pages transparently: 250 orders arrive newest first, though a page holds 100."""
     shop = await opened_shop()
     for number in range(250):
@@ -93,7 +93,7 @@ async def test_lists_are_paged_unseen() -> None:
 
 
 @pytest.mark.parametrize("page_max", [1, 2, 1_000])
-async def test_whoever_is_owed_money_is_found(monkeypatch: pytest.MonkeyPatch, page_max: int) -> None:
+async def test_debts_lists_each_order_with_a_refund_due_once(monkeypatch: pytest.MonkeyPatch, page_max: int) -> None:
     """``debts`` lists each order with a full or partial refund due once, across statuses, days and currencies."""
     monkeypatch.setattr("shop_sm.model.refunds_due.PAGE_MAX", page_max)
     shop = await opened_shop()

@@ -39,7 +39,7 @@ def test_an_order_from_the_command_line(shop: Shop) -> None:
     assert "5.00 USD" in shop("totals").out
 
 
-def test_a_refusal_is_a_sentence_on_stderr_and_exit_code_4(shop: Shop) -> None:
+def test_a_refusal_prints_to_stderr_and_exits_with_4(shop: Shop) -> None:
     """A refused command writes its message to stderr and nothing to stdout, so a pipe receives no false result."""
     open_for_business(shop)
     refused = shop("order", "place", "o-1", "--customer", "c-1", "tea-250=101")
@@ -70,7 +70,7 @@ def test_every_output_has_a_json_form(shop: Shop) -> None:
     assert day["day"] == "2024-01-01"
 
 
-def test_a_list_that_is_cut_says_so_and_how_to_go_on(shop: Shop) -> None:
+def test_a_truncated_list_prints_the_option_for_the_next_page(shop: Shop) -> None:
     """A truncated list prints the ``--after`` option for the next page, and paging returns each product once."""
     skus = [f"tea-{number:02}" for number in range(7)]
     for sku in skus:
@@ -107,7 +107,7 @@ def test_a_list_that_is_cut_says_so_and_how_to_go_on(shop: Shop) -> None:
         ("order", "fly"),
     ],
 )
-def test_a_wrong_word_is_told_what_is_right(shop: Shop, words: tuple[str, ...]) -> None:
+def test_invalid_arguments_give_a_usage_error_without_a_traceback(shop: Shop, words: tuple[str, ...]) -> None:
     """Invalid arguments exit with the usage code and print an error message without a traceback."""
     done = shop(*words)
     assert done.code == ExitCode.USAGE
@@ -129,7 +129,7 @@ def test_a_file_is_loaded_once_however_often_it_is_run(shop: Shop, tmp_path: Pat
     assert [(day["day"], day["orders"]) for day in days] == [("1997-01-01", 2), ("1997-01-12", 1)]
 
 
-def test_every_word_of_the_help_leads_to_a_command() -> None:
+def test_every_command_in_the_tree_has_a_handler() -> None:
     """Each command in the command tree has a function of the expected name in its lazily imported module."""
     import importlib
 
@@ -141,7 +141,7 @@ def test_every_word_of_the_help_leads_to_a_command() -> None:
         assert callable(getattr(importlib.import_module(f"shop_sm.cli.{word}"), word))
 
 
-def test_help_lists_every_word(shop: Shop) -> None:
+def test_help_lists_every_group_and_top_level_command(shop: Shop) -> None:
     """``shop --help`` lists every command group and top-level command."""
     text = shop("--help").out
     for word in (*GROUPS, *WORDS):
@@ -152,7 +152,7 @@ HOSTILE = ["[/]", "[bold]x[/bold]", "\x1b[2Jgone", "a\nb", ":tea:", "\u202eevil"
 
 
 @pytest.mark.parametrize("name", HOSTILE, ids=ascii)
-def test_names_are_printed_as_they_are(shop: Shop, name: str) -> None:
+def test_names_are_printed_without_markup_or_raw_control_characters(shop: Shop, name: str) -> None:
     """The CLI prints names literally instead of interpreting markup, and escapes their control characters."""
     assert shop("product", "put", "tea", f"--name={name}", "--price", "2.50").code == 0
     person = normalize_name(name)
@@ -173,7 +173,7 @@ def test_names_are_printed_as_they_are(shop: Shop, name: str) -> None:
 @pytest.mark.parametrize(
     "word", ["[/]", "\x1b[2J", "a/b", "..", "-x", "", " ", "\u0661", "a\u00a0b", "[red]"], ids=ascii
 )
-def test_an_id_that_is_none_is_a_sentence(shop: Shop, word: str) -> None:
+def test_order_commands_refuse_an_invalid_id_cleanly(shop: Shop, word: str) -> None:
     """Each order command refuses an invalid id, without reporting a defect or echoing terminal escapes."""
     open_for_business(shop)
     for step in ("pay", "ship", "deliver", "cancel", "refund --amount=1", "show"):
@@ -193,7 +193,7 @@ def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> Non
 
 
 @pytest.mark.parametrize("seconds", ["nan", "inf", "-1", "0", "1e300", "\u0661", "1_0", "x"])
-def test_a_time_is_one(shop: Shop, seconds: str) -> None:
+def test_an_invalid_duration_is_a_usage_error(shop: Shop, seconds: str) -> None:
     """``--timeout`` and ``--pay-within-s`` reject invalid durations with a usage error."""
     open_for_business(shop)
     place = ("order", "place", "o-1", "--customer", "c-1", "tea-250=1")
@@ -203,7 +203,7 @@ def test_a_time_is_one(shop: Shop, seconds: str) -> None:
         assert "is not a valid duration" in told.err
 
 
-def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
+def test_paying_a_cancelled_order_reports_a_refund_due(shop: Shop) -> None:
     """Paying a cancelled order reports that the payment is recorded and a refund is due. ``order show`` lists it."""
     open_for_business(shop)
     shop("order", "place", "o-1", "--customer", "c-1", "tea-250=2")
@@ -218,7 +218,7 @@ def test_money_that_comes_too_late_is_told(shop: Shop) -> None:
     assert (used.code, "has paid order o-1" in used.err) == (ExitCode.REFUSED, True)
 
 
-def test_a_price_is_one_of_its_currency(shop: Shop) -> None:
+def test_a_price_is_parsed_with_the_decimals_of_its_currency(shop: Shop) -> None:
     """A price is parsed with its currency's number of decimals, and an unknown currency is a usage error."""
     assert shop("product", "put", "tea", "--name", "Tea", "--price", "500", "--currency", "XOF").code == 0
     assert "500 XOF" in shop("product", "list").out
@@ -227,7 +227,7 @@ def test_a_price_is_one_of_its_currency(shop: Shop) -> None:
         assert (told.code, "is not an ISO 4217 currency code" in told.err) == (ExitCode.USAGE, True)
 
 
-def test_what_is_not_given_of_a_product_stays_as_it_is(shop: Shop) -> None:
+def test_product_put_keeps_omitted_fields(shop: Shop) -> None:
     """``product put`` keeps the fields that are not given. Changing the currency requires a new price."""
     put = ("product", "put", "tea")
     assert "needs both --name and --price" in shop(*put, "--price", "2").err
@@ -249,13 +249,13 @@ def test_what_is_not_given_of_a_product_stays_as_it_is(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("name", ["", " ", "\u200b", "\u2800"], ids=ascii)
-def test_a_product_has_a_name_that_can_be_seen(shop: Shop, name: str) -> None:
+def test_a_product_name_needs_a_visible_character(shop: Shop, name: str) -> None:
     """A product name needs a visible character, because a customer could not click on an invisible name."""
     done = shop("product", "put", "tea", f"--name={name}", "--price", "1")
     assert (done.code, "at least one visible character" in done.err) == (ExitCode.USAGE, True)
 
 
-def test_a_name_of_bytes_that_are_no_text_is_refused(shop: Shop) -> None:
+def test_a_name_that_is_not_valid_utf_8_is_refused(shop: Shop) -> None:
     """A name that is not valid UTF-8 is a usage error.
 
     A terminal with another encoding can send such bytes, and dropping them would change the name.
@@ -269,7 +269,7 @@ def test_a_name_of_bytes_that_are_no_text_is_refused(shop: Shop) -> None:
         assert (done.code, "is not valid UTF-8" in done.err) == (ExitCode.USAGE, True)
 
 
-def test_a_number_of_pieces_that_is_wrong_is_counted_again(shop: Shop) -> None:
+def test_shipping_with_the_wrong_unit_count_asks_for_a_recount(shop: Shop) -> None:
     """Shipping with the wrong ``--units`` asks for a recount. An order or return without lines is a usage error."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
@@ -280,7 +280,7 @@ def test_a_number_of_pieces_that_is_wrong_is_counted_again(shop: Shop) -> None:
         assert (done.code, "write each as sku=quantity" in done.err) == (ExitCode.USAGE, True)
 
 
-def test_an_order_is_shown_with_all_that_its_total_is_made_of(shop: Shop, log: MemoryLog) -> None:
+def test_order_show_itemizes_the_total(shop: Shop, log: MemoryLog) -> None:
     """``order show`` lists the goods, shipping, tax, total and the refund due for a cancelled part.
 
     A product whose SKU is "total" does not collide with the total row.
@@ -307,13 +307,13 @@ def test_an_order_is_shown_with_all_that_its_total_is_made_of(shop: Shop, log: M
 
 
 @pytest.mark.parametrize("words", [("x" * 65,), ("--after", "x" * 65)])
-def test_what_is_too_long_for_a_sku_is_said_of_a_list_too(shop: Shop, words: tuple[str, ...]) -> None:
+def test_an_over_long_sku_prefix_or_cursor_is_a_usage_error(shop: Shop, words: tuple[str, ...]) -> None:
     """An over-long SKU prefix or ``--after`` value is reported as a usage error, not as a defect."""
     done = shop("product", "list", *words)
     assert (done.code, done.err) == (ExitCode.USAGE, "error: prefix, after: must be at most 64 characters\n")
 
 
-def test_a_load_counts_what_is_there_and_not_what_was_refused(shop: Shop, tmp_path: Path) -> None:
+def test_the_load_summary_excludes_refused_orders(shop: Shop, tmp_path: Path) -> None:
     """The text and JSON summaries of ``shop load`` exclude refused orders from their totals."""
     path = tmp_path / "orders.txt"
     path.write_text("00001 19970101 20000 11.00\n00002 19970102 2 5.00\n")
@@ -324,7 +324,7 @@ def test_a_load_counts_what_is_there_and_not_what_was_refused(shop: Shop, tmp_pa
     assert (fields["orders"], fields["units"], fields["revenue_minor"], fields["refused"]) == (1, 2, 500, 1)
 
 
-def test_a_password_is_changed_and_never_said_to_be(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
+def test_only_the_password_command_changes_a_password(shop: Shop, log: MemoryLog, tmp_path: Path) -> None:
     """Only ``customer password`` changes a password.
 
     Repeating ``customer add`` succeeds with the same password and role, and is refused if either differs.
@@ -347,7 +347,7 @@ def test_a_password_is_changed_and_never_said_to_be(shop: Shop, log: MemoryLog, 
     assert "customer add" in shop("customer", "password", "c-2", "--password-file", new).err
 
 
-def test_a_refund_is_of_all_that_is_owed(shop: Shop, log: MemoryLog) -> None:
+def test_order_refund_covers_a_cancelled_part_the_remainder_or_both(shop: Shop, log: MemoryLog) -> None:
     """``order refund`` records the refund of a cancelled part, of the remainder, or of both at once."""
     open_for_business(shop)
     for order in ("o-1", "o-2"):
@@ -387,7 +387,7 @@ def test_a_refund_needs_no_amount_unless_parts_were_cancelled(shop: Shop, log: M
     assert shop("order", "show", "parts", "--json").fields["owed_minor"] == 750
 
 
-def test_a_refund_that_is_said_again_is_the_same_one(shop: Shop, log: MemoryLog) -> None:
+def test_a_retried_refund_returns_its_original_result(shop: Shop, log: MemoryLog) -> None:
     """A retried refund returns its original result, even if the same amount is now owed for another part.
 
     A retry after a lost reply must not mark other money as refunded.
@@ -410,7 +410,7 @@ def test_a_refund_that_is_said_again_is_the_same_one(shop: Shop, log: MemoryLog)
     assert shop(*whole, "--json").fields == told
 
 
-def test_a_refund_of_what_is_not_owed_is_told_so(shop: Shop, log: MemoryLog) -> None:
+def test_a_refund_with_nothing_owed_is_refused_with_the_reason(shop: Shop, log: MemoryLog) -> None:
     """A refund with nothing owed is refused, and the error lists earlier refunds or the unknown cancellation."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
@@ -429,7 +429,7 @@ def test_a_refund_of_what_is_not_owed_is_told_so(shop: Shop, log: MemoryLog) -> 
     assert "no paid cancellation b2" in shop(*refund, "--for", "b2", "--for", "b1").err
 
 
-def test_money_that_nobody_sent_is_not_recorded_as_sent(shop: Shop, log: MemoryLog) -> None:
+def test_a_refund_or_payment_of_the_wrong_amount_is_refused(shop: Shop, log: MemoryLog) -> None:
     """A refund or payment is refused if ``--amount`` differs from the amount due.
 
     For example, a second parcel is returned while the clerk refunds the first, or a part is cancelled before the
@@ -451,7 +451,7 @@ def test_money_that_nobody_sent_is_not_recorded_as_sent(shop: Shop, log: MemoryL
     assert shop("order", "refund", "o-1", *parcels, "--amount", "5.00").code == 0
 
 
-def test_a_payment_that_comes_twice_says_that_its_order_was_cancelled(shop: Shop) -> None:
+def test_a_payment_repeated_after_cancellation_reports_the_current_status(shop: Shop) -> None:
     """Repeating a payment after cancellation reports the current status, so that nobody ships the order as paid."""
     open_for_business(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
@@ -471,7 +471,9 @@ def test_a_payment_that_comes_twice_says_that_its_order_was_cancelled(shop: Shop
         (("customer", "add", "c-2", "--name", "Ann"), "choose a different name"),
     ],
 )
-def test_what_was_done_otherwise_before_is_told_with_a_way_on(shop: Shop, words: tuple[str, ...], step: str) -> None:
+def test_a_conflicting_reference_id_or_name_gives_an_error_with_advice(
+    shop: Shop, words: tuple[str, ...], step: str
+) -> None:
     """When a reference, id or name is already used with other content, the error says what to do instead."""
     open_for_business(shop)
     done = shop(*words)
@@ -479,7 +481,7 @@ def test_what_was_done_otherwise_before_is_told_with_a_way_on(shop: Shop, words:
     assert step in done.err
 
 
-def test_what_the_card_paid_goes_back_by_itself(shop: Shop, log: MemoryLog) -> None:
+def test_refunding_a_card_order_requires_the_by_hand_option(shop: Shop, log: MemoryLog) -> None:
     """``order refund`` rejects an order paid by card, which is refunded automatically, unless given ``--by-hand``.
 
     Otherwise the order would be marked as refunded while the shop still had the money.

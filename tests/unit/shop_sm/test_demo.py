@@ -31,7 +31,7 @@ def outcome_of(*replicas: ReplicaSummary) -> Outcome:
 @pytest.mark.processes
 @pytest.mark.xdist_group("processes")
 @pytest.mark.parametrize("kills", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(5, marks=pytest.mark.long)])
-def test_the_demonstration_ends_with_the_known_sums_on_every_replica(kills: int) -> None:
+def test_the_demo_ends_with_the_known_totals_on_every_replica(kills: int) -> None:
     """The demo kills leaders under load, and all three replicas end with exactly the sample's totals.
 
     Each kill must interrupt the load. With five kills, the load would finish before the second kill if it did not wait
@@ -59,13 +59,13 @@ def test_the_demonstration_ends_with_the_known_sums_on_every_replica(kills: int)
     assert fields["orders_per_s"] > 0
 
 
-def test_the_known_sums_are_the_samples() -> None:
+def test_the_sample_file_has_the_published_totals() -> None:
     """The bundled sample file has the totals that its source publishes."""
     with sample_file() as path:
         assert totals_of(read_purchases(path)) == KNOWN
 
 
-def test_an_outcome_is_right_if_all_replicas_show_what_is_known() -> None:
+def test_the_outcome_is_right_if_all_replicas_match_the_expected_totals() -> None:
     """The outcome is right if all three replicas have the same slot, the same digest and the expected totals."""
     outcome = outcome_of(ONE, TWO, THREE)
     assert outcome.is_right
@@ -85,7 +85,7 @@ def test_an_outcome_is_right_if_all_replicas_show_what_is_known() -> None:
     ],
     ids=["another digest", "another slot", "a cent short", "an order twice", "a replica missing", "none"],
 )
-def test_an_outcome_with_anything_amiss_is_wrong(
+def test_a_differing_or_missing_replica_makes_the_outcome_wrong(
     replicas: tuple[ReplicaSummary, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """One differing or missing replica makes the outcome wrong, in both the JSON and the text output."""
@@ -103,7 +103,7 @@ def test_the_worst_replica_is_the_one_reported() -> None:
     assert (fields["orders"], fields["revenue_minor"]) == (1, 5)
 
 
-def test_all_wrong_alike_is_still_wrong() -> None:
+def test_the_outcome_is_wrong_if_all_replicas_agree_on_wrong_totals() -> None:
     """The outcome is wrong if all replicas agree on wrong totals, as when they all lose the same order."""
     short = attrs.evolve(KNOWN, orders=KNOWN.orders - 1)
     assert not outcome_of(*(shown(node, totals=short) for node in ("n1", "n2", "n3"))).is_right

@@ -84,7 +84,7 @@ def banned(tree: ast.AST) -> list[str]:
 
 
 @pytest.mark.parametrize("module", APPLIED)
-def test_nothing_banned_is_used(module: str) -> None:
+def test_replicated_code_uses_no_banned_nondeterministic_construct(module: str) -> None:
     """Replicated code uses no clock, randomness, float, set, ``hash()``, locale or Unicode-dependent method.
 
     The one exception is ``name.lower()`` on a status in a human-readable message. It is ASCII and is not part of any
@@ -94,7 +94,7 @@ def test_nothing_banned_is_used(module: str) -> None:
     assert found == ([".lower()"] if module == "results" else [])
 
 
-def test_every_module_that_is_applied_is_read() -> None:
+def test_the_checked_modules_are_exactly_those_that_the_shop_imports() -> None:
     """``APPLIED`` lists exactly the modules that ``shop`` imports, directly or transitively."""
     trees = sources()
     root, reached = Path(shop_sm.__file__).parent, {"shop"}
@@ -124,7 +124,7 @@ def test_every_module_that_is_applied_is_read() -> None:
         "global x",
     ],
 )
-def test_the_reader_finds_what_is_banned(source: str) -> None:
+def test_the_scanner_detects_banned_constructs(source: str) -> None:
     """``banned`` detects each of these nondeterministic constructs."""
     assert banned(ast.parse(source))
 

@@ -24,7 +24,7 @@ def place(shop: ShopUnderTest, order: str, pay_within_ms: int, quantity: int = 1
     assert isinstance(placed, OrderPlaced), placed
 
 
-def test_an_overdue_order_returns_its_goods_with_the_next_command() -> None:
+def test_an_overdue_order_releases_its_stock_at_the_next_command() -> None:
     """An unpaid order reserves its stock until one millisecond before its deadline, and releases it at the deadline."""
     shop = stocked_shop()
     place(shop, "o-1", 1_000, quantity=10)
@@ -36,7 +36,7 @@ def test_an_overdue_order_returns_its_goods_with_the_next_command() -> None:
     assert shop.violations() == []
 
 
-def test_a_late_payment_is_owed_back_even_while_others_wait_to_expire() -> None:
+def test_a_late_payment_is_a_refund_due_even_before_the_order_is_expired() -> None:
     """A payment after the deadline is recorded as a refund due, even if the order has not been expired yet."""
     shop = stocked_shop()
     for number in range(EXPIRED_PER_COMMAND_MAX + 2):
@@ -54,7 +54,7 @@ def test_a_late_payment_is_owed_back_even_while_others_wait_to_expire() -> None:
     assert shop.violations() == []
 
 
-def test_each_command_closes_a_few_and_soonest_due_first() -> None:
+def test_each_command_expires_a_bounded_number_of_orders_by_deadline() -> None:
     """Each command expires a bounded number of orders, by earliest deadline rather than by order of placement."""
     shop = stocked_shop()
     for number in range(10):
@@ -67,7 +67,7 @@ def test_each_command_closes_a_few_and_soonest_due_first() -> None:
     assert shop.violations() == []
 
 
-def test_a_sweep_closes_what_is_due_and_says_what_is_left() -> None:
+def test_expire_orders_obeys_its_limit_and_reports_if_more_are_overdue() -> None:
     """``ExpireOrders`` expires up to the requested number of orders and reports whether more are overdue."""
     shop = stocked_shop()
     for number in range(10):

@@ -85,7 +85,7 @@ def exported(shop: Shop, noun: str, *fields: str) -> list[str]:
         SALES.replace("2026-02-20", "20/02/2026").replace("-2,1.50", "(2),$1.50"),
     ],
 )
-def test_an_order_file_saved_in_another_way_gives_the_same_orders(
+def test_other_encodings_and_layouts_give_the_same_orders(
     run_import: Import, shop: Shop, log: MemoryLog, content: str | bytes
 ) -> None:
     (sums,) = run_import("order", content, "--json").fields["currencies"]
@@ -152,7 +152,7 @@ def test_a_repeat_changes_nothing_and_an_edit_is_reported_by_line(run_import: Im
     assert (done.code, done.fields["written"], done.fields["currencies"][0]["revenue_minor"]) == (0, 1, 650)
 
 
-def test_failures_of_the_cluster_neither_lose_nor_double_an_order(
+def test_cluster_failures_neither_lose_nor_duplicate_an_order(
     run_import: Import, log: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shop_sm.tools.concurrent_requests.BATCH_COMMANDS_MAX", 4)
@@ -205,7 +205,7 @@ def test_woocommerce_products(run_import: Import, shop: Shop) -> None:
     ]
 
 
-def test_products_change_only_with_update_and_sales_are_no_change(run_import: Import, shop: Shop) -> None:
+def test_product_edits_need_the_update_option_and_sales_are_not_edits(run_import: Import, shop: Shop) -> None:
     content = "sku,name,price,stock\nA,Awl,2.00,5\nB,Bit,3.00,0\n"
     assert "line 4: sku 'A' is also on line 2" in run_import("product", content + "A,Awl,2.00,1\n").err
     run_import("product", content)
@@ -254,7 +254,7 @@ def test_version_1_names_the_command_that_activates_imports(run_import: Import, 
         assert "replog upgrade activate 2" in done.err
 
 
-def test_a_cdnow_file_is_the_same_for_load_and_import(run_import: Import, shop: Shop, tmp_path: Path) -> None:
+def test_load_recognizes_a_cdnow_file_that_was_already_imported(run_import: Import, shop: Shop, tmp_path: Path) -> None:
     done = run_import("order", "007 20260101 3 10.00\n7 20260102 1 5.00\n")
     assert "007 and 7 both occur" in done.err
     assert shop("load", tmp_path / "file.csv", "--json").fields["resumed_at"] == 2
@@ -282,7 +282,7 @@ def test_orders_are_not_imported_as_products(run_import: Import, log: MemoryLog,
         ("12,2026-02-23,Ann Lee,A,1,1", "line 6: the customer is not a valid ID"),
     ],
 )
-def test_a_doubtful_row_is_imported_with_a_note(run_import: Import, row: str, text: str) -> None:
+def test_a_suspicious_row_is_imported_with_a_warning(run_import: Import, row: str, text: str) -> None:
     done = run_import("order", SALES + row)
     assert (done.code, text in done.err) == (0, True)
 
@@ -294,14 +294,16 @@ def test_a_doubtful_row_is_imported_with_a_note(run_import: Import, row: str, te
         ("customer,date,quantity,total,currency\n1,20260101,1,5.00,EUR\n", "shop order import"),
     ],
 )
-def test_a_load_drops_no_line_and_no_column(shop: Shop, tmp_path: Path, content: str, cause: str) -> None:
+def test_load_refuses_a_file_rather_than_drop_a_line_or_column(
+    shop: Shop, tmp_path: Path, content: str, cause: str
+) -> None:
     (tmp_path / "old.txt").write_text(content)
     done = shop("load", tmp_path / "old.txt")
     assert (done.code, cause in done.err) == (ExitCode.USAGE, True)
 
 
 @pytest.mark.parametrize("options", [(), ("--no-history",)])
-def test_loaded_orders_take_the_steps_of_paid_orders(
+def test_loaded_orders_can_be_shipped_returned_cancelled_and_refunded(
     shop: Shop, log: MemoryLog, tmp_path: Path, options: tuple[str, ...]
 ) -> None:
     (tmp_path / "old.txt").write_text("1 20260101 3 6.00\n" * 3)
@@ -318,7 +320,9 @@ def test_loaded_orders_take_the_steps_of_paid_orders(
     assert shop("load", tmp_path / "old.txt").code == 0
 
 
-def test_a_return_of_imported_goods_is_no_edit_of_the_file(run_import: Import, shop: Shop, log: MemoryLog) -> None:
+def test_a_reimport_after_a_return_reports_the_orders_as_unchanged(
+    run_import: Import, shop: Shop, log: MemoryLog
+) -> None:
     run_import("order", SALES)
     assert shop("order", "cancel", "9").code == shop("order", "ship", "9").code == ExitCode.REFUSED
     assert [shop("order", "return", "9", "ROPE=1", "--reference", "r").code for _ in range(2)] == [0, 0]

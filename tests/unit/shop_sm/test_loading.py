@@ -29,7 +29,7 @@ def shown(shop: ShopUnderTest) -> KnownTotals:
     return KnownTotals(row.orders, totals.customer_count, row.units, row.revenue_minor)
 
 
-async def test_the_whole_sample_comes_out_to_the_cent() -> None:
+async def test_loading_the_whole_sample_gives_the_exact_totals() -> None:
     """6,919 orders loaded 256 at a time show exactly the known totals, with nothing left in stock."""
     imported, log = first_orders(10_000), MemoryLog()
     progress = await Loader(ShopClient(log), imported).load()
@@ -39,7 +39,7 @@ async def test_the_whole_sample_comes_out_to_the_cent() -> None:
     assert log.shop.violations() == []
 
 
-async def test_failures_neither_lose_nor_double_an_order(autojump_clock: object) -> None:
+async def test_failures_neither_lose_nor_duplicate_an_order(autojump_clock: object) -> None:
     """The load gives the file's totals although a fifth of the commands fail, half of them after being applied."""
     imported, log = first_orders(600), MemoryLog(trouble=0.2)
     progress = await Loader(ShopClient(log), imported, outstanding=32).load()
@@ -49,7 +49,7 @@ async def test_failures_neither_lose_nor_double_an_order(autojump_clock: object)
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_an_interrupted_load_goes_on_where_it_must(seed: int, autojump_clock: object) -> None:
+async def test_an_interrupted_load_resumes_and_gives_the_exact_totals(seed: int, autojump_clock: object) -> None:
     """A load that is cancelled several times at random points resumes and ends with the file's totals."""
     rng = random.Random(seed)
     imported, log = first_orders(600), MemoryLog(ShopUnderTest(version=1 + seed % 2), trouble=0.05)
@@ -74,7 +74,7 @@ async def test_a_finished_load_run_again_sends_nothing() -> None:
     assert (log.submitted, progress.resumed_at, progress.done) == (before, 300, 300)
 
 
-async def test_a_file_that_has_grown_brings_its_new_orders() -> None:
+async def test_lines_appended_to_a_file_are_loaded() -> None:
     """Lines added at the end are loaded, with their new customers and products."""
     log = MemoryLog()
     for count in (40, 100, 101, 160, 160):
@@ -86,7 +86,7 @@ async def test_a_file_that_has_grown_brings_its_new_orders() -> None:
     assert log.shop.violations() == []
 
 
-async def test_what_is_refused_is_counted_by_orders_and_told_in_words() -> None:
+async def test_refused_orders_are_counted_and_the_reason_is_reported() -> None:
     """The first customer's name is taken, so only that customer's orders are refused."""
     imported, log = first_orders(20), MemoryLog()
     first = imported.purchases[0].customer
@@ -120,14 +120,14 @@ async def test_an_edited_file_is_reported_by_line_and_not_loaded(version: int, e
     assert (await loader.read_back()).currencies["USD"].revenue_minor == 2_000
 
 
-async def test_history_is_neither_work_to_pack_nor_in_the_catalogue() -> None:
+async def test_a_history_load_marks_orders_delivered_and_lists_no_products() -> None:
     imported, log = first_orders(50), MemoryLog(ShopUnderTest(version=2))
     await Loader(ShopClient(log), imported, as_history=True).load()
     assert shown(log.shop) == totals_of(imported.purchases)
     assert (log.shop.totals().product_count, log.shop.totals().currencies[0].by_status[Status.DELIVERED]) == (0, 50)
 
 
-async def test_a_load_of_version_1_is_continued_in_kind_and_can_become_history() -> None:
+async def test_a_version_1_load_resumes_as_paid_and_can_be_marked_delivered() -> None:
     log = MemoryLog(ShopUnderTest(version=2))
     await Loader(ShopClient(log), first_orders(30)).load()
     loader = Loader(ShopClient(log), first_orders(50), as_history=True)

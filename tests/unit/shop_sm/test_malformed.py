@@ -26,7 +26,7 @@ ORDER = encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))
 @example(msgspec.msgpack.encode([5, "o", "c", [["tea", 1.0]]]))
 @example(msgspec.msgpack.encode([5, "o", "c", [["tea", True]]]))
 @example(msgspec.msgpack.encode([7, "o-1", "a field from the future"]))
-def test_any_bytes_have_a_result(payload: bytes) -> None:
+def test_apply_returns_a_result_for_arbitrary_bytes(payload: bytes) -> None:
     """No bytes make ``apply`` raise; the harness fails if they do."""
     shop = stocked_shop()
     decode_result(shop.do_bytes(payload))
@@ -35,7 +35,7 @@ def test_any_bytes_have_a_result(payload: bytes) -> None:
 
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, len(ORDER) - 1), st.integers(0, 255), st.integers(0, len(ORDER)))
-def test_any_damaged_order_has_a_result(position: int, byte: int, length: int) -> None:
+def test_a_corrupted_order_command_returns_a_result(position: int, byte: int, length: int) -> None:
     """An order command with one byte changed, or truncated, returns a result and leaves the invariants intact."""
     shop = stocked_shop()
     damaged = bytearray(ORDER)
@@ -54,7 +54,7 @@ json_like = st.recursive(
 
 @settings(deadline=None, max_examples=300)
 @given(st.integers(0, 13), st.lists(json_like, max_size=6))
-def test_any_fields_have_a_result(tag: int, fields: list[object]) -> None:
+def test_a_command_with_arbitrary_fields_returns_a_result(tag: int, fields: list[object]) -> None:
     """A command with a valid tag and arbitrary fields returns a result and leaves the invariants intact."""
     shop = stocked_shop()
     decode_result(shop.do_bytes(msgspec.msgpack.encode([tag, *fields])))
@@ -73,7 +73,7 @@ def test_odd_characters_are_refused_in_ids_and_kept_in_names(text: str) -> None:
 
 
 @pytest.mark.parametrize("quantity", [2**64, -(2**70)])
-def test_a_number_that_no_replica_could_read_is_refused_before_it_is_sent(quantity: int) -> None:
+def test_encoding_an_integer_beyond_64_bits_raises_value_error(quantity: int) -> None:
     """Encoding an integer beyond 64 bits raises ``ValueError``, which services report as an invalid request."""
     with pytest.raises(ValueError, match="64 bits"):
         encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", quantity)]))

@@ -13,13 +13,13 @@ from shop_sm.model.money import format_money, parse_money
 
 
 @given(st.integers(0, 10**15), st.sampled_from(["USD", "JPY", "XOF", "KWD", "CLF"]))
-def test_what_is_written_reads_back(minor: int, currency: str) -> None:
+def test_an_amount_survives_a_format_and_parse_round_trip(minor: int, currency: str) -> None:
     """Formatting an amount and parsing it again returns the same amount."""
     text = format_money(minor, currency).removesuffix(f" {currency}").replace(",", "")
     assert parse_money(text, currency) == minor
 
 
-def test_amounts_look_as_people_write_them() -> None:
+def test_amounts_have_thousands_separators_and_the_currencys_decimals() -> None:
     """Formatted amounts have thousands separators and the currency's number of decimals."""
     assert format_money(24_409_194, "USD") == "244,091.94 USD"
     assert format_money(-5, "EUR") == "-0.05 EUR"
@@ -27,7 +27,7 @@ def test_amounts_look_as_people_write_them() -> None:
     assert (parse_money("500", "XOF"), parse_money("500", "USD")) == (500, 50_000)
 
 
-def test_every_currency_is_of_the_table() -> None:
+def test_currencies_follow_iso_4217_and_unknown_ones_are_refused() -> None:
     """The currency table follows ISO 4217. An unknown currency is refused rather than given two decimals."""
     counts = Counter(DECIMALS.values())
     assert (len(DECIMALS), counts[0], counts[3], counts[4]) == (166, 17, 7, 2)
@@ -38,13 +38,13 @@ def test_every_currency_is_of_the_table() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1,00", "1.005", "-1", "one", "1.", ".5", "1e3", "\u0661", "1.\u0661"])
-def test_what_is_no_amount_is_refused(text: str) -> None:
+def test_a_malformed_amount_is_refused(text: str) -> None:
     """A malformed amount raises ``ValueError``; it is never rounded or guessed."""
     with pytest.raises(ValueError, match="is not a valid amount"):
         parse_money(text, "USD")
 
 
-def test_more_than_a_command_can_hold_is_refused() -> None:
+def test_an_amount_too_large_for_a_command_is_refused() -> None:
     """An amount too large for a command, such as one typed with a stuck key, raises ``ValueError``."""
     with pytest.raises(ValueError, match="is too large"):
         parse_money("9" * 18, "USD")

@@ -13,6 +13,6 @@ def test_every_mutant_is_caught(mutant: Mutant) -> None:
     assert what_catches(mutant) is not None
 
 
-def test_the_shop_itself_is_not_caught() -> None:
+def test_the_unmutated_shop_passes_the_same_histories() -> None:
     """As a control, the same histories find no difference in an unchanged copy of the shop."""
     assert what_catches(Mutant("none", "shop.py", "class Shop(", "class Shop(")) is None

@@ -30,7 +30,7 @@ def test_amounts(cell: str, minor: int) -> None:
 @pytest.mark.parametrize(
     "cell", ["", "NaN", "inf", "#N/A", "$5", "5 USD", "1,2,3", "1.2.3", "12 5", "--5", "(5", "1e99", "5%"]
 )
-def test_what_is_no_amount_of_the_currency(cell: str) -> None:
+def test_a_malformed_or_foreign_currency_amount_is_refused(cell: str) -> None:
     with pytest.raises(ValueError, match="price"):
         Notation().money("price", cell, "EUR")
 
@@ -65,7 +65,7 @@ def test_dates(cell: str, iso: str) -> None:
 
 
 @pytest.mark.parametrize("cell", ["", "46053", "2026-02-30", "26-01-31", "31 Foo 2026", "2026-01-31 10:00 EST"])
-def test_what_is_no_date(cell: str) -> None:
+def test_an_invalid_date_is_refused(cell: str) -> None:
     with pytest.raises(ValueError, match="date"):
         Notation().moment(cell)
 
@@ -97,7 +97,7 @@ def test_a_comma_groups_the_digits_of_a_currency_without_decimals() -> None:
 @given(st.text("='+-@ \t\"1.0E,a\uff1d"))
 @example('="1"')
 @example("1E+5")
-def test_an_exported_cell_is_no_formula_and_reads_back(text: str) -> None:
+def test_an_exported_cell_is_formula_escaped_and_round_trips(text: str) -> None:
     cell = escaped(text)
     assert not cell.startswith(tuple("=+-@\t \uff1d"))
     assert read_text(cell) == read_id("sku", cell) == clean(text)

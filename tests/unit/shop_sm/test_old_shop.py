@@ -35,7 +35,7 @@ def test_old_commands_give_the_old_bytes() -> None:
     assert dict(shop.store.scan(b"", None)) == records
 
 
-def test_an_old_return_is_answered_as_it_was() -> None:
+def test_an_old_return_with_a_cancellations_reference_counts_as_a_retry() -> None:
     """A return without ``tells_kinds`` that reuses a cancellation's reference is treated as a retry of it.
 
     Older releases answered this way, so the same log must still give the same reply.
@@ -51,7 +51,7 @@ def test_an_old_return_is_answered_as_it_was() -> None:
     assert shop.stock("tea") == (7, 0, 3)
 
 
-def test_an_old_state_is_sound_and_goes_on() -> None:
+def test_an_old_format_state_is_valid_and_accepts_new_commands() -> None:
     """A state in the first format satisfies the invariants, and accepts ``OpenFeed`` and a partial cancellation."""
     _, records = old_shop()
     shop = ShopUnderTest()

@@ -53,7 +53,7 @@ TWO_TEAS = PlaceOrder("o-1", "ann", [Wanted("tea", 2), Wanted("pot", 1)])
 PAID = PayOrder("o-1", 2_499, "USD", "payment-1")
 
 
-def test_placing_reserves_and_prices_by_the_catalogue() -> None:
+def test_placing_an_order_reserves_stock_and_fixes_its_prices() -> None:
     """Placing an order reserves its stock and fixes its prices, which later catalogue changes do not affect."""
     shop = stocked_shop()
     assert shop.do(TWO_TEAS) == OrderPlaced("o-1", 2_499, "USD", 3, MONDAY_MS, MONDAY_MS + 1_800_000)
@@ -99,7 +99,7 @@ def test_a_refused_order_changes_nothing(command: PlaceOrder, refusal: Refusal |
     assert dict(shop.store.scan(b"", None)) == before
 
 
-def test_what_is_withdrawn_or_in_another_currency_can_not_be_ordered() -> None:
+def test_withdrawn_products_and_mixed_currencies_cannot_be_ordered() -> None:
     """A withdrawn product takes no new orders, and an order has one currency."""
     shop = stocked_shop()
     shop.do(PutProduct("scone", "Scone", 300, "GBP"))
@@ -111,7 +111,7 @@ def test_what_is_withdrawn_or_in_another_currency_can_not_be_ordered() -> None:
     assert shop.stock("tea") == (10, 0, 0)
 
 
-def test_the_same_order_again_answers_as_the_first_time_in_any_session() -> None:
+def test_a_repeated_order_returns_its_original_result_in_any_session() -> None:
     """A repeated order returns its original result, even a day later, in a new session and after a price change."""
     shop = stocked_shop()
     first = shop.do(TWO_TEAS)
@@ -205,7 +205,7 @@ def order_at(status: Status) -> ShopUnderTest:
 
 @pytest.mark.parametrize("action", list(STEPS))
 @pytest.mark.parametrize("status", list(TO))
-def test_every_step_from_every_status_is_taken_or_refused_with_the_reason(status: Status, action: Action) -> None:
+def test_an_order_allows_exactly_the_listed_status_transitions(status: Status, action: Action) -> None:
     """An order allows exactly the transitions in ``ALLOWED``, and each one updates the stock, revenue and counts."""
     shop = order_at(status)
     result = shop.do(STEPS[action])
@@ -224,14 +224,14 @@ def test_every_step_from_every_status_is_taken_or_refused_with_the_reason(status
 
 
 @pytest.mark.parametrize("status", [Status.REFUND_DUE, Status.REFUNDED])
-def test_an_order_takes_no_second_payment(status: Status) -> None:
+def test_a_cancelled_or_refunded_paid_order_refuses_a_second_payment(status: Status) -> None:
     """An order that was paid and then cancelled or refunded refuses a second payment."""
     shop = order_at(status)
     assert shop.do(PayOrder("o-1", 2_499, "USD", "payment-2")) == AlreadyPaid("o-1", "payment-1")
     assert shop.stock("tea") == (10, 0, 0)
 
 
-def test_a_second_payment_of_an_order_leaves_no_trace_and_says_so() -> None:
+def test_a_second_payment_changes_nothing_and_the_refusal_advises_a_refund() -> None:
     """A second payment changes no record, and the refusal tells the caller to refund it.
 
     Its reference can still pay another order.
@@ -247,7 +247,7 @@ def test_a_second_payment_of_an_order_leaves_no_trace_and_says_so() -> None:
     assert shop.violations() == []
 
 
-def test_money_for_a_cancelled_order_is_owed_back() -> None:
+def test_a_payment_for_a_cancelled_order_is_recorded_as_a_refund_due() -> None:
     """A payment for a cancelled order is recorded once, as a refund due rather than revenue, and can be refunded."""
     shop = order_at(Status.CANCELLED)
     for _time in range(2):
@@ -263,7 +263,7 @@ def test_money_for_a_cancelled_order_is_owed_back() -> None:
     assert shop.violations() == []
 
 
-def test_payments_that_are_tried_are_kept_with_their_order() -> None:
+def test_an_order_records_each_payment_attempt_once_up_to_a_limit() -> None:
     """An order records each payment attempt once, up to a limit.
 
     A closed order refuses new attempts, because nothing would check them any more.
@@ -283,7 +283,7 @@ def test_payments_that_are_tried_are_kept_with_their_order() -> None:
     assert shop.violations() == []
 
 
-def test_a_payment_pays_one_order() -> None:
+def test_a_payment_reference_pays_only_one_order() -> None:
     """A payment reference pays only one order, even after that order is cancelled or refunded.
 
     The reference of a refused payment stays available.
@@ -299,7 +299,7 @@ def test_a_payment_pays_one_order() -> None:
     assert shop.violations() == []
 
 
-def test_steps_of_an_unknown_order_are_refused() -> None:
+def test_commands_for_an_unknown_order_are_refused() -> None:
     """A command for an unknown order returns ``UnknownOrder``, with an over-long id truncated to 64 characters."""
     shop = stocked_shop()
     assert shop.do(ShipOrder("o-1")) == UnknownOrder("o-1")
@@ -317,7 +317,7 @@ def test_a_batch_runs_in_order_and_each_command_stands_alone() -> None:
     assert shop.violations() == []
 
 
-def test_no_sum_leaves_its_range(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exceeding_the_daily_money_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """An order or payment that would exceed the daily money limit is refused with ``AmountTooLarge``."""
     monkeypatch.setattr("shop_sm.handlers.orders.DAY_MINOR_MAX", 5_000)
     shop = stocked_shop()

@@ -80,7 +80,7 @@ async def break_off_a_load(cluster: LocalCluster, client: ShopClient, orders: in
     return process.returncode
 
 
-async def test_a_load_that_is_interrupted_and_killed_ends_exact() -> None:
+async def test_a_load_resumed_after_sigint_and_sigkill_gives_exact_totals() -> None:
     """A load that is stopped by SIGINT, then by SIGKILL, and then run to completion gives the file's exact totals."""
     with sample_file() as path:
         known = totals_of(read_purchases(path))
@@ -99,7 +99,7 @@ async def test_a_load_that_is_interrupted_and_killed_ends_exact() -> None:
         assert (await run_shop(cluster, "audit"))[0] == 0
 
 
-async def test_an_audit_compares_all_replicas_and_says_who_was_not_there() -> None:
+async def test_an_audit_compares_all_replicas_and_names_an_unreachable_one() -> None:
     """An audit checks all three replicas at one slot.
 
     With one replica down, it checks the other two, names the unreachable one and exits with 3. A single endpoint gives
@@ -122,7 +122,7 @@ async def test_an_audit_compares_all_replicas_and_says_who_was_not_there() -> No
         assert (await audit_all([cluster.endpoint("n1")], 3.0)).fields() | {"schema": 1} == fields
 
 
-async def test_an_audit_of_a_shop_that_loses_stock_ends_with_1() -> None:
+async def test_an_audit_of_a_shop_that_loses_stock_exits_with_1() -> None:
     """The audit of a shop that loses stock exits with 1 and names the affected product on every replica."""
     async with local_cluster(state_machine="tests.unit.shop_sm.leaky_shop:LeakyShop") as cluster:
         async with opened_shop(cluster) as client:
@@ -139,7 +139,7 @@ async def test_an_audit_of_a_shop_that_loses_stock_ends_with_1() -> None:
             assert any("tea" in sentence for sentence in replica["violations"])
 
 
-async def test_what_is_no_shop_is_refused_with_a_sentence() -> None:
+async def test_commands_fail_against_a_cluster_with_another_state_machine() -> None:
     """Against a cluster that runs another state machine, commands fail with an error that names ``shop_sm:Shop``."""
     async with local_cluster(replicas=1, state_machine="tests.unit.shop_sm.echo:Echo") as cluster:
         for words in (("totals",), ("audit",), ("product", "show", "tea"), ("customer", "add", "c", "--name", "C")):

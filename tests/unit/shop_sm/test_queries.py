@@ -127,7 +127,7 @@ def test_products_by_prefix_in_pages() -> None:
     assert [product.sku for product in everything.products] == ["cup", "tea-1", "tea-2", "tea-3", "teapot"]
 
 
-def test_low_stock_leaves_out_what_is_withdrawn() -> None:
+def test_low_stock_omits_withdrawn_products() -> None:
     """The low stock list omits withdrawn products, because they need no restocking."""
     shop = stocked_shop()
     shop.do(PutProduct("cup", "Cup", 1, "USD"))
@@ -181,7 +181,7 @@ def test_days_add_up_to_the_totals() -> None:
     assert sum(day.orders for day in days) == 6
 
 
-def test_stock_alone() -> None:
+def test_a_stock_query_returns_stock_without_catalogue_text() -> None:
     """``StockQuery`` returns a product's stock without its catalogue text."""
     assert shop_with_orders().ask(StockQuery("tea")) == StockAnswer("tea", 5, 2, 3, 10)
 
@@ -206,12 +206,12 @@ def test_stock_alone() -> None:
         AuditQuery(limit=0),
     ],
 )
-def test_there_is_an_answer_to_what_can_not_be_found(query: Query) -> None:
+def test_an_unknown_id_or_invalid_limit_returns_an_error_result(query: Query) -> None:
     """A query with an unknown id or an invalid limit returns ``NotFound`` or ``InvalidQuery`` instead of raising."""
     assert isinstance(shop_with_orders().ask(query), NotFound | InvalidQuery)
 
 
-def test_an_order_shows_its_whole_life() -> None:
+def test_an_order_query_returns_timestamps_payment_and_totals() -> None:
     """``OrderQuery`` returns the order's timestamps, payment deadline, payment reference and totals."""
     shop = stocked_shop()
     shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)], 9_999, 5_000))

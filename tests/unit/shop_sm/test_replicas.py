@@ -46,7 +46,7 @@ def test_the_commands_of_version_1_never_change() -> None:
     assert max(int(version) for version, *_ in written) == COMMANDS_VERSION
 
 
-async def test_nothing_is_sent_while_a_replica_is_older(
+async def test_no_command_is_sent_while_a_live_replica_runs_older_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A short-lived client is refused and a server waits. A replica that is down blocks neither."""
@@ -76,7 +76,7 @@ async def test_nothing_is_sent_while_a_replica_is_older(
     assert caplog.text.count("before sending commands") <= 3
 
 
-async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
+async def test_a_hanging_replica_is_waited_for_and_then_counts_as_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A client waits for a hanging replica, which may resume with older code. One that keeps hanging counts as down."""
@@ -100,7 +100,7 @@ async def test_a_replica_that_hangs_for_a_moment_is_waited_for(
     assert "n3 did not answer" in caplog.text
 
 
-async def test_another_clusters_node_is_no_older_replica(tmp_path: Path) -> None:
+async def test_the_survey_treats_another_clusters_node_as_absent(tmp_path: Path) -> None:
     """The survey treats another cluster's node as absent, because it may have taken over a lost member's address."""
     async with stage(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:
         assert (await survey_replicas(log, DEADLINE_S)).older == ("n1", "n2", "n3")

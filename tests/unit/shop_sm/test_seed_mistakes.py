@@ -188,7 +188,7 @@ def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
     assert [order for _, order in orders_released(trio, away)] == [FIRST]
 
 
-def test_7_a_minority_of_the_members_orders_nothing() -> None:
+def test_7_a_minority_of_the_members_chooses_nothing() -> None:
     """A quorum counts all members, reachable or not, so an isolated leader chooses nothing and steps down."""
     trio = Trio()
     trio.run(1.0)
@@ -218,7 +218,7 @@ def test_8_an_order_is_checked_before_anything_is_stored() -> None:
     assert dict(shop.store.scan(b"", None)) == before
 
 
-def test_8_paid_comes_after_the_payment_and_money_is_whole() -> None:
+def test_8_shipping_needs_exact_payment_and_totals_are_integers() -> None:
     """An unpaid order cannot be shipped, only the exact amount pays it, and its total is an integer."""
     shop = stocked_shop()
     placed = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 3)]))
@@ -230,7 +230,7 @@ def test_8_paid_comes_after_the_payment_and_money_is_whole() -> None:
     assert not isinstance(shop.do(ShipOrder("o-1")), Refusal)
 
 
-def test_9_what_was_accepted_but_never_chosen_is_not_copied() -> None:
+def test_9_a_value_accepted_by_one_acceptor_is_not_chosen() -> None:
     """A value is chosen only with a quorum's votes, not because a single acceptor holds it."""
     lone = AcceptedSlot(Slot(1), ballot(1, 1), 1, encode_value(SlotBatch(1, [FIRST])))
     role, _ = leading()
@@ -243,7 +243,7 @@ def test_9_what_was_accepted_but_never_chosen_is_not_copied() -> None:
     assert turn.chosen_through is None
 
 
-def test_10_an_order_costs_one_round_and_a_read_no_write() -> None:
+def test_10_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
     """Under a stable leader no order is preceded by a Prepare, and a read changes no state."""
     trio = Trio()
     trio.run(1.0)
@@ -262,7 +262,7 @@ def test_10_an_order_costs_one_round_and_a_read_no_write() -> None:
     assert shop.applier.digest == digest
 
 
-def test_10_when_the_coordinator_dies_another_goes_on() -> None:
+def test_10_a_new_leader_accepts_orders_after_the_leader_dies() -> None:
     """The cluster has no single point of failure: after the leader dies, a new leader accepts orders."""
     trio = Trio()
     trio.run(1.0)
@@ -295,7 +295,7 @@ def test_11_no_error_is_swallowed_in_the_shop() -> None:
                 assert not all(isinstance(one, ast.Pass) for one in node.body), f"{path.name}:{node.lineno}: pass"
 
 
-def test_11_the_log_holds_no_password_and_a_stranger_no_vote() -> None:
+def test_11_passwords_are_hashed_and_a_non_members_prepare_is_ignored() -> None:
     """Commands carry a password only as a hash, and a Prepare from a non-member does not disturb the leader."""
     fields = {
         field.lower()
@@ -316,7 +316,7 @@ def test_11_the_log_holds_no_password_and_a_stranger_no_vote() -> None:
     assert [kind for _, kind in trio.notices].count(NoticeKind.BECAME_LEADER) == 1
 
 
-def test_6_a_session_that_is_gone_says_so_instead_of_running_twice() -> None:
+def test_6_a_command_in_an_expired_session_is_refused_and_not_run_twice() -> None:
     """A command in an expired session gets ``SessionGone``. In a new session, the order id deduplicates a retry."""
     shop = stocked_shop()
     first = shop.do(PlaceOrder("o-1", "ann", [Wanted("tea", 2)]))

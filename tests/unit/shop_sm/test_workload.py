@@ -14,7 +14,7 @@ from shop_sm.workload import ShopWorkload
 from .shop_under_test import ShopUnderTest
 
 
-def test_the_workload_meets_every_status_and_most_refusals() -> None:
+def test_the_workload_covers_every_status_and_most_refusals() -> None:
     """The workload produces a wide range of statuses and results, and no malformed or duplicate command."""
     workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=2)
     results: Counter[str] = Counter()

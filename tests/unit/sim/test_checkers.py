@@ -71,7 +71,7 @@ def caught(act: Callable[[], object]) -> str:
 # --- what is sent ---
 
 
-def test_an_acceptance_that_is_not_on_disk_is_not_answered() -> None:
+def test_accepted_must_not_be_sent_before_the_record_is_durable() -> None:
     """P1: a node must not send Accepted before the write, or for a higher ballot than the one on its disk."""
     checker = ProtocolChecker(THREE)
     empty = disk()
@@ -81,20 +81,20 @@ def test_an_acceptance_that_is_not_on_disk_is_not_answered() -> None:
     assert caught(lambda: checker.on_sent(N1, 1, old, Accepted(HIGH, Slot(1), Slot(1)))) == "durable acceptance"
 
 
-def test_a_promise_that_is_not_on_disk_is_not_answered() -> None:
+def test_a_promise_must_not_be_sent_before_it_is_durable() -> None:
     """P1: a node must not send a Promise before the promise is durable."""
     checker = ProtocolChecker(THREE)
     promise = Promise(LOW, Slot(0), Slot(0), 0, 1, ())
     assert caught(lambda: checker.on_sent(N2, 1, disk(N2), promise)) == "durable promise"
 
 
-def test_a_ballot_that_is_not_on_disk_is_not_begun() -> None:
+def test_a_prepare_must_not_be_sent_before_its_ballot_is_durable() -> None:
     """P1: a candidate must not send a Prepare before its own ballot is durable."""
     checker = ProtocolChecker(THREE)
     assert caught(lambda: checker.on_sent(N1, 1, disk(), Prepare(LOW, Slot(1)))) == "durable ballot"
 
 
-def test_a_ballot_is_begun_by_one_life_of_one_node() -> None:
+def test_a_ballot_must_not_be_reused_after_a_restart() -> None:
     """A Prepare may be repeated, but not by a restarted process."""
     checker = ProtocolChecker(THREE)
     store = disk()
@@ -114,9 +114,7 @@ def test_a_ballot_is_begun_by_one_life_of_one_node() -> None:
         Confirmed(HIGH, 1),
     ],
 )
-def test_a_node_that_lost_what_it_promised_says_nothing_that_counts(
-    damage: Callable[[SimLogStore], None], message: Message
-) -> None:
+def test_a_node_with_a_damaged_log_must_abstain(damage: Callable[[SimLogStore], None], message: Message) -> None:
     """P9, P10: a node with a damaged log must not promise, accept, prepare or confirm, even after new writes."""
     checker = ProtocolChecker(THREE)
     store = holding(checker, N1, record(1, LOW))
@@ -137,7 +135,7 @@ def test_nothing_is_accepted_below_a_promise() -> None:
     assert caught(lambda: checker.on_durable(N1, HIGH, LogWrite(None, (record(1, LOW),), None))) == "promise kept"
 
 
-def test_a_lesson_is_not_taken_for_a_vote() -> None:
+def test_a_learned_record_does_not_count_as_a_vote() -> None:
     """A record from a Learn message may be stored below the promise, and does not count towards a quorum."""
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
@@ -154,7 +152,7 @@ def stamped(slot: int, time_ms: int) -> AcceptedSlot:
     return record(slot, LOW, encode_value(Batch(time_ms, [])))
 
 
-def test_log_time_never_falls_along_the_log() -> None:
+def test_log_time_must_not_decrease() -> None:
     """P11: log time must not decrease. Slots without a batch are ignored, and each slot is checked only once."""
     checker = ProtocolChecker(THREE)
     for one in (stamped(1, 700), record(2, LOW), stamped(3, 700), stamped(1, 600)):
@@ -162,7 +160,7 @@ def test_log_time_never_falls_along_the_log() -> None:
     assert caught(lambda: checker.on_stamped(stamped(4, 699), 0.0)) == "log time never decreases"
 
 
-def test_what_an_older_ballot_left_may_be_older() -> None:
+def test_a_value_adopted_from_an_older_ballot_may_have_an_older_timestamp() -> None:
     """P4: a leader must adopt an old ballot's value unchanged, even if an earlier slot has a later timestamp."""
     checker = ProtocolChecker(THREE)
     late = record(1, HIGH, encode_value(Batch(700, [])))
@@ -173,7 +171,7 @@ def test_what_an_older_ballot_left_may_be_older() -> None:
     assert checker.stamp_ms == 700
 
 
-def test_log_time_does_not_run_ahead() -> None:
+def test_log_time_must_not_run_ahead_of_real_time() -> None:
     """P11: log time must not run ahead of real time while the clocks of a quorum are correct."""
     checker = ProtocolChecker(THREE)
     checker.on_stamped(stamped(1, 9_000), 1_000.0)
@@ -182,7 +180,7 @@ def test_log_time_does_not_run_ahead() -> None:
     assert caught(lambda: checker.on_stamped(stamped(3, 9_001), 4_000.0)) == "log time is not in the future"
 
 
-def test_what_is_taught_is_chosen() -> None:
+def test_a_learn_message_must_carry_only_chosen_values() -> None:
     """P8: a Learn must not carry a value that is only accepted, or one that differs from the chosen value."""
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
@@ -198,7 +196,7 @@ def test_what_is_taught_is_chosen() -> None:
     )
 
 
-def test_a_log_keeps_what_it_calls_chosen() -> None:
+def test_a_slot_marked_as_chosen_must_not_be_overwritten() -> None:
     """P7: neither a late acceptance nor a restart may put another value in a slot that the log marks as chosen."""
     checker = ProtocolChecker(THREE)
     one, other = record(1, LOW), record(1, HIGH, encode_value(Batch(7, [])))
@@ -224,7 +222,7 @@ def test_a_log_keeps_what_it_calls_chosen() -> None:
     ],
     ids=["promise", "acceptance", "newer acceptance", "position", "members"],
 )
-def test_what_was_durable_is_there_at_the_next_start(forgotten: LogWrite) -> None:
+def test_a_restart_must_recover_all_durable_data(forgotten: LogWrite) -> None:
     """P1: a restart must recover all durable data, unless the node abstains because its disk is damaged."""
     checker = ProtocolChecker(THREE)
     before, found = holding(checker, N1, record(1, LOW)), holding(checker, N1, record(1, LOW))
@@ -235,14 +233,14 @@ def test_what_was_durable_is_there_at_the_next_start(forgotten: LogWrite) -> Non
     checker.on_recovered(N1, before, found)
 
 
-def test_what_was_never_durable_is_not_there_at_the_next_start() -> None:
+def test_a_restart_must_not_recover_a_record_that_was_never_durable() -> None:
     """P1: recovery must not return a record that was never durable, such as a torn write."""
     checker = ProtocolChecker(THREE)
     found = holding(checker, N1, record(1, LOW))
     assert caught(lambda: checker.on_recovered(N1, disk(N1), found)) == "durable data survives a restart"
 
 
-def test_a_node_reads_what_is_on_its_disk() -> None:
+def test_a_log_read_must_return_the_durable_record() -> None:
     """A log read must return the durable record, or nothing if the slot is empty or damaged."""
     checker = ProtocolChecker(THREE)
     store = holding(checker, N1, record(1, LOW), record(2, LOW))
@@ -259,7 +257,7 @@ def test_a_node_reads_what_is_on_its_disk() -> None:
     )
 
 
-def test_positions_rise_as_long_as_a_process_lives() -> None:
+def test_log_positions_may_decrease_only_across_a_restart() -> None:
     """Positions may decrease only across a restart, after which the node reapplies its unflushed slots."""
     checker = ProtocolChecker(THREE)
     checker.on_positions(N1, 1, (Slot(5), Slot(4)))
@@ -280,7 +278,7 @@ def test_chosen_needs_a_quorum_at_one_ballot() -> None:
     checker.on_released(N1, record(1, LOW), store)
 
 
-def test_a_slot_has_one_value() -> None:
+def test_a_slot_has_only_one_chosen_value() -> None:
     """P5: a node must not release a value other than the chosen one, even if its own log holds that value."""
     checker = ProtocolChecker(THREE)
     other = encode_value(Batch(7, []))
@@ -291,7 +289,7 @@ def test_a_slot_has_one_value() -> None:
     assert caught(lambda: checker.on_released(N3, record(1, HIGH, other), astray)) == "one chosen value per slot"
 
 
-def test_what_is_released_is_in_the_nodes_own_log() -> None:
+def test_a_chosen_slot_must_be_durable_on_the_node_that_applies_it() -> None:
     """P7: a chosen slot must also be durable on the node that applies it."""
     checker = ProtocolChecker(THREE)
     holding(checker, N1, record(1, LOW))
@@ -302,7 +300,7 @@ def test_what_is_released_is_in_the_nodes_own_log() -> None:
     checker.on_released(N3, record(1, LOW), floored)  # an installed snapshot covers the slot
 
 
-def test_states_do_not_differ() -> None:
+def test_replicas_at_the_same_slot_must_have_the_same_digest() -> None:
     """Replicas that have applied the same slot must have the same digest."""
     checker = ProtocolChecker(THREE)
     checker.on_applied(N1, Slot(3), b"one")
@@ -343,7 +341,7 @@ class PhaseOne:
             self.checker.on_sent(N2, 1, disk(N2), Accept(HIGH, one.slot, one.crc, one.value, Slot(0)))
 
 
-def test_a_leader_proposes_what_the_disks_of_its_promises_held() -> None:
+def test_a_leader_must_repropose_the_highest_ballot_value_of_its_promises() -> None:
     """P3, P4: a leader must re-propose the highest-ballot value of its promises.
 
     It may propose any value in later slots.
@@ -357,7 +355,7 @@ def test_a_leader_proposes_what_the_disks_of_its_promises_held() -> None:
     PhaseOne(n1=held, n3=record(2, Ballot(1, N3), new)).propose(record(1, HIGH), record(2, HIGH, new))
 
 
-def test_a_leader_need_not_go_by_every_promise() -> None:
+def test_one_quorum_of_promises_must_justify_all_of_a_leaders_proposals() -> None:
     """A leader may ignore a late promise, but a single quorum of promises must justify all of its proposals."""
     one, other = (record(slot, LOW, encode_value(Batch(slot, []))) for slot in (1, 2))
     PhaseOne(n1=one, n3=other).propose(one, record(2, HIGH))
@@ -384,7 +382,7 @@ def ended(*payloads: bytes, results: list[Receipt | None] | None = None, error: 
     return call
 
 
-def test_a_command_that_began_later_stands_later() -> None:
+def test_log_order_must_respect_real_time_order() -> None:
     """Real-time order: a command submitted after position (5, 0) was acknowledged must get a later position."""
     history = History()
     history.on_acknowledged(acknowledged((5, 0)), (0, 0))
@@ -392,7 +390,7 @@ def test_a_command_that_began_later_stands_later() -> None:
     assert caught(lambda: history.on_acknowledged(acknowledged((4, 1)), history.floor)) == "real time order"
 
 
-def test_a_linearizable_read_sees_what_was_told_before_it_began() -> None:
+def test_a_linearizable_read_must_see_all_earlier_acknowledged_writes() -> None:
     """A linearizable read must see every write that was acknowledged before it began. A stale read need not."""
     history = History()
     history.on_acknowledged(acknowledged((5, 0)), (0, 0))
@@ -400,14 +398,14 @@ def test_a_linearizable_read_sees_what_was_told_before_it_began() -> None:
     assert caught(lambda: history.on_answered(Answered(b"r", Slot(4), b""), (5, 0))) == "linearizable read"
 
 
-def test_two_reads_do_not_go_back_in_time() -> None:
+def test_linearizable_reads_must_be_monotonic() -> None:
     """A linearizable read must not see an older state than a read that finished before it began."""
     history = History()
     history.on_answered(Answered(b"r", Slot(6), b""), (0, 0))
     assert caught(lambda: history.on_answered(Answered(b"r", Slot(5), b""), history.floor)) == "linearizable read"
 
 
-def test_a_read_is_answered_on_a_later_word_only() -> None:
+def test_a_read_needs_a_confirmation_round_that_began_after_it_arrived() -> None:
     """A read needs a confirmation round that began after the read arrived.
 
     A retransmitted Confirm is not a new round. A sole voter needs no confirmation.
@@ -453,7 +451,7 @@ class Log:
         return [violation.checker for violation in found]
 
 
-def test_a_true_history_is_clean() -> None:
+def test_a_correct_history_causes_no_violation() -> None:
     """A correct history causes no violation."""
     log = Log()
     for replies, payload in zip(log.replies, (b"r=a", b"r=b"), strict=True):
@@ -472,7 +470,7 @@ def test_a_true_history_is_clean() -> None:
     assert log.judge() == []
 
 
-def test_an_answered_command_is_in_the_log() -> None:
+def test_an_acknowledged_command_must_be_in_the_log() -> None:
     """An acknowledgement is a violation if its log position is empty or produced a different reply."""
     log = Log()
     log.history.acknowledged.append(acknowledged((9, 0)))
@@ -482,7 +480,7 @@ def test_an_answered_command_is_in_the_log() -> None:
     assert log.judge() == ["nothing acknowledged is lost"]
 
 
-def test_an_answer_is_that_of_its_own_command() -> None:
+def test_an_acknowledged_position_must_hold_the_same_command() -> None:
     """An acknowledgement is a violation if its position holds another command, even if the reply matches."""
     log = Log()
     reply = log.replies[1].replies[0]
@@ -491,7 +489,7 @@ def test_an_answer_is_that_of_its_own_command() -> None:
 
 
 @pytest.mark.parametrize("error", [Unavailable, Overloaded, StorageFull, CommandTooLarge])
-def test_what_a_caller_was_told_is_not_done_never_runs(error: type[ReplogError]) -> None:
+def test_a_command_reported_as_not_applied_must_not_be_in_the_log(error: type[ReplogError]) -> None:
     """If a call fails with an error that means "not applied", none of its commands may appear in the log."""
     log = Log()
     log.history.on_call_ended(ended(b"r=other", b"r=b", error=error("no")), 1, (0, 0), 0.0)
@@ -499,7 +497,7 @@ def test_what_a_caller_was_told_is_not_done_never_runs(error: type[ReplogError])
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknown, SessionExpired])
-def test_what_may_have_been_done_may_run_or_not(error: type[ReplogError]) -> None:
+def test_a_call_with_an_unknown_outcome_may_or_may_not_be_applied(error: type[ReplogError]) -> None:
     """A call with an unknown outcome may or may not be applied, but a late result must still match the log."""
     log = Log()
     call = ended(b"r=other", b"r=b", error=error("who knows"))
@@ -509,7 +507,7 @@ def test_what_may_have_been_done_may_run_or_not(error: type[ReplogError]) -> Non
     assert log.judge() == ["nothing acknowledged is lost"]
 
 
-def test_a_call_is_answered_whole_in_order_and_in_time() -> None:
+def test_a_call_must_end_by_its_deadline_with_ordered_results_or_an_error() -> None:
     """A call must end by its deadline, with either all results in log order or an error that explains their absence."""
     history = History()
     done = Receipt(b"", 5, 1)
@@ -524,7 +522,7 @@ def test_a_call_is_answered_whole_in_order_and_in_time() -> None:
     assert told(ended(b"g", error=OutcomeUnknown("no")), 1.0 + 2 * LATE_S_MAX) == "deadlines"
 
 
-def test_a_read_ends_with_an_answer_or_without_one_in_time() -> None:
+def test_a_read_must_end_by_its_deadline_and_never_with_outcome_unknown() -> None:
     """A read must end by its deadline, and never with ``OutcomeUnknown``."""
     history = History()
     read = Read(b"r", 1.0, is_stale=True)
@@ -534,7 +532,7 @@ def test_a_read_ends_with_an_answer_or_without_one_in_time() -> None:
     assert caught(lambda: history.on_read_ended(read, (0, 0), 1.0 + 2 * LATE_S_MAX)) == "deadlines"
 
 
-def test_a_command_is_answered_at_one_place() -> None:
+def test_a_command_must_not_be_acknowledged_at_two_positions() -> None:
     """Exactly once: one sequence number of a session must not be acknowledged at two log positions."""
     log = Log()
     first, second = (Acknowledged(1 << 20, 1, b"r=a", (r.slot, 0), r.replies[0], is_failed=False) for r in log.replies)
@@ -559,7 +557,7 @@ def test_a_read_agrees_with_the_log() -> None:
     assert log.judge() == ["read agrees with the log"]
 
 
-def test_what_was_refused_is_not_in_the_log() -> None:
+def test_a_refused_submission_must_not_be_in_the_log() -> None:
     """A refusal means "not applied", so a submission must not be in the log more often than nodes admitted it."""
     log = Log()
     submission = next(iter(log.checker.taken))
@@ -583,7 +581,7 @@ def test_a_replay_of_the_log_gives_the_replicas_state() -> None:
     assert log.judge() == ["equal digest"]
 
 
-def test_what_the_state_machine_says_of_itself_counts() -> None:
+def test_the_final_check_includes_the_state_machines_invariants() -> None:
     """The final check includes the state machine's own invariants."""
     log = Log(OpenSession(b"n" * 16), Commands(1 << 20, 1, 1, [b"spoiled=a"], b"n" * 16))
     assert log.judge() == ["state machine"]
@@ -592,7 +590,7 @@ def test_what_the_state_machine_says_of_itself_counts() -> None:
 # --- resource bounds ---
 
 
-def test_what_a_node_keeps_and_sends_has_bounds() -> None:
+def test_exceeding_a_size_or_message_limit_is_a_violation() -> None:
     """Exceeding a size limit by one entry, or the message limit by one message, is a violation."""
     checker = ProtocolChecker(THREE)
     burst = MESSAGES_BURST + MESSAGES_PER_S
@@ -601,7 +599,7 @@ def test_what_a_node_keeps_and_sends_has_bounds() -> None:
     assert caught(lambda: checker.on_measured(N1, [], burst + 1, 1.0)) == "bounded messages"
 
 
-def test_a_client_sends_again_in_measure() -> None:
+def test_client_retries_must_stay_within_the_rate_limit() -> None:
     """Retries are limited to ``ATTEMPTS_PER_S_MAX``, counted separately for each client and each second."""
     history = History()
     for _ in range(ATTEMPTS_PER_S_MAX):
@@ -611,7 +609,7 @@ def test_a_client_sends_again_in_measure() -> None:
     assert caught(lambda: history.on_again(1, 7.9)) == "bounded retries"
 
 
-def test_a_change_that_only_the_leader_has_accepted_may_still_be_needed() -> None:
+def test_a_membership_accepted_only_by_the_leader_may_still_be_needed() -> None:
     """A later leader can adopt it although no Accept was sent, so the faults must leave its quorum alive."""
     n1, n2, n3, n4 = map(NodeId, range(1, 5))
     checker = MembershipChecker(Membership(1, (n1, n2, n3), (n4,)))

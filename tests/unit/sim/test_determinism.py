@@ -26,7 +26,7 @@ def story(seed: int, hash_seed: str) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[1:])])
-def test_the_same_seed_tells_the_same_story_under_any_hash_seed(seed: int) -> None:
+def test_the_same_seed_gives_the_same_trace_under_any_hash_seed(seed: int) -> None:
     """The simulation must not depend on set order, on hash values or on ``id()``."""
     told = story(seed, "0")
     assert len(told) > 400
@@ -34,12 +34,12 @@ def test_the_same_seed_tells_the_same_story_under_any_hash_seed(seed: int) -> No
     assert told == story(seed, "random")
 
 
-def test_another_seed_tells_another_story() -> None:
+def test_different_seeds_give_different_traces() -> None:
     """Traces differ between seeds, which shows that comparing them for equality is meaningful."""
     assert story(SEEDS[0], "0") != story(SEEDS[1], "0")
 
 
-def test_a_machine_of_the_working_directory_is_found_under_other_hash_seeds(tmp_path: Path) -> None:
+def test_hash_seed_checks_import_a_machine_from_the_working_directory(tmp_path: Path) -> None:
     """In a notebook and under ``python -c``, ``sys.path`` names the working directory with an empty entry."""
     (tmp_path / "own.py").write_text("from replog.sim.workload import Register\nclass Own(Register): ...\n")
     program = "from replog.sim import run_seed; print(run_seed(0, state_machine='own:Own', steps=300).violation)"

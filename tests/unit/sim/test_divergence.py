@@ -83,7 +83,7 @@ SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6)
 
 @pytest.mark.parametrize("fingerprint", ["", "same"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_odd_one_ends_after_every_fault(seed: int, fingerprint: str) -> None:
+def test_only_the_divergent_node_stops_despite_faults(seed: int, fingerprint: str) -> None:
     """Only the divergent node stops, and the other two report no contradiction."""
     told, hosts = simulate(seed, {2: b"n2"}, fingerprint)
     assert "state_diverged" in told[NodeId(2)]
@@ -94,7 +94,7 @@ def test_the_odd_one_ends_after_every_fault(seed: int, fingerprint: str) -> None
 
 @pytest.mark.parametrize("fingerprint", ["", "same"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_three_states_are_told_after_every_fault(seed: int, fingerprint: str) -> None:
+def test_three_way_divergence_is_reported_and_stops_no_node_despite_faults(seed: int, fingerprint: str) -> None:
     """If all three states differ, every node keeps running and keeps reporting the contradiction."""
     told, hosts = simulate(seed, {1: b"n1", 2: b"n2", 3: b"n3"}, fingerprint)
     assert all("state_contradicted" in told[NodeId(node)] for node in (1, 2, 3))

@@ -22,7 +22,7 @@ from replog.wire.client_messages import Entries, LogEntry
     ],
     ids=["what was never chosen", "with a gap", "nothing is gone"],
 )
-def test_a_follower_that_is_told_something_else_than_the_log_says_so(told: Entries) -> None:
+def test_a_subscriber_reports_data_that_contradicts_the_log(told: Entries) -> None:
     """A subscriber reports a value that was never chosen, a gap in the slots, and an invalid compaction point."""
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
     for host in simulation.hosts.values():

@@ -57,7 +57,7 @@ def some_step(store: JournaledLogStore, disk: SimDisk, chance: random.Random) ->
 
 
 @pytest.mark.parametrize("seed", range(LIVES))
-def test_a_start_finds_what_is_durable_wherever_the_power_went(seed: int) -> None:
+def test_recovery_returns_the_durable_data_after_a_power_cut(seed: int) -> None:
     """Recovery returns the durable data after a power cut during a write, a checkpoint, a start or a stop."""
     chance, disk = random.Random(f"life {seed}"), disk_of(seed)
     store = opened(disk)
@@ -82,7 +82,7 @@ def test_a_start_finds_what_is_durable_wherever_the_power_went(seed: int) -> Non
 
 @pytest.mark.parametrize("damaged", [2, 3, 4])
 @pytest.mark.parametrize("seed", range(10))
-def test_a_flipped_bit_of_what_waits_costs_the_vote_and_what_stands_behind_it(seed: int, damaged: int) -> None:
+def test_a_journal_bit_flip_marks_the_log_damaged_and_drops_later_records(seed: int, damaged: int) -> None:
     """A flipped bit in the journal marks the log as damaged, and recovery keeps only the records before it."""
     disk = disk_of(seed)
     store = opened(disk)
@@ -98,7 +98,7 @@ def test_a_flipped_bit_of_what_waits_costs_the_vote_and_what_stands_behind_it(se
     assert "of the journal is corrupt" in opened(disk).recover().damaged_reason
 
 
-def test_a_damaged_promise_is_one_in_the_journal_if_it_waits_there() -> None:
+def test_a_damaged_promise_is_reported_before_and_after_a_checkpoint() -> None:
     """A promise is damaged in the journal before a checkpoint and in the log after it. Recovery reports both."""
     for is_waiting in (True, False):
         disk = disk_of(0)
@@ -111,7 +111,7 @@ def test_a_damaged_promise_is_one_in_the_journal_if_it_waits_there() -> None:
         assert disk.open(is_journaled=True, clock=lambda: 0.0).recover().damaged_reason
 
 
-def test_a_full_disk_takes_a_promise_and_as_many_slots_as_go() -> None:
+def test_a_full_disk_rejects_new_slots_but_allows_a_promise() -> None:
     """A full disk rejects a new slot without a partial write, but still allows a checkpoint and a promise.
 
     Compaction makes room for new slots.
@@ -132,7 +132,7 @@ def test_a_full_disk_takes_a_promise_and_as_many_slots_as_go() -> None:
     assert opened(disk).lack == ""
 
 
-def test_a_journal_that_finds_no_room_is_done_without() -> None:
+def test_the_store_opens_without_a_journal_on_a_full_disk() -> None:
     """If there is no space for the journal, the store opens without one and reports why."""
     disk = disk_of(0)
     disk.log.slots_free = 0

@@ -138,7 +138,7 @@ def rewrite(path: Path, change: Callable[[Turn], Turn]) -> None:
 
 @pytest.mark.parametrize("is_with_contents", [False, True])
 @pytest.mark.parametrize("seed", [1, 2, 8, 20, 103])
-def test_every_simulated_life_can_be_lived_again(tmp_path: Path, seed: int, is_with_contents: bool) -> None:
+def test_every_simulated_node_run_can_be_replayed(tmp_path: Path, seed: int, is_with_contents: bool) -> None:
     """A recording holds everything needed to replay elections, snapshot installs, corruption and disk failures."""
     for path in record_lives(tmp_path, seed, is_with_contents=is_with_contents):
         told = replayed(path)
@@ -146,7 +146,7 @@ def test_every_simulated_life_can_be_lived_again(tmp_path: Path, seed: int, is_w
         assert told.turns == len(list(turns_of(path))) > 0
 
 
-def test_turns_that_are_cut_short_are_cut_at_the_same_place(tmp_path: Path) -> None:
+def test_replay_interrupts_applying_at_the_recorded_point(tmp_path: Path) -> None:
     """The recording notes where the time limit interrupted applying, so the replay stops at the same point."""
 
     def tune(options: HostOptions) -> None:
@@ -160,7 +160,9 @@ def test_turns_that_are_cut_short_are_cut_at_the_same_place(tmp_path: Path) -> N
         assert replayed(path).difference is None
 
 
-def test_what_comes_within_a_turn_is_recorded_in_its_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_event_queued_during_a_driver_iteration_is_recorded_in_order(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A port may queue an event while the driver calls it, as a log that writes without a thread does."""
     write = SimLogPort.write
 
@@ -175,7 +177,9 @@ def test_what_comes_within_a_turn_is_recorded_in_its_place(tmp_path: Path, monke
         assert replayed(path).difference is None
 
 
-def test_nothing_that_a_driver_goes_by_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_recorder_fails_if_the_driver_reads_an_unrecorded_value(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The recorder fails an assertion if the driver reads a value that a replay could not supply."""
     settings_to_tell = ApplyQueue._propose_settings
 
@@ -189,7 +193,7 @@ def test_nothing_that_a_driver_goes_by_is_left_out(tmp_path: Path, monkeypatch: 
 
 
 @pytest.mark.parametrize("is_right", [True, False])
-def test_a_checksum_without_contents_is_right_where_it_was(is_right: bool) -> None:
+def test_redaction_preserves_checksum_validity(is_right: bool) -> None:
     """Redaction keeps valid checksums valid and invalid ones invalid, so a replay rejects the same messages."""
     contents = Contents(is_kept=False)
     value = encode_value(Batch(1_700_000_000_000, [b"no submission", b"\x92\x01 nor this"]))
@@ -211,7 +215,7 @@ def test_a_checksum_without_contents_is_right_where_it_was(is_right: bool) -> No
 
 
 @pytest.mark.parametrize("is_with_contents", [False, True])
-def test_contents_are_written_when_they_are_asked_for_and_not_else(tmp_path: Path, is_with_contents: bool) -> None:
+def test_contents_are_recorded_only_if_enabled(tmp_path: Path, is_with_contents: bool) -> None:
     """Commands, reads, replies, secrets and session keys are recorded only if contents are enabled."""
     heard: set[bytes] = set()
     found: set[bytes] = set()
@@ -230,7 +234,9 @@ def test_contents_are_written_when_they_are_asked_for_and_not_else(tmp_path: Pat
     assert found == (heard if is_with_contents else set())
 
 
-def test_another_program_is_told_at_the_event_where_it_shows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_reports_changed_code_at_the_first_differing_event(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """If the replayed code ignores an Accept, the replay reports a difference at that event."""
     path, turn = first_accept(record_lives(tmp_path))
     (event,) = turn.events
@@ -251,7 +257,7 @@ def test_another_program_is_told_at_the_event_where_it_shows(tmp_path: Path, mon
     assert "writes" in difference.recorded
 
 
-def test_another_record_is_told_at_the_event_where_it_shows(tmp_path: Path) -> None:
+def test_replay_reports_a_removed_event_in_its_driver_iteration(tmp_path: Path) -> None:
     """If an event is removed from the recording, the replay reports a difference in that driver iteration."""
     path, accepting = first_accept(record_lives(tmp_path))
     rewrite(path, lambda turn: msgspec.structs.replace(turn, events=[]) if turn == accepting else turn)
@@ -261,7 +267,7 @@ def test_another_record_is_told_at_the_event_where_it_shows(tmp_path: Path) -> N
     assert "writes" in difference.recorded
 
 
-def test_what_changes_silently_is_told_at_its_turn(tmp_path: Path) -> None:
+def test_replay_reports_a_state_difference_even_if_all_calls_match(tmp_path: Path) -> None:
     """The replay reports a different node state after a driver iteration, even if all calls were the same."""
     path = longest(record_lives(tmp_path))
 
@@ -274,7 +280,7 @@ def test_what_changes_silently_is_told_at_its_turn(tmp_path: Path) -> None:
     assert (difference.turn, difference.recorded) == (7, f"{difference.here} or so")
 
 
-def test_a_record_that_is_cut_anywhere_is_lived_as_far_as_it_is_whole(tmp_path: Path) -> None:
+def test_a_truncated_or_corrupt_recording_replays_up_to_the_damage(tmp_path: Path) -> None:
     """The replay stops without a difference at a truncated frame, as a killed process leaves, or at a corrupt byte."""
     path = longest(record_lives(tmp_path))
     data, turns = path.read_bytes(), replayed(path).turns
@@ -287,7 +293,7 @@ def test_a_record_that_is_cut_anywhere_is_lived_as_far_as_it_is_whole(tmp_path: 
     assert 0 < replayed(path).turns < turns
 
 
-def test_what_is_no_record_is_refused(tmp_path: Path) -> None:
+def test_a_missing_or_invalid_recording_is_refused(tmp_path: Path) -> None:
     """The replay rejects a missing file, another file type, another version and a recording without its first frame."""
     path = tmp_path / "some.record"
     for data in (b"", b"SQLite format 3", b"replog record 0\n", MAGIC, MAGIC + b"\0\0"):
@@ -298,9 +304,7 @@ def test_what_is_no_record_is_refused(tmp_path: Path) -> None:
         replayed(tmp_path / "missing.record")
 
 
-def test_a_record_keeps_its_beginning_and_its_newest_turns_in_the_room_it_has(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_recording_at_its_size_limit_drops_the_middle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """At its size limit, a recording drops the middle.
 
     The beginning is replayed, and the newest driver iterations are only printed.
@@ -321,7 +325,7 @@ def test_a_record_keeps_its_beginning_and_its_newest_turns_in_the_room_it_has(
     assert not [line for line in story if line.startswith(f"told only: turn {told.turns} ")]
 
 
-def test_the_life_before_is_kept_once(tmp_path: Path) -> None:
+def test_a_restart_keeps_only_the_previous_runs_recording(tmp_path: Path) -> None:
     """A restart keeps the previous run's recording as ``.before``, and replaces any older one."""
     path = longest(record_lives(tmp_path))
     data = path.read_bytes()
@@ -333,7 +337,7 @@ def test_the_life_before_is_kept_once(tmp_path: Path) -> None:
     assert not path.with_name(path.name + ".before.newest").exists()
 
 
-def test_a_record_that_can_not_be_written_is_let_go(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_continues_after_a_failed_recording_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failed write the node continues, and the part that was already recorded can be replayed."""
     write, left = os.write, [40]
 
@@ -348,7 +352,9 @@ def test_a_record_that_can_not_be_written_is_let_go(tmp_path: Path, monkeypatch:
     assert 0 < told.turns < 40
 
 
-def test_the_command_tells_a_record_and_what_differs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_replay_command_exits_with_0_if_identical_and_1_if_different(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The command exits with 0 for an identical replay and 1 for a difference, in text and in JSON mode."""
     path = longest(record_lives(tmp_path))
     words = ["sim", "--replay-record", str(path)]

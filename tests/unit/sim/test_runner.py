@@ -65,7 +65,7 @@ FAULTS = {
 
 
 @pytest.mark.long
-def test_every_fault_there_is_strikes_and_nothing_is_violated() -> None:
+def test_every_fault_type_is_injected_without_a_violation() -> None:
     """Every fault type is injected at least once within 200 seeds, because a fault that never occurs tests nothing."""
     counted: Counter[str] = Counter()
     linearizable = stale = 0
@@ -82,13 +82,13 @@ def test_every_fault_there_is_strikes_and_nothing_is_violated() -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 3, pytest.param(5, marks=pytest.mark.long)])
-def test_the_size_of_the_cluster_can_be_given(replicas: int) -> None:
+def test_the_cluster_size_is_configurable(replicas: int) -> None:
     """Clusters of each size run without a violation."""
     for seed in range(3):
         assert run_seed(seed, replicas=replicas).violation is None
 
 
-def test_that_the_members_change_can_be_given() -> None:
+def test_membership_changes_can_be_enabled_or_disabled() -> None:
     """With ``changes=True`` the membership changes without a violation, and with ``changes=False`` it never changes."""
     changed = [run_seed(seed, changes=True) for seed in range(6)]
     assert [result.violation for result in changed] == [None] * 6
@@ -118,7 +118,7 @@ def test_a_state_machine_that_is_not_deterministic_is_found() -> None:
     assert result.violation.checker == "equal digest"
 
 
-def test_a_set_that_is_iterated_over_is_found() -> None:
+def test_dependence_on_set_iteration_order_is_detected() -> None:
     """Replicas in one process share a set's order, so the check uses a process with another hash seed."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:SetOrder")
     assert result.violation is not None
@@ -126,7 +126,7 @@ def test_a_set_that_is_iterated_over_is_found() -> None:
     assert "PYTHONHASHSEED" in result.violation.sentence
 
 
-def test_rows_that_a_machine_keeps_in_itself_are_found() -> None:
+def test_data_cached_in_the_state_machine_instance_is_detected() -> None:
     """A state machine instance outlives a snapshot install, so a value that it caches becomes stale."""
     machine = "tests.unit.sim.broken_machines:Remembers"
     results = (run_seed(seed, state_machine=machine, changes=False) for seed in range(100))
@@ -134,7 +134,7 @@ def test_rows_that_a_machine_keeps_in_itself_are_found() -> None:
     assert violation.checker == "equal digest"
 
 
-def test_a_state_that_is_used_wrongly_is_found_at_the_first_command() -> None:
+def test_state_api_misuse_is_detected_at_the_first_command() -> None:
     """Misuse of the state API is a violation, although the command fails identically on every replica."""
     result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Misused")
     assert result.violation is not None
@@ -142,13 +142,13 @@ def test_a_state_that_is_used_wrongly_is_found_at_the_first_command() -> None:
     assert result.violation.sentence.endswith("TypeError: put: a value is bytes, not str")
 
 
-def test_ctrl_c_in_a_command_ends_the_run_and_is_no_finding() -> None:
+def test_ctrl_c_in_a_command_ends_the_run_without_a_violation() -> None:
     """Treating Ctrl-C as a command failure would make one replica diverge and cause a false violation."""
     with pytest.raises(KeyboardInterrupt):
         run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Struck")
 
 
-def test_a_machine_that_fails_every_command_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_failed_commands_are_reported_but_are_not_a_violation(capsys: pytest.CaptureFixture[str]) -> None:
     """A command that raises ``SystemExit`` is no violation, but the summary reports the failed commands."""
     words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Exits", "--jobs", "1")
     code, out = sim("--seeds", "1:3", *words, capsys=capsys)
@@ -156,14 +156,14 @@ def test_a_machine_that_fails_every_command_is_told(capsys: pytest.CaptureFixtur
     assert "commands failed" in out
 
 
-def test_a_state_machine_of_ones_own_is_run_with_random_commands() -> None:
+def test_a_custom_state_machine_without_a_workload_gets_random_commands() -> None:
     """Without a workload, the simulator submits random bytes, and every command must have a defined outcome."""
     result = run_seed(0, state_machine="tests.unit.sim.broken_machines:Counter")
     assert result.violation is None
     assert result.commands_applied > 0
 
 
-def test_a_cluster_that_answers_nobody_makes_no_progress() -> None:
+def test_the_progress_check_fails_if_no_node_can_vote() -> None:
     """The progress check fails if no node can vote."""
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
     for host in simulation.hosts.values():
@@ -173,7 +173,7 @@ def test_a_cluster_that_answers_nobody_makes_no_progress() -> None:
     assert found.value.violation.checker == "progress"
 
 
-def test_many_seeds_are_added_up_and_stop_after_enough_violations() -> None:
+def test_a_multi_seed_run_sums_its_results_and_stops_at_violations_max() -> None:
     """The report sums the seeds that ran, and the run stops at ``violations_max``."""
     clean = run_seeds(range(4), processes=1)
     assert (clean.seeds, clean.violations) == (4, [])
@@ -223,7 +223,7 @@ def test_the_replay_command_repeats_the_membership_option(membership: str, capsy
     assert (replayed["violation"]["checker"], replayed["steps"]) == (violation["checker"], report["steps"])
 
 
-def test_the_command_ends_with_one_and_says_how_to_replay(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_violation_exits_with_1_and_reports_the_replay_command(capsys: pytest.CaptureFixture[str]) -> None:
     """A violation gives exit code 1, and the report has the seed, the checker and the replay command."""
     words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Dice", "--jobs", "1")
     code, out = sim("--seeds", "0:1", *words, "--json", capsys=capsys)
@@ -235,7 +235,7 @@ def test_the_command_ends_with_one_and_says_how_to_replay(capsys: pytest.Capture
     )
 
 
-def test_what_this_machine_lacks_is_no_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_subprocess_start_raises_lacking_instead_of_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the subprocess that replays the log cannot start, the simulator raises ``Lacking``, not a violation."""
 
     def refuse(*_: object, **__: object) -> None:
@@ -250,14 +250,14 @@ def test_what_this_machine_lacks_is_no_violation(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.parametrize("words", ["--replicas=-1", "--replicas=0", "--replicas=99999", "--steps=0", "--steps=-1"])
 @pytest.mark.parametrize("asked", ["--seeds=0:1", "--replay=0"])
-def test_sizes_that_can_not_be_meant_are_refused(asked: str, words: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_out_of_range_sizes_are_refused(asked: str, words: str, capsys: pytest.CaptureFixture[str]) -> None:
     """An out-of-range size is a configuration error, and does not cause a default, a crash or an endless run."""
     assert run(build_app(), ["sim", asked, words]) == ConfigError.exit_code
     assert f"error: {words.replace('=', ' ')}: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("jobs", [-1, 0, 99_999])
-def test_no_processes_are_no_processes(jobs: int) -> None:
+def test_an_out_of_range_job_count_is_refused(jobs: int) -> None:
     """A job count below 1, or an absurdly large one, is a configuration error."""
     assert run(build_app(), ["sim", "--seeds=0:1", "--jobs", str(jobs)]) == ConfigError.exit_code
     if jobs < 1:
@@ -266,7 +266,7 @@ def test_no_processes_are_no_processes(jobs: int) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"seed": "1"}, {"seed": None}, {"replicas": 2.0}, {"steps": "9"}])
-def test_a_seed_that_can_not_be_meant(wrong: dict[str, Any]) -> None:
+def test_a_non_integer_seed_is_refused(wrong: dict[str, Any]) -> None:
     """A seed must be an integer, because the command line could not reproduce a run with any other seed."""
     with pytest.raises(ConfigError, match=f"{next(iter(wrong))} must be an integer"):
         run_seed(**{"seed": 1, **wrong})

@@ -21,7 +21,7 @@ AUDITED = "tests.unit.recipes.audited:Audited"
 
 
 @pytest.mark.parametrize("name", ["replog.recipes:Store", "tests.unit.service.flags:Flags", AUDITED])
-def test_a_sound_service_is_clean_and_exercised(name: str) -> None:
+def test_a_correct_service_applies_commands_without_a_violation(name: str) -> None:
     results = [run_seed(seed, state_machine=name, steps=1000) for seed in (1, 2)]
     assert [result.violation for result in results] == [None, None]
     assert sum(result.commands_applied - result.commands_failed for result in results) > 0
@@ -39,7 +39,7 @@ def test_generated_arguments_fit_every_supported_type(hint: Any) -> None:
     assert {sandbox.submit(command).reply for command in commands} == {b"\x92\x00\xc0"}
 
 
-def test_the_numbers_that_make_a_command_unique_are_not_read_as_versions() -> None:
+def test_a_workload_commands_unique_suffix_is_not_read_as_a_version() -> None:
     class Idle(replog.Service):
         @replog.command
         def wait(self) -> None: ...
@@ -103,7 +103,7 @@ def test_a_violated_invariant_is_shrunk_to_a_program_that_shows_it() -> None:
         exec("\n".join(lines), {**globals(), "datetime": datetime})
 
 
-def test_a_divergence_keeps_the_restart_only_if_it_needs_one() -> None:
+def test_shrinking_keeps_a_restart_only_if_the_divergence_needs_it() -> None:
     count = "sandbox.call(Cached.count)"
     assert example(f"{__name__}:Cached")[1:-1] == [count, "sandbox.restart()", count]
     assert example(f"{__name__}:Clocked")[1:-1] == ["sandbox.call(Clocked.stamp)"]

@@ -47,7 +47,7 @@ def answers(first: int, *replies: bytes, failed: int) -> Replies:
 
 
 @pytest.mark.parametrize("late_ms", [0, 1000])
-def test_a_command_has_the_time_of_its_slot(late_ms: int) -> None:
+def test_a_command_gets_the_timestamp_of_its_own_slot(late_ms: int) -> None:
     """A command gets its own slot's timestamp, and not that of the slot in which its session was last used."""
     log = Log()
     log.run(b"a", b"b", late_ms=late_ms)
@@ -55,7 +55,7 @@ def test_a_command_has_the_time_of_its_slot(late_ms: int) -> None:
     assert log.offends(commands, answers(1, b"a", b"no", failed=1)) is bool(late_ms)
 
 
-def test_a_repeated_answer_is_the_first_one() -> None:
+def test_a_resent_command_must_get_its_original_reply() -> None:
     """A resent command must get its original reply and failure flag.
 
     Replies that the client has acknowledged may be omitted.
@@ -70,7 +70,7 @@ def test_a_repeated_answer_is_the_first_one() -> None:
     assert log.offends(again)
 
 
-def test_a_command_without_room_is_run_by_the_next_submission_of_its_slot() -> None:
+def test_a_command_rejected_for_a_sequence_gap_may_run_later_in_its_slot() -> None:
     """A command that was rejected with ``SequenceGap`` may run from a later submission in the same slot."""
     log = Log()
     log.run(b"a", b"b")
@@ -84,7 +84,7 @@ def test_a_command_without_room_is_run_by_the_next_submission_of_its_slot() -> N
     assert not list(log.model.check(Slot(2), batch, told))
 
 
-def test_a_session_is_gone_when_the_log_says_so() -> None:
+def test_a_session_may_expire_only_after_the_replicated_idle_timeout() -> None:
     """A session may expire only after it has been idle for the time that the replicated settings allow."""
     commands = Commands(SESSION, 1, 1, [b"a"], KEY)
     assert Log().offends(commands, SessionGone(SESSION))
@@ -93,7 +93,7 @@ def test_a_session_is_gone_when_the_log_says_so() -> None:
     assert not log.offends(commands, SessionGone(SESSION))
 
 
-def test_of_too_many_sessions_the_right_one_goes() -> None:
+def test_the_least_recently_requested_unused_session_is_evicted() -> None:
     """Among the sessions that have run no command, the least recently requested one is evicted."""
     log, older, newer = Log(), b"o" * 16, b"n" * 16
     assert not log.offends(SessionSettings(2, 60, 10))

@@ -6,7 +6,7 @@ from replog.apply.sessions import SessionOptions, Sessions
 from replog.paxos.ballot import Slot
 
 
-def test_sessions_come_back_in_the_order_they_were_applied() -> None:
+def test_session_eviction_order_survives_a_restart() -> None:
     """Two sessions that were last used in the same slot keep their eviction order across a restart."""
     options = SessionOptions(sessions_max=2)
     before = Sessions(options, ())

@@ -79,7 +79,7 @@ def test_commands_of_any_length_are_answered(run) -> None:  # type: ignore[no-un
         ({"command": "bytes(2**20)"}, "returned 1,048,576 bytes"),
     ],
 )
-def test_a_wrong_workload_is_no_fault_of_the_cluster(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]
+def test_an_invalid_workload_raises_config_error(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]
     """An invalid workload raises ``ConfigError``, instead of giving a violation or a clean run."""
     with pytest.raises(ConfigError, match=said):
         run(1, **parts)
@@ -94,14 +94,14 @@ def test_a_wrong_workload_is_no_fault_of_the_cluster(parts: dict[str, str], said
         ({"apply": "return str({'a', 'b', 'c', 'd', 'e', 'f'}).encode()"}, "iterate over a set"),
     ],
 )
-def test_a_wrong_state_machine_is_explained(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]
+def test_a_violation_names_the_mistake_in_the_state_machine(parts: dict[str, str], said: str, run) -> None:  # type: ignore[no-untyped-def]
     """The violation's message names the mistake in the state machine."""
     violation = run(0, **parts).violation  # this seed's log is also replayed in another process
     assert violation is not None
     assert said in violation.sentence
 
 
-def test_what_always_fails_is_said(run) -> None:  # type: ignore[no-untyped-def]
+def test_commands_and_queries_that_always_fail_are_reported_in_the_findings(run) -> None:  # type: ignore[no-untyped-def]
     """Commands and queries that always fail are no violation, but the findings report their errors."""
     findings = run(1, query="view.put(b'k', b'v')", apply="raise KeyError('no such account')").findings
     assert findings.failure == "KeyError: 'no such account'"

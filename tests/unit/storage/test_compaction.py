@@ -55,7 +55,9 @@ def fill_volume(store: LmdbStateStore, value_bytes: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_flushes_between_the_steps_reach_the_copy(seed: int, quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flushes_between_compaction_steps_are_included_in_the_copy(
+    seed: int, quick_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(compaction, "STEP_ROWS", 10)
     chance, model, records = random.Random(seed), Rows(), Rows()
     keys = [bytes([byte]) * size for byte in (*range(0, 255, 5), 255) for size in (1, 2, 511)]
@@ -80,7 +82,7 @@ def test_flushes_between_the_steps_reach_the_copy(seed: int, quick_path: Path, m
 
 
 @pytest.mark.parametrize("value_bytes", [200, 100_000])
-def test_a_full_volume_is_emptied_and_compacted(value_bytes: int, quick_path: Path) -> None:
+def test_a_full_volume_can_be_compacted_after_rows_are_deleted(value_bytes: int, quick_path: Path) -> None:
     """The live rows are larger than the free disk space, so the copy needs the blocks of the free pages."""
     with (
         small_disk(quick_path / "disk", "40m") as disk,
@@ -101,7 +103,7 @@ def test_a_full_volume_is_emptied_and_compacted(value_bytes: int, quick_path: Pa
         assert sorted(os.listdir(disk / "state")) == ["data.mdb", "lock.mdb"]
 
 
-def test_free_pages_are_used_when_the_disk_has_none(quick_path: Path) -> None:
+def test_free_pages_are_reused_when_the_disk_is_full(quick_path: Path) -> None:
     with small_disk(quick_path / "disk", "24m") as disk, closing(LmdbStateStore.open(disk / "state")) as store:
         commit(store, {b"%d" % number: bytes(MIB) for number in range(10)})
         with suppress(OSError):
@@ -111,7 +113,7 @@ def test_free_pages_are_used_when_the_disk_has_none(quick_path: Path) -> None:
         assert len(list(store.scan(b"", None))) == 12
 
 
-def test_deleting_the_newest_rows_frees_a_flush_that_did_not_fit(quick_path: Path) -> None:
+def test_a_refused_flush_succeeds_after_its_large_rows_are_deleted(quick_path: Path) -> None:
     with small_disk(quick_path / "disk", "8m") as disk, closing(LmdbStateStore.open(disk / "state")) as store:
         store.put_record(b"session", b"1")
         with pytest.raises(StorageFull):
@@ -122,7 +124,7 @@ def test_deleting_the_newest_rows_frees_a_flush_that_did_not_fit(quick_path: Pat
         assert (list(store.scan(b"", None)), store.get_record(b"session")) == ([(b"small", b"1")], b"1")
 
 
-def test_an_unfinished_compaction_gives_the_file_its_blocks_back(quick_path: Path) -> None:
+def test_closing_during_a_compaction_reallocates_the_freed_blocks(quick_path: Path) -> None:
     with small_disk(quick_path / "disk", "24m") as disk:
         data_path = disk / "state" / "data.mdb"
         with closing(LmdbStateStore.open(disk / "state", reserve_bytes=4 * MIB)) as store:
@@ -135,7 +137,7 @@ def test_an_unfinished_compaction_gives_the_file_its_blocks_back(quick_path: Pat
             assert [key for key, _value in store.scan(b"", None)] == keys[:70]
 
 
-def test_the_copy_waits_for_open_snapshots(quick_path: Path) -> None:
+def test_compaction_waits_for_open_snapshots(quick_path: Path) -> None:
     with closing(LmdbStateStore.open(quick_path / "state")) as store:
         commit(store, {b"key": b"value"})
         with closing(store.open_snapshot()) as snapshot:
@@ -144,7 +146,7 @@ def test_the_copy_waits_for_open_snapshots(quick_path: Path) -> None:
         assert store.compact_step().is_done
 
 
-def test_a_corrupt_row_is_not_copied(quick_path: Path) -> None:
+def test_compaction_fails_on_a_corrupt_row(quick_path: Path) -> None:
     with closing(LmdbStateStore.open(quick_path / "state")) as store:
         commit(store, {b"key": b"a recognisable value"})
         with (quick_path / "state" / "data.mdb").open("r+b") as file:

@@ -68,7 +68,7 @@ def opened(path: Path) -> tuple[Recovered, Contents]:
 @pytest.mark.power_cut
 @pytest.mark.parametrize("is_first_run", [True, False])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_a_starting_node_finds_survives_a_power_cut(disk: PowerCut, seed: int | None, is_first_run: bool) -> None:
+def test_data_found_at_startup_survives_a_power_cut(disk: PowerCut, seed: int | None, is_first_run: bool) -> None:
     """A node answers from the unsynced promise, acceptances and state that it finds, so it must make them durable."""
     if not is_first_run:
         assert work(disk, 3).returncode == 0
@@ -83,7 +83,7 @@ def test_what_a_starting_node_finds_survives_a_power_cut(disk: PowerCut, seed: i
 
 
 @pytest.mark.power_cut
-def test_a_directory_that_a_node_was_started_on_stays_formatted(power_cut: PowerCut) -> None:
+def test_starting_a_node_makes_an_unsynced_format_durable(power_cut: PowerCut) -> None:
     """Formatting may be killed before its last fsync, so a starting node makes the directory entries durable."""
     power_cut.node.mkdir()
     fsync_directory(power_cut.mount)
@@ -96,7 +96,7 @@ def test_a_directory_that_a_node_was_started_on_stays_formatted(power_cut: Power
 
 
 @pytest.mark.power_cut
-def test_every_folder_that_formatting_makes_is_durable(power_cut: PowerCut) -> None:
+def test_every_directory_created_by_formatting_is_durable(power_cut: PowerCut) -> None:
     """Formatting makes every parent directory that it creates durable, not only the data directory."""
     path = power_cut.mount / "srv" / "replog" / "node"
     format_directory(path, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
@@ -105,7 +105,7 @@ def test_every_folder_that_formatting_makes_is_durable(power_cut: PowerCut) -> N
 
 
 @pytest.mark.power_cut
-def test_a_peer_that_was_let_in_is_known_after_a_power_cut(disk: PowerCut) -> None:
+def test_the_peers_file_survives_a_power_cut(disk: PowerCut) -> None:
     """A peer that is refused because of the ``peers`` file is still refused after a power cut.
 
     Otherwise a wiped node could vote (P9).
@@ -117,7 +117,7 @@ def test_a_peer_that_was_let_in_is_known_after_a_power_cut(disk: PowerCut) -> No
 
 
 @pytest.mark.power_cut
-def test_a_transfer_goes_on_from_what_is_durable(
+def test_the_resume_offset_of_a_transfer_survives_a_power_cut(
     disk: PowerCut, quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The offset at which a restarted receiver resumes a transfer is the same after a power cut."""
@@ -154,7 +154,7 @@ def test_a_transfer_goes_on_from_what_is_durable(
 
 
 @pytest.mark.parametrize("name", ["identity", "origin", "log/data.mdb", "state/data.mdb", "peers"])
-def test_a_sync_that_fails_at_opening_ends_it_and_says_what_to_do(
+def test_an_fsync_failure_on_open_prevents_startup_and_gives_advice(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     """A node does not start if it cannot fsync one of its files. The error names the file and the next step."""
@@ -181,7 +181,7 @@ def started(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("is_lmdb", [False, True])
-def test_what_is_read_after_settling_comes_from_the_disk(tmp_path: Path, is_lmdb: bool) -> None:
+def test_settle_evicts_the_file_from_the_page_cache(tmp_path: Path, is_lmdb: bool) -> None:
     """``settle`` evicts the whole file from the page cache, also for an LMDB file without valid root pages.
 
     After a failed write, the kernel keeps the cached pages as if they were on disk.
@@ -194,7 +194,7 @@ def test_what_is_read_after_settling_comes_from_the_disk(tmp_path: Path, is_lmdb
     assert not resident_pages(path)
 
 
-def test_the_kernel_keeps_what_was_durable_before_a_root_page_named_it(tmp_path: Path) -> None:
+def test_settle_keeps_committed_pages_in_the_page_cache(tmp_path: Path) -> None:
     """``settle`` keeps committed pages cached, so that a large log is not read from disk again.
 
     It evicts the preallocated pages after the last committed one.

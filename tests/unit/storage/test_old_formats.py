@@ -78,7 +78,7 @@ def test_a_state_of_format_2_is_read_but_not_opened_without_the_migration(old: P
 
 
 @pytest.mark.processes
-def test_a_node_does_not_start_on_it(old: Path) -> None:
+def test_serve_refuses_an_unknown_format_without_a_traceback(old: Path) -> None:
     """``replog serve`` reports the unknown format without a traceback, and exits with the code of ``StorageError``."""
     set_format(old, 2)
     before = contents(old)
@@ -128,7 +128,7 @@ def log_findings(path: Path) -> list[Finding]:
 
 
 @pytest.mark.parametrize("is_journaled", [True, False])
-def test_a_log_of_format_4_is_raised_when_a_node_starts_on_it(before: Path, *, is_journaled: bool) -> None:
+def test_a_format_4_log_is_upgraded_at_startup(before: Path, *, is_journaled: bool) -> None:
     """The upgrade preserves the log's contents, and a second start recovers the same log."""
     assert formats(before) == (True, True)
     assert inspect(before).log.chosen_through == 10
@@ -143,7 +143,7 @@ def test_a_log_of_format_4_is_raised_when_a_node_starts_on_it(before: Path, *, i
     assert log_findings(before) == []
 
 
-def test_a_file_of_identity_that_was_left_behind_follows(before: Path) -> None:
+def test_the_identity_file_is_upgraded_after_an_interrupted_upgrade(before: Path) -> None:
     """If the power fails between upgrading the log and the identity file, the next start upgrades the file."""
     stale = (before / IDENTITY_FILE).read_bytes()
     found = recovered(before, is_journaled=True)
@@ -153,7 +153,7 @@ def test_a_file_of_identity_that_was_left_behind_follows(before: Path) -> None:
     assert formats(before) == (False, False)
 
 
-def test_a_program_of_format_4_refuses_what_was_raised(before: Path) -> None:
+def test_an_upgraded_directory_is_invalid_in_format_4(before: Path) -> None:
     """After the upgrade, neither the identity file nor the position record is valid in format 4.
 
     An older release therefore refuses the log even if the identity file was not upgraded.

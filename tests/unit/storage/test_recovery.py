@@ -33,7 +33,7 @@ def stamped(time_ms: int) -> bytes:
     return encode_value(Batch(time_ms, [b"x"]))
 
 
-def test_the_newest_stamp_that_the_state_has_not_seen_is_found() -> None:
+def test_log_time_is_the_newest_timestamp_of_the_unapplied_chosen_slots() -> None:
     """``log_time_ms`` is the newest timestamp among the slots that are chosen but not applied (P11).
 
     The state already knows the timestamps of the applied slots.
@@ -44,7 +44,7 @@ def test_the_newest_stamp_that_the_state_has_not_seen_is_found() -> None:
     assert reconcile(log, Slot(4), BEFORE_LOG).log_time_ms == 0
 
 
-def test_a_damaged_record_hides_only_its_own_stamp() -> None:
+def test_recovery_skips_only_the_timestamp_of_a_corrupt_slot() -> None:
     """Recovery can skip a corrupt slot's timestamp, because the slot is repaired before it is applied."""
     log = log_of(stamped(100), stamped(300), stamped(200), chosen_through=3)
     log.damage(Slot(2))
@@ -62,14 +62,14 @@ def log_through(last: int, *, chosen_through: int) -> SimLogStore:
     return log
 
 
-def test_what_the_own_flushes_cover_is_known_chosen() -> None:
+def test_recovery_marks_locally_applied_slots_as_chosen() -> None:
     """Slots that the node applied from its own log must have been chosen, so recovery raises ``chosen_through``."""
     recovered = reconcile(log_through(15, chosen_through=10), Slot(13), BEFORE_LOG)
     assert (recovered.chosen_through, recovered.compacted_through) == (13, 0)
     assert [record.slot for record in recovered.accepted] == [14, 15]
 
 
-def test_what_is_missing_below_the_own_state_is_repaired_and_nothing_else_goes() -> None:
+def test_a_missing_applied_slot_is_marked_for_repair_and_others_are_kept() -> None:
     """Recovery marks a missing applied slot for repair, and does not compact past it (W1).
 
     A lagging state may still need the neighbouring slots, also from a witness's log.
@@ -81,13 +81,13 @@ def test_what_is_missing_below_the_own_state_is_repaired_and_nothing_else_goes()
     assert len(log.slots) == 14
 
 
-def test_a_log_that_holds_nothing_begins_at_the_state() -> None:
+def test_an_empty_log_starts_at_the_slot_of_the_state() -> None:
     """An empty log starts at the state's slot, as in a restored cluster, whose first slot is far above 1."""
     recovered = reconcile(SimLogStore(b"c", NodeId(1), b"1", MEMBERS), Slot(5_000), BEFORE_LOG)
     assert (recovered.chosen_through, recovered.compacted_through, recovered.damaged_chosen) == (5_000, 5_000, ())
 
 
-def test_a_membership_that_the_own_flushes_cover_is_known_chosen() -> None:
+def test_recovery_adopts_the_membership_of_a_locally_applied_slot() -> None:
     """Recovery adopts a membership from an applied slot, even if the write that marked the slot as chosen was lost.
 
     This also holds if an earlier slot is missing.
@@ -104,7 +104,7 @@ def test_a_membership_that_the_own_flushes_cover_is_known_chosen() -> None:
         assert log.recover().membership == later
 
 
-def test_acceptances_below_a_received_state_are_not_taken_for_chosen() -> None:
+def test_acceptances_covered_by_an_installed_snapshot_are_not_marked_chosen() -> None:
     """The node crashed after it installed a snapshot, but before it raised the log's compaction point.
 
     Recovery drops the acceptances that the snapshot covers, because other values may have been chosen (P6).
@@ -116,7 +116,7 @@ def test_acceptances_below_a_received_state_are_not_taken_for_chosen() -> None:
     assert set(log.slots) == {14, 15}
 
 
-def test_an_install_that_is_finished_is_not_finished_again() -> None:
+def test_slots_applied_after_a_completed_install_stay_in_the_log() -> None:
     """Slots applied after a completed install stay in the log, because lagging peers may need them."""
     log = log_through(20, chosen_through=10)
     log.install_floor(Slot(13), MEMBERS)
@@ -124,7 +124,7 @@ def test_an_install_that_is_finished_is_not_finished_again() -> None:
     assert (recovered.chosen_through, recovered.compacted_through) == (18, 13)
 
 
-def test_a_state_remembers_where_it_stood_when_it_was_received(tmp_path: Path) -> None:
+def test_installed_through_survives_flushes_and_restarts(tmp_path: Path) -> None:
     """An install sets ``installed_through``, which survives flushes and restarts.
 
     A state that was never installed from a snapshot has ``BEFORE_LOG``.
@@ -155,7 +155,7 @@ def test_a_state_remembers_where_it_stood_when_it_was_received(tmp_path: Path) -
     sender.close()
 
 
-def test_a_received_state_says_who_votes_where_it_stands() -> None:
+def test_recovery_takes_the_membership_from_an_installed_snapshot() -> None:
     """Recovery takes the membership from the state if the node crashed before it updated the log (M12).
 
     The snapshot covers the slot of that change, so the log will never receive it.

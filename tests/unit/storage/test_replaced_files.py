@@ -39,7 +39,7 @@ WRITERS: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("what", WRITERS)
-def test_what_else_is_there_stays(what: str, tmp_path: Path) -> None:
+def test_writers_refuse_to_replace_an_unrelated_file(what: str, tmp_path: Path) -> None:
     """Each writer refuses a configuration file, a pipe or a directory, which its rename would otherwise replace.
 
     A backup accepts a directory as its target, so that case is left out.
@@ -55,7 +55,7 @@ def test_what_else_is_there_stays(what: str, tmp_path: Path) -> None:
     assert (settings.read_text(), pipe.is_fifo(), folder.is_dir()) == ("[members]", True, True)
 
 
-def test_its_own_kind_is_replaced(tmp_path: Path) -> None:
+def test_a_plan_replaces_an_earlier_plan_or_an_empty_file(tmp_path: Path) -> None:
     """A plan replaces an earlier plan or an empty file from ``mktemp``. A symlink stays and points to the new file."""
     plan, link = tmp_path / "plan", tmp_path / "link"
     plan.touch()

@@ -31,14 +31,14 @@ NO_ADDRESSES = (
 
 
 @pytest.mark.parametrize("address", ADDRESSES)
-def test_an_address_is_host_and_port(address: str) -> None:
+def test_host_names_ipv4_and_bracketed_ipv6_addresses_are_valid(address: str) -> None:
     """Host names, IPv4 and bracketed IPv6 addresses are valid. A non-ASCII name is converted to its IDNA form."""
     assert check_address(address) == address
     assert split_address(address) == ADDRESSES[address]
 
 
 @pytest.mark.parametrize("address", NO_ADDRESSES)
-def test_what_is_no_address_is_refused_with_an_example(address: str) -> None:
+def test_an_invalid_address_is_refused_with_an_example(address: str) -> None:
     """A bad port, a missing host or port, unbracketed IPv6 or an invalid name gives an error with an example."""
     with pytest.raises(ValueError, match=r"like .*:7101") as refused:
         check_address(address)
@@ -48,7 +48,7 @@ def test_what_is_no_address_is_refused_with_an_example(address: str) -> None:
 
 
 @pytest.mark.parametrize("address", ["host:99999", "my\u2011host:7101"])
-async def test_every_door_refuses_the_same(address: str) -> None:
+async def test_client_config_and_cli_all_reject_an_invalid_address(address: str) -> None:
     """The client, the replica configuration and the command line all reject an invalid address up front."""
     with pytest.raises(ValueError, match="like 127"):
         async with replog.connect(["127.0.0.1:7101", address]):
@@ -61,7 +61,7 @@ async def test_every_door_refuses_the_same(address: str) -> None:
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:7101", "[::]:7101", "[0::0]:7101"])
-def test_nobody_reaches_a_member_at_every_address(address: str) -> None:
+def test_a_wildcard_address_is_rejected_as_a_member_address(address: str) -> None:
     """A wildcard address is valid for binding, but as a member's address it would lead each peer to itself."""
     assert check_address(address) == address
     with pytest.raises(ValueError, match="is a wildcard bind address"):
@@ -72,14 +72,14 @@ def test_nobody_reaches_a_member_at_every_address(address: str) -> None:
         parse_members([f"n1={address}"])
 
 
-def test_two_members_at_one_address_are_none() -> None:
+def test_two_members_with_the_same_address_are_rejected() -> None:
     """A duplicate address is rejected when the data directory is formatted, before the node is ever started."""
     with pytest.raises(ConfigError, match="n2: another member also has h:1"):
         parse_members(["n1=h:1", "n2=h:1"])
 
 
 @pytest.mark.parametrize(("text", "node"), [("n1", 1), ("7", 7), (" n03 ", 3), (f"n{NODE_MAX - 1}", NODE_MAX - 1)])
-def test_a_node_is_named_by_its_number(text: str, node: int) -> None:
+def test_a_node_id_parses_with_or_without_the_n_prefix(text: str, node: int) -> None:
     """The prefix ``n`` is optional, and a formatted node name parses back to the same id."""
     assert parse_node(text) == node
     assert parse_node(node_name(parse_node(text))) == node
@@ -88,7 +88,7 @@ def test_a_node_is_named_by_its_number(text: str, node: int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "n", "n0", "0", "-1", "nn1", "n1.5", "n\u00b2", "n\u0661", f"n{NODE_MAX}", "9" * 5000]
 )
-def test_what_names_no_node_is_refused(text: str) -> None:
+def test_an_invalid_node_id_is_refused(text: str) -> None:
     """Zero, signs, non-ASCII digits and ids from ``NODE_MAX`` upwards are rejected.
 
     ``NODE_MAX`` itself would leave no next unused id.

@@ -40,14 +40,14 @@ def written() -> dict[str, str]:
     return dict(line.split() for line in lines)
 
 
-def test_bytes_are_the_golden_ones(request: pytest.FixtureRequest) -> None:
+def test_samples_encode_to_the_golden_bytes(request: pytest.FixtureRequest) -> None:
     """Every frame, submission and value type encodes to the bytes in the golden file."""
     if request.config.getoption("--rewrite"):
         GOLDEN.write_text(HEADING + "".join(f"{name} {data}\n" for name, data in made().items()))
     assert made() == written()
 
 
-def test_golden_bytes_are_read() -> None:
+def test_golden_bytes_decode_to_the_samples() -> None:
     """The bytes in the golden file decode to the original samples."""
     lines = written()
     expected = [*GREETINGS, *([message] for message in (*PEER_MESSAGES, *CLIENT_MESSAGES, *NODE_MESSAGES))]
@@ -75,7 +75,7 @@ def test_every_kind_has_a_sample() -> None:
         assert {type(sample) for sample in samples} == set(get_args(union))
 
 
-def test_tags_are_never_shared() -> None:
+def test_tags_are_unique_across_message_unions() -> None:
     """Tags are unique across all message unions, so a message of one frame kind cannot decode as another."""
     kinds = [*get_args(Message), *get_args(ClientMessage), *get_args(NodeMessage)]
     tags = [kind.__struct_config__.tag for kind in kinds]
@@ -111,7 +111,7 @@ def test_an_older_senders_missing_field_is_filled_in() -> None:
             assert found == msgspec.structs.replace(message, **later)
 
 
-def test_frames_are_found_wherever_the_stream_is_cut() -> None:
+def test_frame_splitting_does_not_depend_on_the_chunk_size() -> None:
     """The splitter finds the same frames whatever the size of the chunks that it is fed."""
     stream = b"".join(frame for _, frame in frames().values())
     kinds = [kind for kind, _ in frames().values()]
@@ -124,7 +124,7 @@ def test_frames_are_found_wherever_the_stream_is_cut() -> None:
         assert not splitter.is_inside_frame
 
 
-def test_an_empty_list_is_a_frame() -> None:
+def test_a_frame_with_no_messages_is_valid() -> None:
     """A frame with an empty list of messages is valid."""
     ((kind, payload),) = FrameSplitter(frozenset({Kind.PEER})).feed(encode_frame(Kind.PEER, []))
     assert decode_payload(kind, payload, list) == []

@@ -46,13 +46,13 @@ def read_or_refuse(data: bytes) -> list[object] | None:
 @given(st.binary(max_size=200))
 @example(b"GET / HTTP/1.1\r\n\r\n")
 @example(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")
-def test_garbage_is_refused_or_unfinished(data: bytes) -> None:
+def test_random_bytes_never_decode_to_a_message(data: bytes) -> None:
     """Random bytes never make a message."""
     assert not read_or_refuse(data)
 
 
 @given(NAMES, st.data())
-def test_one_flipped_bit_is_never_another_message(name: str, data: st.DataObject) -> None:
+def test_a_bit_flip_never_yields_a_different_message(name: str, data: st.DataObject) -> None:
     """The header checks and the payload checksum detect any flipped bit outside the kind byte."""
     frame = bytearray(SAMPLES[name][1])
     position = data.draw(st.integers(0, len(frame) * 8 - 1))
@@ -63,7 +63,7 @@ def test_one_flipped_bit_is_never_another_message(name: str, data: st.DataObject
 
 
 @given(NAMES, st.data())
-def test_a_truncated_frame_is_waited_for(name: str, data: st.DataObject) -> None:
+def test_a_partial_frame_yields_no_message_and_no_error(name: str, data: st.DataObject) -> None:
     """The prefix of a frame causes no error and yields no message."""
     frame = SAMPLES[name][1]
     splitter = FrameSplitter(frozenset(Kind))
@@ -115,7 +115,7 @@ def test_a_known_tag_with_strange_fields_is_a_message_or_an_error(kind: Kind, ta
     checked(kind, msgspec.msgpack.encode([[tag, *fields]]))
 
 
-def test_text_that_is_no_text_is_an_error() -> None:
+def test_invalid_utf8_in_a_string_field_raises_frame_error() -> None:
     """A string field with invalid UTF-8 raises ``FrameError``, like any other invalid field."""
     with pytest.raises(FrameError):
         decode_payload(Kind.HELLO, b"\x94\xc4\x00\x00\xc4\x00\xa2\xff\xfe", object)
@@ -129,7 +129,7 @@ def test_deep_nesting_is_an_error(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize("prefix", [b"\xdd\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff", b"\xdb\xff\xff\xff\xff"])
-def test_a_promised_length_takes_no_memory(prefix: bytes) -> None:
+def test_a_huge_declared_length_is_refused_before_allocation(prefix: bytes) -> None:
     """A list, bytes or text that claims four gigabytes is refused before they are allocated."""
     tracemalloc.start()
     try:
@@ -151,7 +151,7 @@ def test_an_oversized_length_is_refused_from_the_header_alone(length: int) -> No
         read(bytes(header))
 
 
-def test_a_frame_at_the_limit_is_taken() -> None:
+def test_a_frame_at_the_size_limit_is_accepted() -> None:
     """The payload size limit is inclusive."""
     payload_bytes = len(GOOD) - HEADER_BYTES
     assert read(GOOD, limit=payload_bytes) == [[Ping(1)]]
@@ -185,7 +185,7 @@ def test_a_kind_that_is_not_expected_on_this_link_is_refused() -> None:
         read(GOOD, kinds=frozenset({Kind.PEER}))
 
 
-def test_good_frames_before_a_bad_one_are_lost_with_the_link() -> None:
+def test_a_corrupt_frame_discards_earlier_frames_of_the_same_read() -> None:
     """A corrupt frame makes the frame boundaries unreliable, so frames from the same read are discarded too."""
     with pytest.raises(FrameError):
         read(GOOD + b"\x00" * HEADER_BYTES)

@@ -10,7 +10,7 @@ from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status, encode_status
 
 
-def test_a_report_comes_back_as_it_was() -> None:
+def test_a_status_report_round_trips() -> None:
     """Every kind of field survives the wire."""
     status = NodeStatus(
         node="n1",
@@ -26,7 +26,7 @@ def test_a_report_comes_back_as_it_was() -> None:
     assert decode_status(encode_status(status)) == status
 
 
-def test_another_release_is_understood() -> None:
+def test_unknown_keys_are_ignored_and_missing_keys_take_defaults() -> None:
     """Unknown keys are ignored, and missing keys take their defaults."""
     report = json.dumps({"node": "n2", "cluster_id": "aa", "mood": "calm"}).encode()
     assert decode_status(report) == NodeStatus(node="n2", cluster_id="aa")
@@ -35,7 +35,7 @@ def test_another_release_is_understood() -> None:
 @pytest.mark.parametrize(
     "report", [b"", b"1", b"[]", b"{}", b"\xff", b'{"node": "n1", "cluster_id": "a", "members": 3}']
 )
-def test_what_is_no_report_is_said_to_be_none(report: bytes) -> None:
+def test_an_invalid_status_report_raises_frame_error(report: bytes) -> None:
     """An invalid status report from a peer raises ``FrameError``."""
     with pytest.raises(FrameError, match="report"):
         decode_status(report)

@@ -84,14 +84,14 @@ POISON = {
 
 
 @pytest.mark.parametrize("name", POISON)
-def test_what_is_no_submission_is_malformed_at_any_depth(name: str) -> None:
+def test_a_malformed_submission_is_rejected_at_any_stack_depth(name: str) -> None:
     """Whether a submission is malformed depends only on its bytes, and not on the remaining stack depth."""
     for depth in (0, stack_left() // 2, stack_left()):
         assert at_depth(depth, lambda: verdict(POISON[name])) is None
 
 
 @pytest.mark.parametrize("number", range(len(GOOD)))
-def test_what_is_one_is_read_at_any_depth(number: int) -> None:
+def test_a_valid_submission_decodes_at_any_stack_depth(number: int) -> None:
     """A valid submission decodes even when the stack is nearly exhausted."""
     for depth in (0, stack_left()):
         assert at_depth(depth, lambda: verdict(GOOD[number])) == SUBMISSIONS[number]
@@ -99,7 +99,7 @@ def test_what_is_one_is_read_at_any_depth(number: int) -> None:
 
 @given(st.binary(max_size=60), st.sampled_from([b"", *(good[:2] for good in GOOD)]))
 @example(b"\x01" + DEEP, b"\x96\x00")
-def test_any_bytes_are_a_submission_or_malformed(data: bytes, start: bytes) -> None:
+def test_decoding_any_bytes_raises_only_malformed_submission(data: bytes, start: bytes) -> None:
     """Decoding raises no exception other than ``MalformedSubmission``."""
     found = verdict(start + data)
     assert found is None or isinstance(found, Submission)
@@ -107,7 +107,7 @@ def test_any_bytes_are_a_submission_or_malformed(data: bytes, start: bytes) -> N
 
 @given(st.sampled_from(GOOD), st.data())
 @settings(max_examples=300)
-def test_a_bent_submission_gets_the_same_verdict_deep_in_the_stack(good: bytes, data: st.DataObject) -> None:
+def test_a_mutated_submission_decodes_the_same_near_the_recursion_limit(good: bytes, data: st.DataObject) -> None:
     """A submission with one byte removed or replaced decodes the same way near the recursion limit."""
     position = data.draw(st.integers(0, len(good) - 1))
     bent = good[:position] + data.draw(st.binary(max_size=4) | st.just(DEEP)) + good[position + 1 :]
@@ -115,7 +115,9 @@ def test_a_bent_submission_gets_the_same_verdict_deep_in_the_stack(good: bytes, 
 
 
 @given(st.integers(0, NUMBER_MAX), st.integers(1, NUMBER_MAX), st.integers(0, NUMBER_MAX), st.binary(max_size=9))
-def test_what_is_in_range_comes_back(session: int, first: int, acknowledged: int, payload: bytes) -> None:
+def test_a_submission_with_numbers_in_range_round_trips(
+    session: int, first: int, acknowledged: int, payload: bytes
+) -> None:
     """Every ``Commands`` submission with numbers in range survives a round trip."""
     submission = Commands(session, first, acknowledged, [payload], KEY)
     assert decode_submission(msgspec.msgpack.encode(submission)) == submission
@@ -131,7 +133,7 @@ def test_what_is_in_range_comes_back(session: int, first: int, acknowledged: int
         b"\x95\x02\x01\x91\x01\x90" + DEEP,
     ],
 )
-def test_what_is_no_value_is_malformed_at_any_depth(data: bytes) -> None:
+def test_a_malformed_value_is_rejected_at_any_stack_depth(data: bytes) -> None:
     """A malformed slot value is rejected at any stack depth, and ``decode_membership`` finds no membership in it."""
 
     def is_malformed() -> bool:
@@ -143,7 +145,7 @@ def test_what_is_no_value_is_malformed_at_any_depth(data: bytes) -> None:
     assert at_depth(stack_left() - 40, is_malformed)
 
 
-def test_a_batch_from_before_time_is_no_value() -> None:
+def test_a_batch_with_an_out_of_range_timestamp_is_malformed() -> None:
     """Log time is limited to a range, so that values derived from it cannot overflow."""
     for time_ms in (-1, 2**63):
         with pytest.raises(MalformedValue):
@@ -153,7 +155,7 @@ def test_a_batch_from_before_time_is_no_value() -> None:
 # --- admission ---
 
 
-def test_who_holds_the_secret_is_let_in() -> None:
+def test_admission_requires_the_session_secret() -> None:
     """Admission needs the session secret. The session key is not enough, because it is visible in the log."""
     secret = b"s" * 16
     data = msgspec.msgpack.encode(OpenSession(session_key(secret)))
@@ -167,7 +169,7 @@ def test_who_holds_the_secret_is_let_in() -> None:
     assert refused.code == "malformed"
 
 
-def test_no_client_says_what_holds_for_all_sessions() -> None:
+def test_a_client_cannot_submit_session_settings() -> None:
     """A client cannot submit ``SessionSettings``, even with its own key, because that could end all other sessions."""
     secret = b"s" * 16
     for name in ("", "client/shop"):

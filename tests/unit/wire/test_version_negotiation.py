@@ -27,16 +27,16 @@ JOINING = replace(UPGRADED, cluster_version=0)
 LATER = Profile("0.9.0", wire_min=4, wire_max=5, cluster_min=11, cluster_max=12)
 
 
-def test_the_release_is_the_packages_version() -> None:
+def test_the_release_constant_matches_the_package_version() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert project["version"] == RELEASE
 
 
-def test_two_ends_use_the_newest_wire_version_that_both_have() -> None:
+def test_the_newest_common_wire_version_is_negotiated() -> None:
     assert [wire_version(CLIENT_PROFILE, other) for other in (BASE_PROFILE, replace(LATER, wire_min=3))] == [2, 3]
 
 
-def test_ends_without_a_common_wire_version_are_told_both_releases() -> None:
+def test_a_wire_version_mismatch_names_both_releases() -> None:
     for refusal in (wire_refusal("a", UPGRADED, "b", LATER), wire_refusal("b", LATER, "a", UPGRADED)):
         assert RELEASE in refusal
         assert "0.9.0" in refusal
@@ -46,14 +46,14 @@ def test_ends_without_a_common_wire_version_are_told_both_releases() -> None:
 @pytest.mark.parametrize(
     ("own", "is_refused"), [(UPGRADED, False), (FORMATTED, False), (PREPARED, True), (FINALIZED, True)]
 )
-def test_the_previous_release_is_refused_from_the_mark_on(own: Profile, is_refused: bool) -> None:
+def test_the_previous_release_is_refused_once_finalization_begins(own: Profile, is_refused: bool) -> None:
     for refusal in (peer_refusal("n1", own, "n2", BASE_PROFILE), peer_refusal("n2", BASE_PROFILE, "n1", own)):
         assert bool(refusal) == is_refused
         assert not refusal or (RELEASE in refusal and "0.1.0" in refusal and refusal.endswith("upgrade n2"))
     assert not peer_refusal("n1", own, "n2", JOINING)
 
 
-def test_a_release_that_has_dropped_this_ones_cluster_versions_is_refused() -> None:
+def test_a_peer_without_a_common_cluster_version_is_refused() -> None:
     assert "upgrade n1" in peer_refusal("n1", FINALIZED, "n2", replace(LATER, wire_min=3))
 
 

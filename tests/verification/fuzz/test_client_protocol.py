@@ -29,7 +29,7 @@ FRAMES = st.lists(st.one_of(*map(message_values, kinds_of(NodeMessage))), min_si
 
 @given(st.lists(FRAMES, max_size=8))
 @SETTINGS
-def test_a_client_outlives_what_nodes_say(said: list[list[Any]]) -> None:
+def test_arbitrary_node_messages_wake_each_caller_exactly_once(said: list[list[Any]]) -> None:
     """What can't be read ends the link; all else is heard, and each caller is woken once."""
     woken: list[object] = []
     chance = random.Random(1)

@@ -14,19 +14,19 @@ INPUTS = int(os.environ.get("FUZZ_EXAMPLES", "20")) * 1_000
 
 
 @pytest.mark.parametrize("decoder", list(decoders()), ids=lambda decoder: decoder.name)
-def test_no_bytes_are_more_than_an_error(decoder: Decoder) -> None:
+def test_fuzzed_input_raises_only_expected_errors(decoder: Decoder) -> None:
     """Twenty thousand inputs; and some of them are sound, else nothing would have been decoded."""
     assert feed(decoder, INPUTS, seed=1) > 0
 
 
-def test_what_feeds_them_tells_the_bytes_that_did_it() -> None:
+def test_the_fuzzer_reports_the_failing_input() -> None:
     """So that whoever sees it fail has them at once."""
     broken = Decoder("broken", lambda data: data.decode(), (), [b"text"])
     with pytest.raises(AssertionError, match=r"broken: UnicodeDecodeError on the input [0-9a-f]+"):
         feed(broken, 1_000, seed=1)
 
 
-def test_a_members_address_that_is_no_text_is_malformed() -> None:
+def test_a_member_address_with_invalid_utf8_is_malformed() -> None:
     """Found by the long run: every replica would have ended at a slot that holds it."""
     with pytest.raises(MalformedValue):
         decode_value(

@@ -64,7 +64,7 @@ def goes_on(cluster: Drivers) -> None:
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.one_of(CLIENT_FRAMES, SUBMITTED)), max_size=8))
 @SETTINGS
-def test_no_frames_of_clients_end_a_driver(said: list[tuple[int, list[Any]]]) -> None:
+def test_fuzzed_client_frames_do_not_crash_a_driver(said: list[tuple[int, list[Any]]]) -> None:
     """In any order, to any node; and others are served."""
     cluster = Drivers()
     cluster.leader()
@@ -75,7 +75,7 @@ def test_no_frames_of_clients_end_a_driver(said: list[tuple[int, list[Any]]]) ->
 
 
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)
-def test_no_message_of_a_double_ends_a_driver(message: type[msgspec.Struct]) -> None:
+def test_fuzzed_peer_messages_do_not_crash_a_driver(message: type[msgspec.Struct]) -> None:
     """Said in the name of the third node, which is not there; the others serve their clients."""
 
     @given(st.lists(message_values(message), min_size=1, max_size=3), st.integers(1, 2))
@@ -97,7 +97,7 @@ def test_no_message_of_a_double_ends_a_driver(message: type[msgspec.Struct]) -> 
 
 @given(st.binary(max_size=200), st.sampled_from(list(Kind)))
 @SETTINGS
-def test_no_bytes_are_more_than_an_error(payload: bytes, kind: Kind) -> None:
+def test_any_payload_decodes_or_raises_frame_error(payload: bytes, kind: Kind) -> None:
     """Bytes that are no frame's content, of each kind."""
     with contextlib.suppress(FrameError):
         decode_payload(kind, payload, object)
@@ -105,13 +105,13 @@ def test_no_bytes_are_more_than_an_error(payload: bytes, kind: Kind) -> None:
 
 @given(message_values(Hello))
 @SETTINGS
-def test_no_hello_is_more_than_an_error(values: Any) -> None:
+def test_any_hello_decodes_or_raises_frame_error(values: Any) -> None:
     """As anybody may greet."""
     with contextlib.suppress(FrameError):
         decode_payload(Kind.HELLO, msgspec.msgpack.encode(values), Hello)
 
 
-def test_what_is_drawn_reaches_the_core() -> None:
+def test_enough_generated_frames_pass_the_decoder() -> None:
     """Otherwise nothing above would prove anything: most messages pass the decoder."""
     passed = total = 0
 

@@ -198,7 +198,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(LIVES))
-def test_replicas_agree_and_read_what_was_released(seed: int) -> None:
+def test_replicas_agree_in_randomized_runs(seed: int) -> None:
     """Whatever the weather, whoever the members are."""
     world = World(seed)
     world.live()

@@ -57,7 +57,7 @@ def test_no_message_crashes_a_node_while_replies_are_guarded(kind: type[msgspec.
 
 @given(st.lists(st.lists(ENTRIES, max_size=3), max_size=6), st.booleans())
 @SETTINGS
-def test_all_appliers_follow_any_entries_alike(slots: list[list[Any]], extends: bool) -> None:
+def test_all_appliers_reach_the_same_code_state_for_any_entries(slots: list[list[Any]], extends: bool) -> None:
     """What the log says about code depends neither on a node's own code nor on its restarts."""
     log = Log()
     for entries in slots:

@@ -74,7 +74,7 @@ def test_versions_never_decrease_and_survive_a_restart(batches: list[list[bytes]
 
 @given(PROFILES, PROFILES)
 @SETTINGS
-def test_both_ends_of_a_handshake_decide_alike(one: Profile, other: Profile) -> None:
+def test_both_ends_of_a_handshake_reach_the_same_decision(one: Profile, other: Profile) -> None:
     assert bool(peer_refusal("n1", one, "n2", other)) == bool(peer_refusal("n2", other, "n1", one))
     assert allows_mixed_python(one, other) == allows_mixed_python(other, one)
 

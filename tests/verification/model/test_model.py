@@ -15,14 +15,14 @@ def _small(instances: tuple[Instance, ...]) -> list[Instance]:
 
 
 @pytest.mark.parametrize("instance", _small(HOLD), ids=lambda instance: instance.name)
-def test_the_rules_hold(instance: Instance) -> None:
+def test_tlc_finds_no_violation(instance: Instance) -> None:
     """TLC looks at every state and finds nothing."""
     verdict = check(instance)
     assert verdict.is_whole, verdict.text
 
 
 @pytest.mark.parametrize("instance", _small(FAULTS), ids=lambda instance: instance.name)
-def test_a_rule_that_is_left_out_is_missed(instance: Instance) -> None:
+def test_omitting_a_rule_causes_a_violation(instance: Instance) -> None:
     """Else the model would hold for another reason than its rules."""
     verdict = check(instance)
     assert verdict.violated, verdict.text

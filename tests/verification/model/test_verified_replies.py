@@ -7,7 +7,7 @@ import pytest
 from .verified_replies import FAULTY, SMALL, Instance, search
 
 
-def test_the_rules_hold() -> None:
+def test_the_model_has_no_counterexample() -> None:
     verdict = search(SMALL)
     assert verdict.counterexample == []
     assert verdict.states > 10_000

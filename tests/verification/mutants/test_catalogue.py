@@ -30,7 +30,7 @@ def undefined_names(text: str) -> set[str]:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name.replace(" ", "-"))
-def test_every_change_fits_exactly_once_and_still_parses(mutant: Mutant) -> None:
+def test_every_mutation_matches_exactly_once_and_still_parses(mutant: Mutant) -> None:
     """A mutant whose text no longer matches, or uses a name that is gone, would test nothing.
 
     The tests that it names must exist.
@@ -45,12 +45,12 @@ def test_every_change_fits_exactly_once_and_still_parses(mutant: Mutant) -> None
     assert all((ROOT / tests).is_file() for tests in mutant.tests)
 
 
-def test_there_are_enough_and_all_have_their_own_name() -> None:
+def test_there_are_enough_mutants_and_their_names_are_unique() -> None:
     """There are at least 24 mutants, and their names are unique."""
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS) >= 24
 
 
-def test_a_run_that_was_stopped_by_a_full_disk_goes_on(tmp_path: Path) -> None:
+def test_complete_verdicts_are_reused_and_truncated_ones_skipped(tmp_path: Path) -> None:
     """Complete verdicts are reused, and truncated ones are skipped."""
     kept = Kept("program", Verdict("bug", "core", 0, "", None, "", "", 7, True, "", 1.0))
     line = msgspec.json.encode(kept) + b"\n"
@@ -59,7 +59,7 @@ def test_a_run_that_was_stopped_by_a_full_disk_goes_on(tmp_path: Path) -> None:
     assert list(read_kept(path)) == [kept, kept]
 
 
-def test_the_cores_own_checks_can_be_switched_off() -> None:
+def test_the_core_assertions_can_be_disabled() -> None:
     """Otherwise the core's assertions would catch the mutants, instead of an outside check."""
     assert (ROOT / "replog" / UNCHECKED.path).read_text().count(UNCHECKED.old) == 1
 
@@ -73,7 +73,9 @@ def test_the_cores_own_checks_can_be_switched_off() -> None:
         ("QUORUM == 2 or renamed", "test_it", False),
     ],
 )
-def test_a_witness_fails_with_the_bug_and_only_with_it(tmp_path: Path, holds: str, first: str, is_caught: bool) -> None:
+def test_a_test_catches_a_mutant_only_if_the_mutation_makes_it_fail(
+    tmp_path: Path, holds: str, first: str, is_caught: bool
+) -> None:
     """A test does not catch a mutant if it always fails, never fails, or fails only on an undefined name."""
     (tmp_path / "replog").mkdir()
     (tmp_path / "replog/__init__.py").write_text("QUORUM = 2\n")

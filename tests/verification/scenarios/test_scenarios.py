@@ -14,7 +14,7 @@ PITFALLS = range(1, 24)
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-def test_the_story_ends_as_it_is_written(path: Path, request: pytest.FixtureRequest) -> None:
+def test_each_scenario_produces_its_recorded_output(path: Path, request: pytest.FixtureRequest) -> None:
     """The real core produces the file's recorded output, line by line."""
     text = path.read_text()
     told = tell(text)
@@ -24,7 +24,7 @@ def test_the_story_ends_as_it_is_written(path: Path, request: pytest.FixtureRequ
         assert told == text
 
 
-def test_there_are_thirty_and_every_pitfall_has_one() -> None:
+def test_there_are_at_least_thirty_scenarios_and_every_pitfall_has_one() -> None:
     """Each numbered pitfall has a scenario."""
     told = {
         int(number)

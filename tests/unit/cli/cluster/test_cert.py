@@ -24,7 +24,7 @@ def certs(tmp_path: Path, replog: Replog) -> Path:
     return folder
 
 
-def test_three_commands_are_enough(certs: Path, replog: Replog) -> None:
+def test_cert_ca_node_and_client_create_valid_private_certificates(certs: Path, replog: Replog) -> None:
     """``cert ca``, ``node`` and ``client`` create valid, correctly named certificates that only the owner can read."""
     done = replog("cert", "check", certs, "--json")
     assert done.code == 0
@@ -36,7 +36,7 @@ def test_three_commands_are_enough(certs: Path, replog: Replog) -> None:
     assert "n1" in replog("cert", "list", certs / "n1").out
 
 
-def test_a_new_authority_takes_the_place_of_an_old_one(certs: Path, replog: Replog) -> None:
+def test_ca_rotation_refuses_steps_that_lock_out_a_certificate_holder(certs: Path, replog: Replog) -> None:
     """CA rotation refuses any step that would lock out a certificate holder, such as retiring the old CA too early."""
     before = (certs / "n1/ca.crt").read_bytes()
     assert replog("cert", "ca", certs, "--replace").code == 0
@@ -53,7 +53,7 @@ def test_a_new_authority_takes_the_place_of_an_old_one(certs: Path, replog: Repl
     assert replog("cert", "check", certs).code == 0
 
 
-def test_an_authority_that_ends_is_told(tmp_path: Path, replog: Replog) -> None:
+def test_signing_warns_when_the_ca_expires_soon(tmp_path: Path, replog: Replog) -> None:
     """Signing warns when the CA expires soon. A certificate's effective expiry is no later than its CA's."""
     certs = tmp_path / "certs"
     assert replog("cert", "ca", certs, "--cluster", "shop", "--days", "5").code == 0
@@ -67,7 +67,7 @@ def test_an_authority_that_ends_is_told(tmp_path: Path, replog: Replog) -> None:
     assert (credentials.own.valid_until - datetime.now(UTC)).days > 200
 
 
-def test_what_is_wrong_is_found(certs: Path, replog: Replog) -> None:
+def test_cert_check_reports_exposed_keys_untrusted_cas_and_near_expiry(certs: Path, replog: Replog) -> None:
     """``cert check`` reports a world-readable key, an untrusted CA and a certificate that expires soon."""
     (certs / "n1/tls.key").chmod(0o644)
     other = certs.parent / "other"
@@ -82,7 +82,7 @@ def test_what_is_wrong_is_found(certs: Path, replog: Replog) -> None:
     assert (problems["late"], problems["ops"]) == ("2 days left", "")
 
 
-def test_an_authority_whose_key_others_may_read_signs_nothing(certs: Path, replog: Replog) -> None:
+def test_a_ca_key_that_others_can_read_is_refused(certs: Path, replog: Replog) -> None:
     """Anyone with the CA key can impersonate any node, so a key that others can read is refused and reported."""
     (certs / "ca.key").chmod(0o640)
     for words in (("node", certs, "n3"), ("renew", certs), ("ca", certs, "--replace")):
@@ -93,7 +93,7 @@ def test_an_authority_whose_key_others_may_read_signs_nothing(certs: Path, replo
     assert (done.code, "chmod 600" in done.fields["problems"][0]) == (2, True)
 
 
-def test_a_lost_key_is_no_reason_to_begin_anew(certs: Path, replog: Replog) -> None:
+def test_a_missing_ca_key_must_be_restored_not_regenerated(certs: Path, replog: Replog) -> None:
     """A missing CA key must be restored from a backup, because a new CA would invalidate all certificates."""
     kept = (certs / "ca.crt").read_bytes()
     (certs / "ca.key").unlink()
@@ -103,7 +103,7 @@ def test_a_lost_key_is_no_reason_to_begin_anew(certs: Path, replog: Replog) -> N
     assert (certs / "ca.crt").read_bytes() == kept
 
 
-def test_an_authority_takes_no_folder_of_others(replog: Replog, tmp_path: Path) -> None:
+def test_cert_ca_refuses_a_directory_with_unrelated_files(replog: Replog, tmp_path: Path) -> None:
     """``cert ca`` refuses a directory with unrelated files, but accepts one left by an interrupted run.
 
     The command restricts the directory to its owner, which would be harmful for ``/`` or ``/tmp``.
@@ -117,7 +117,7 @@ def test_an_authority_takes_no_folder_of_others(replog: Replog, tmp_path: Path) 
     assert replog("cert", "ca", tmp_path / "photos", "--cluster", "shop").code == 0
 
 
-def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> None:
+def test_a_corrupt_certificate_is_reported_and_can_be_reissued(certs: Path, replog: Replog) -> None:
     """``cert check`` names the corrupt certificate and advises reissuing it, which fixes the problem."""
     (certs / "ops/tls.crt").write_text("junk")
     done = replog("cert", "check", certs)
@@ -145,7 +145,9 @@ def test_a_damaged_certificate_can_be_made_anew(certs: Path, replog: Replog) -> 
         (("renew", "elsewhere"), "has no certificates"),
     ],
 )
-def test_what_cannot_be_meant_is_said(certs: Path, replog: Replog, words: tuple[str, ...], sentence: str) -> None:
+def test_invalid_arguments_exit_with_2_and_name_the_problem(
+    certs: Path, replog: Replog, words: tuple[str, ...], sentence: str
+) -> None:
     """Invalid arguments exit with 2 and a message that names the problem."""
     command, folder, *names = words
     done = replog("cert", command, certs.parent / folder, *names)
@@ -153,7 +155,7 @@ def test_what_cannot_be_meant_is_said(certs: Path, replog: Replog, words: tuple[
     assert sentence in done.err
 
 
-def test_without_the_library_it_says_how_to_install_it(
+def test_issuing_without_cryptography_says_how_to_install_it(
     certs: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Issuing certificates needs the ``cryptography`` package, but checking them does not."""
@@ -164,7 +166,7 @@ def test_without_the_library_it_says_how_to_install_it(
     assert replog("cert", "check", certs).code == 0
 
 
-def test_what_is_to_be_copied_works_where_a_folder_has_a_space(replog: Replog, tmp_path: Path) -> None:
+def test_suggested_commands_quote_a_path_with_a_space(replog: Replog, tmp_path: Path) -> None:
     """The suggested next command and the ``export`` line quote a path that contains a space."""
     done = replog("cert", "ca", tmp_path / "my certs", "--cluster", "shop")
     words = shlex.split(done.err.partition("next:")[2])
@@ -174,7 +176,7 @@ def test_what_is_to_be_copied_works_where_a_folder_has_a_space(replog: Replog, t
     assert shlex.split(done.err.partition("next:")[2])[:2] == ["export", f"REPLOG_TLS={tmp_path / 'my certs' / 'ann'}"]
 
 
-def test_a_check_of_certificates_asks_no_cluster_by_itself(
+def test_cert_check_ignores_endpoints_from_the_environment(
     replog: Replog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``cert check`` ignores ``REPLOG_ENDPOINTS``, so it can check local files while the cluster is down."""

@@ -30,7 +30,7 @@ def asked(node: FakeNode) -> list[TransferRequest]:
     return [question for question in node.questions if isinstance(question, TransferRequest)]
 
 
-def test_leadership_arrives_at_the_node_meant(replog: Replog) -> None:
+def test_a_transfer_via_a_follower_makes_the_target_the_leader(replog: Replog) -> None:
     """Given a follower's endpoint, the command sends the request to the leader and prints the new leader's ballot."""
     with fake_cluster(3) as nodes:
         hand_over_to(nodes, 3)
@@ -39,7 +39,7 @@ def test_leadership_arrives_at_the_node_meant(replog: Replog) -> None:
     assert (done.code, done.out) == (0, "n3 leads at ballot 18.n3 (before: n1 at 17.n1)\n")
 
 
-def test_without_a_name_anybody_else_will_do(replog: Replog) -> None:
+def test_without_a_target_the_leader_picks_its_successor(replog: Replog) -> None:
     """Without a target, the leader picks its successor, and the JSON output names it."""
     with fake_cluster(3) as nodes:
         hand_over_to(nodes, 2)
@@ -48,7 +48,7 @@ def test_without_a_name_anybody_else_will_do(replog: Replog) -> None:
     assert (done.fields["from"], done.fields["leader"], done.fields["ballot"]) == ("n1", "n2", "18.n2")
 
 
-def test_who_leads_already_is_not_asked(replog: Replog) -> None:
+def test_a_transfer_to_the_current_leader_sends_no_request(replog: Replog) -> None:
     """A transfer to the current leader succeeds without sending a request."""
     with fake_cluster(3) as nodes:
         done = replog("leader", "transfer", "n1", "--endpoints", nodes[0].address)
@@ -57,7 +57,7 @@ def test_who_leads_already_is_not_asked(replog: Replog) -> None:
     assert "n1 leads already" in done.err
 
 
-def test_a_refusal_comes_with_its_reason(replog: Replog) -> None:
+def test_a_permanent_refusal_prints_its_reason_and_is_not_retried(replog: Replog) -> None:
     """A permanent refusal is not retried. The command prints the reason and exits with 4."""
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 is not a voter of this cluster")
@@ -67,7 +67,7 @@ def test_a_refusal_comes_with_its_reason(replog: Replog) -> None:
     assert "n1 refused to transfer leadership: n2 is not a voter of this cluster." in done.err
 
 
-def test_what_may_pass_is_waited_for(replog: Replog) -> None:
+def test_a_temporary_refusal_is_retried(replog: Replog) -> None:
     """The command retries a temporary refusal, such as for a target that has missed recent heartbeats."""
     with fake_cluster(3) as nodes:
 
@@ -81,7 +81,7 @@ def test_what_may_pass_is_waited_for(replog: Replog) -> None:
     assert (done.code, done.out) == (0, "n2 leads at ballot 18.n2 (before: n1 at 17.n1)\n")
 
 
-def test_what_does_not_pass_in_time_is_a_refusal(replog: Replog) -> None:
+def test_a_temporary_refusal_that_outlasts_the_timeout_exits_with_4(replog: Replog) -> None:
     """A temporary refusal that lasts until the timeout exits with 4 and prints the last reason."""
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 has not answered lately", may_pass=True)
@@ -91,7 +91,7 @@ def test_what_does_not_pass_in_time_is_a_refusal(replog: Replog) -> None:
     assert "n1 refused to transfer leadership: n2 has not answered lately." in done.err
 
 
-def test_who_leads_no_more_names_the_one_to_ask(replog: Replog) -> None:
+def test_a_redirect_from_a_former_leader_is_followed(replog: Replog) -> None:
     """The command follows a redirect, and retries while the former leader does not know the new one."""
     with fake_cluster(3) as nodes:
 
@@ -110,7 +110,7 @@ def test_who_leads_no_more_names_the_one_to_ask(replog: Replog) -> None:
     assert (done.code, done.out) == (0, "n3 leads at ballot 19.n3 (before: n1 at 17.n1)\n")
 
 
-def test_leadership_that_has_moved_by_itself_is_left_there(replog: Replog) -> None:
+def test_no_second_transfer_is_requested_if_leadership_already_moved(replog: Replog) -> None:
     """If leadership moves before the request arrives, the command succeeds without asking the new leader.
 
     No target was given, so a second transfer could return leadership to the original node.
@@ -128,7 +128,7 @@ def test_leadership_that_has_moved_by_itself_is_left_there(replog: Replog) -> No
     assert (done.code, done.out) == (0, "n2 leads at ballot 18.n2 (before: n1 at 17.n1)\n")
 
 
-def test_when_nobody_comes_to_lead_nothing_was_done(replog: Replog) -> None:
+def test_a_transfer_that_no_leader_accepts_in_time_exits_with_3(replog: Replog) -> None:
     """If no leader accepts the request before the timeout, the command exits with 3 and advises a retry."""
     with fake_cluster(3) as nodes:
         nodes[0].on_transfer = lambda _request: NotLeader(NodeId(0), "")
@@ -137,7 +137,7 @@ def test_when_nobody_comes_to_lead_nothing_was_done(replog: Replog) -> None:
     assert "the leader changed during the request, and n1 is not the leader; try again." in done.err
 
 
-def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:
+def test_a_non_voter_target_is_a_usage_error(replog: Replog) -> None:
     """A target that is not a voter is a usage error, and the message lists the voters."""
     with fake_cluster(3) as nodes:
         done = replog("leader", "transfer", "n7", "--endpoints", nodes[0].address)
@@ -145,7 +145,7 @@ def test_a_name_that_is_no_voter_is_the_persons_mistake(replog: Replog) -> None:
     assert "n7 is not a voter of this cluster; its voters are n1, n2, n3." in done.err
 
 
-def test_without_a_leader_nobody_can_hand_over(replog: Replog) -> None:
+def test_a_transfer_without_a_leader_exits_with_3(replog: Replog) -> None:
     """Without a leader, the command exits with 3 and says how many voters are up and how many are needed."""
     with fake_cluster(3) as nodes:
         nodes[1].mood = nodes[2].mood = "hangs_up"
@@ -154,7 +154,7 @@ def test_without_a_leader_nobody_can_hand_over(replog: Replog) -> None:
     assert "cannot transfer leadership, because there is no leader: 1 of 3 voters up, 2 needed" in done.err
 
 
-def test_a_hand_over_that_is_not_seen_to_end_is_no_success(replog: Replog) -> None:
+def test_an_unconfirmed_transfer_exits_with_outcome_unknown(replog: Replog) -> None:
     """If the leader agrees but still leads at the timeout, the outcome is unknown and the exit code is 6."""
     with fake_cluster(3) as nodes:
         nodes[0].on_transfer = lambda request: TransferAnswer(request.request, True, "")

@@ -47,7 +47,7 @@ async def test_a_command_waits_for_a_leader_until_its_deadline(
     assert await ask_members(client, Deadline.in_seconds(25.0)) == MEMBERS
 
 
-def test_a_member_is_not_moved_by_adding_it() -> None:
+def test_adding_an_existing_member_at_another_address_is_refused() -> None:
     """Adding an existing member at another address is refused, while repeating the same addition is a no-op.
 
     Otherwise a mistyped node id would change a voter's address and make it unreachable.
@@ -61,7 +61,7 @@ def test_a_member_is_not_moved_by_adding_it() -> None:
 
 
 @pytest.mark.parametrize(("address", "is_wipeable"), [("c:1", True), ("b:1", False)])
-def test_nobody_wipes_what_another_member_has(
+def test_a_replaced_node_is_not_safe_to_wipe_if_its_address_is_reused(
     address: str, is_wipeable: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A replaced node is not reported as safe to wipe if its successor has the same address.
@@ -76,7 +76,7 @@ def test_nobody_wipes_what_another_member_has(
     assert ("n2 may be stopped and wiped." in capsys.readouterr().out) is is_wipeable
 
 
-def test_nobody_takes_the_place_of_one_that_is_gone() -> None:
+def test_replacing_a_removed_node_is_refused() -> None:
     """Replacing a removed node is refused, because it would add a voter and enlarge the quorum.
 
     Repeating a replacement that has already completed succeeds.
@@ -88,7 +88,7 @@ def test_nobody_takes_the_place_of_one_that_is_gone() -> None:
     assert replacing("n3", "n2")(voting).is_so(voting)
 
 
-async def test_nobody_is_put_where_another_member_answers() -> None:
+async def test_an_address_at_which_another_member_responds_is_refused() -> None:
     """An address at which another member responds is refused, even under a different host name."""
     with fake_cluster(3) as nodes:
         n2, n3 = (node.address.replace("127.0.0.1", "localhost") for node in nodes[1:])
@@ -99,7 +99,7 @@ async def test_nobody_is_put_where_another_member_answers() -> None:
     await check_vacant("n4", n2, MEMBERS)
 
 
-def test_an_address_that_only_one_node_knows_is_told_to_all() -> None:
+def test_set_address_is_done_only_once_the_log_has_the_address() -> None:
     """``set-address`` counts as done only once the log has the address.
 
     The node that responds may be the moved one, which already knows the new address from its own configuration.
@@ -111,13 +111,13 @@ def test_an_address_that_only_one_node_knows_is_told_to_all() -> None:
 
 
 @pytest.mark.parametrize("version", [0, -1])
-def test_a_version_that_never_was_is_refused(replog: Replog, version: int) -> None:
+def test_if_version_zero_is_refused(replog: Replog, version: int) -> None:
     """``--if-version 0`` must not match any version, because a script that failed to read the version may pass 0."""
     done = replog("member", "remove", "n1", f"--if-version={version}", "--endpoints", "127.0.0.1:9")
     assert (done.code, "--if-version must be at least 1" in done.err) == (2, True)
 
 
-def test_a_dry_run_says_the_same_to_programs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_dry_run_json_has_the_current_and_resulting_versions(capsys: pytest.CaptureFixture[str]) -> None:
     """A dry run's JSON output has both the resulting membership version and the current one."""
     change = Change(before=MEMBERS, after=MEMBERS, planned=adding("", "c:1")(MEMBERS))
     print_change(change, is_dry_run=True)
@@ -127,7 +127,7 @@ def test_a_dry_run_says_the_same_to_programs(capsys: pytest.CaptureFixture[str])
     assert (fields["version"], fields["version_before"], fields["learners"]) == (4, 3, ["n2", "n3"])
 
 
-def test_the_list_says_the_same_to_programs(replog: Replog) -> None:
+def test_member_list_json_has_roles_lag_and_removed_nodes(replog: Replog) -> None:
     """The JSON output has each node's role and lag, and the removed nodes."""
     with fake_cluster(3) as nodes:
         fields = replog("member", "list", "--json", "--endpoints", nodes[0].address).fields
@@ -135,7 +135,7 @@ def test_the_list_says_the_same_to_programs(replog: Replog) -> None:
     assert (fields["removed"], fields["may_wipe_removed"]) == ([], False)
 
 
-def test_nobody_waits_for_a_name_that_nobody_has(replog: Replog) -> None:
+def test_member_wait_refuses_an_unknown_node_id(replog: Replog) -> None:
     """``member wait`` refuses an unknown node id, instead of waiting for it until the timeout."""
     with fake_cluster(3) as nodes:
         done = replog("member", "wait", "n33", "--endpoints", nodes[0].address)
@@ -143,7 +143,7 @@ def test_nobody_waits_for_a_name_that_nobody_has(replog: Replog) -> None:
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), BaseExceptionGroup("nursery", [KeyboardInterrupt()])])
-def test_whoever_interrupts_a_join_hears_how_to_go_on(error: BaseException, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_interrupted_join_prints_how_to_resume(error: BaseException, capsys: pytest.CaptureFixture[str]) -> None:
     """An interrupted join prints how to resume, even if a nursery wraps the interrupt in an exception group."""
     with pytest.raises(type(error)), _resumable():
         raise error

@@ -13,7 +13,7 @@ from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import fake_cluster
 
 
-def test_the_json_of_a_cluster(replog: Replog) -> None:
+def test_status_json_has_the_verdict_leader_and_node_positions(replog: Replog) -> None:
     """The JSON output has the verdict, the leader and each node's position under the documented keys."""
     with fake_cluster(3) as nodes:
         done = replog("status", "--endpoints", nodes[2].address, "--json")
@@ -27,7 +27,7 @@ def test_the_json_of_a_cluster(replog: Replog) -> None:
     assert (first["node"], first["role"], first["chosen_through"]) == ("n1", "leader", 120)
 
 
-def test_the_text_of_a_degraded_cluster(replog: Replog) -> None:
+def test_a_degraded_cluster_shows_the_next_step_and_exits_with_0(replog: Replog) -> None:
     """The output has the verdict, one row per node, then the next step. Writes work, so the exit code is 0."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs_up"
@@ -39,7 +39,7 @@ def test_the_text_of_a_degraded_cluster(replog: Replog) -> None:
     assert lines[5].startswith("next: check n3 (closed the connection)")
 
 
-def test_a_cluster_that_takes_no_writes_ends_with_three(replog: Replog) -> None:
+def test_an_unavailable_cluster_exits_with_3(replog: Replog) -> None:
     """The exit code is 3 both when there is no quorum and when no node is reachable."""
     with fake_cluster(3) as nodes:
         addresses = ",".join(node.address for node in nodes)
@@ -57,7 +57,7 @@ def test_the_endpoints_come_from_the_environment_too(replog: Replog, monkeypatch
         assert replog("status", "--json").fields["members"][0]["address"] == node.address
 
 
-def test_watching_goes_on_until_it_is_interrupted() -> None:
+def test_watch_polls_until_interrupted() -> None:
     """``--watch`` prints one JSON object per poll. On Ctrl-C it exits quietly with the code of the last verdict."""
     with fake_cluster(3) as nodes:
         words = ["status", "--watch", "--interval", "0.01", "--json", "--endpoints", nodes[0].address]

@@ -96,7 +96,7 @@ def test_the_slowest_commands_fit_a_terminal(replog: Replog, monkeypatch: pytest
     assert ("BYTES" in heading, "QUORUM" in heading, row.split()[:2]) == (False, True, ["00:00:00", "12,345"])
 
 
-def test_nobody_who_answers_is_an_error(replog: Replog) -> None:
+def test_status_slow_exits_with_3_if_no_node_is_reachable(replog: Replog) -> None:
     """``status --slow`` exits with 3 and prints the reason if no node is reachable."""
     with fake_cluster(1) as (node,):
         address = node.address
@@ -105,7 +105,7 @@ def test_nobody_who_answers_is_an_error(replog: Replog) -> None:
     assert "no endpoint is reachable" in done.err
 
 
-def test_a_bundle_is_one_file_of_all_nodes(replog: Replog, tmp_path: Path) -> None:
+def test_a_bundle_names_unresponsive_nodes_and_overwrites_no_file(replog: Replog, tmp_path: Path) -> None:
     """The command names the nodes that did not respond, and refuses to overwrite an existing file."""
     path = tmp_path / "bundle.json.gz"
     with fake_cluster(3) as nodes:
@@ -121,7 +121,7 @@ def test_a_bundle_is_one_file_of_all_nodes(replog: Replog, tmp_path: Path) -> No
     assert again.code == 2
 
 
-def test_half_a_bundle_is_not_left(replog: Replog, tmp_path: Path) -> None:
+def test_a_failed_bundle_write_leaves_no_partial_file(replog: Replog, tmp_path: Path) -> None:
     """A failed write leaves no partial file that would block a retry. A file size limit simulates a full disk."""
     path = tmp_path / "bundle.json.gz"
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)

@@ -55,7 +55,7 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("words", [("status",), ("finalize",), ("activate", 2)])
-def test_without_a_node_nothing_is_changed(replog: Replog, words: tuple[object, ...]) -> None:
+def test_upgrade_commands_exit_with_3_if_no_node_is_reachable(replog: Replog, words: tuple[object, ...]) -> None:
     (port,) = free_ports(1)
     done = replog("upgrade", *words, "--endpoints", f"127.0.0.1:{port}", "--timeout", 0.2)
     assert (done.code, "connection refused" in " ".join(done.err.split())) == (3, True)

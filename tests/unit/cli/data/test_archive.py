@@ -16,13 +16,13 @@ NOBODY = ("--endpoints", "127.0.0.1:9")
 
 
 @pytest.mark.parametrize("command", ["'", " ", "/nowhere/carry {}", "no-such-program"])
-def test_a_command_that_is_none_is_refused(replog: Replog, tmp_path: Path, command: str) -> None:
+def test_an_invalid_command_option_is_rejected_at_startup(replog: Replog, tmp_path: Path, command: str) -> None:
     """A ``--command`` that is malformed or names no program is rejected at startup."""
     done = replog("archive", tmp_path, "--command", command, *NOBODY)
     assert (done.code, "error: the command" in done.err) == (2, True)
 
 
-def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
+def test_a_second_archiver_on_one_directory_is_refused(replog: Replog, tmp_path: Path) -> None:
     """A second archiver on one directory is refused, because both would write to the same segment."""
     lock = DirectoryLock(tmp_path)
     done = replog("archive", tmp_path, *NOBODY)
@@ -31,13 +31,13 @@ def test_one_process_writes_an_archive(replog: Replog, tmp_path: Path) -> None:
     assert replog("archive", tmp_path, *NOBODY).code == 3
 
 
-def test_a_folder_without_an_archive_is_not_intact(replog: Replog, tmp_path: Path) -> None:
+def test_check_fails_on_a_directory_without_segments(replog: Replog, tmp_path: Path) -> None:
     """``--check`` fails on a directory without segments, so that a nightly check of the wrong path is noticed."""
     done = replog("archive", tmp_path, "--check")
     assert (done.code, "has no segments; give a directory" in done.err) == (4, True)
 
 
-def test_it_goes_on_where_nobody_hears_it(
+def test_a_failed_write_to_stdout_does_not_stop_the_archiver(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A failed write to stdout does not stop the archiver, and is reported on stderr only once."""

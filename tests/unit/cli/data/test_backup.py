@@ -26,7 +26,7 @@ def backup(quick_path: Path) -> Path:
     return path
 
 
-def test_inspect_says_what_it_is(replog: Replog, backup: Path) -> None:
+def test_inspect_describes_a_backup_as_text_or_json(replog: Replog, backup: Path) -> None:
     """``backup inspect`` describes a backup as text or JSON. A path that is not a backup is refused."""
     done = replog("backup", "inspect", backup)
     assert done.code == 0
@@ -39,7 +39,7 @@ def test_inspect_says_what_it_is(replog: Replog, backup: Path) -> None:
     assert (done.code, f"error: {backup.parent}: Is a directory" in done.err) == (2, True)
 
 
-def test_verify_restores_and_names_damage(replog: Replog, backup: Path) -> None:
+def test_verify_accepts_an_intact_backup_and_locates_corruption(replog: Replog, backup: Path) -> None:
     """``backup verify`` accepts an intact backup, and reports the byte offset of corruption with exit code 5."""
     done = replog("backup", "verify", backup, "--state-machine", "tests.unit.node.machines:Ledger")
     assert (done.code, done.out.splitlines()[-1]) == (0, "intact")
@@ -53,7 +53,7 @@ def test_verify_restores_and_names_damage(replog: Replog, backup: Path) -> None:
     assert str(backup) in fields["problem"]
 
 
-def test_prune_keeps_what_is_asked(replog: Replog, backup: Path, quick_path: Path) -> None:
+def test_prune_keeps_the_requested_backups(replog: Replog, backup: Path, quick_path: Path) -> None:
     """``backup prune`` keeps the requested backups, and a dry run deletes none. ``verify`` accepts the directory."""
     shelf = quick_path / "shelf"
     shelf.mkdir()
@@ -70,7 +70,7 @@ def test_prune_keeps_what_is_asked(replog: Replog, backup: Path, quick_path: Pat
     assert (done.code, "has no backups" in done.err) == (4, True)
 
 
-def test_restore_says_what_to_run_elsewhere(replog: Replog, backup: Path, quick_path: Path) -> None:
+def test_restore_prints_a_working_command_for_the_next_node(replog: Replog, backup: Path, quick_path: Path) -> None:
     """The printed command for the second node restores the same cluster. A formatted directory is refused."""
     done = replog("restore", backup, quick_path / "n1")
     assert done.code == 0
@@ -88,7 +88,7 @@ def test_restore_says_what_to_run_elsewhere(replog: Replog, backup: Path, quick_
     assert (done.code, "already formatted" in done.err) == (4, True)
 
 
-def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, quick_path: Path) -> None:
+def test_an_interrupted_restore_can_be_repeated(replog: Replog, backup: Path, quick_path: Path) -> None:
     """A partially restored directory is refused, and repeating the restore command starts over in it."""
     directory = quick_path / "n1"
     (directory / "state").mkdir(parents=True)
@@ -114,7 +114,7 @@ def test_an_interrupted_restore_is_given_again(replog: Replog, backup: Path, qui
         ),
     ],
 )
-def test_what_does_not_fit_together_is_refused(
+def test_invalid_or_inconsistent_options_are_rejected(
     replog: Replog, backup: Path, quick_path: Path, words: list[str], says: str
 ) -> None:
     """Invalid or inconsistent options are rejected before the data directory is created."""

@@ -8,7 +8,7 @@ from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import fake_cluster
 
 
-def test_the_last_slots_come_first_to_last(replog: Replog) -> None:
+def test_the_last_slots_are_printed_in_ascending_order(replog: Replog) -> None:
     """Without ``--from``, the command prints the last ``-n`` slots in ascending order."""
     with fake_cluster(1) as (node,):
         done = replog("log", "tail", "--endpoints", node.address, "-n", "3")
@@ -16,7 +16,7 @@ def test_the_last_slots_come_first_to_last(replog: Replog) -> None:
     assert [line.split()[0] for line in done.out.splitlines()] == ["118", "119", "120"]
 
 
-def test_the_end_of_the_log_is_where_the_leader_confirms_it(replog: Replog) -> None:
+def test_tail_does_not_use_a_new_leaders_stale_commit_index(replog: Replog) -> None:
     """A new leader may not yet know that the last acknowledged slots are chosen, so its first status is too old."""
     with fake_cluster(1) as (node,):
         node.status = {"chosen_through": 118, "applied_through": 118}
@@ -25,7 +25,7 @@ def test_the_end_of_the_log_is_where_the_leader_confirms_it(replog: Replog) -> N
     assert [line.split()[0] for line in done.out.splitlines()] == ["120"]
 
 
-def test_without_a_leader_the_end_of_the_log_is_not_known(replog: Replog) -> None:
+def test_tail_without_a_leader_warns_that_slots_may_be_missing(replog: Replog) -> None:
     """Without a leader, the command succeeds but warns that the newest slots may be missing."""
     with fake_cluster(1) as (node,):
         node.status = {"role": "follower", "leader": None}
@@ -34,7 +34,7 @@ def test_without_a_leader_the_end_of_the_log_is_not_known(replog: Replog) -> Non
     assert "the newest slots may be missing" in done.err
 
 
-def test_from_a_slot_to_the_end(replog: Replog) -> None:
+def test_tail_from_a_slot_prints_one_json_line_per_slot(replog: Replog) -> None:
     """Each slot is one JSON object on one line."""
     with fake_cluster(1) as (node,):
         done = replog("log", "tail", "--endpoints", node.address, "--from", "119", "--json")
@@ -45,7 +45,7 @@ def test_from_a_slot_to_the_end(replog: Replog) -> None:
     ]
 
 
-def test_an_empty_log_has_no_lines(replog: Replog) -> None:
+def test_an_empty_log_prints_nothing(replog: Replog) -> None:
     """A log with no chosen slot prints nothing and exits with 0."""
     with fake_cluster(1) as (node,):
         node.status = {"chosen_through": 0, "applied_through": 0}
@@ -53,7 +53,7 @@ def test_an_empty_log_has_no_lines(replog: Replog) -> None:
     assert (done.code, done.out) == (0, "")
 
 
-def test_slots_that_are_gone_are_refused_with_where_the_log_begins(replog: Replog) -> None:
+def test_the_error_for_a_compacted_slot_names_the_first_available_slot(replog: Replog) -> None:
     """Asking for a compacted slot exits with 4, and the error names the first available slot."""
     with fake_cluster(1) as (node,):
         node.status = {"compacted_through": 100}
@@ -63,7 +63,7 @@ def test_slots_that_are_gone_are_refused_with_where_the_log_begins(replog: Replo
     assert "slot 7 is compacted away on every node; the log begins at slot 101." in done.err
 
 
-def test_nobody_to_ask_is_said_with_the_next_step(replog: Replog) -> None:
+def test_an_unreachable_cluster_exits_with_3_and_gives_advice(replog: Replog) -> None:
     """If no node is reachable, the command exits with 3 and advises checking the endpoints."""
     with fake_cluster(1) as (node,):
         address = node.address
@@ -72,6 +72,6 @@ def test_nobody_to_ask_is_said_with_the_next_step(replog: Replog) -> None:
     assert "next:  check the endpoints" in done.err
 
 
-def test_a_slot_below_one_is_no_slot(replog: Replog) -> None:
+def test_from_slot_zero_is_a_usage_error(replog: Replog) -> None:
     """Slots count from 1."""
     assert replog("log", "tail", "--from", "0").code == 2

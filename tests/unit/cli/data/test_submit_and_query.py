@@ -74,7 +74,7 @@ def test_a_command_runs_once_and_its_reply_is_printed(replog: Replog) -> None:
     assert replog("query", "grüße").out == "1\n"
 
 
-def test_a_stale_question_is_answered_by_any_node(replog: Replog) -> None:
+def test_a_stale_query_succeeds_and_reports_the_applied_slot(replog: Replog) -> None:
     """A stale query succeeds, and its JSON output reports the slot that the node has applied."""
     slot = replog("submit", "x", "--json").fields["slot"]
     assert replog("query", "x", "--stale", "--json").fields["applied_through"] >= slot
@@ -86,14 +86,14 @@ def test_a_command_may_begin_with_a_dash(replog: Replog) -> None:
     assert replog("submit", "--", "-5").out == ":-5\n"
 
 
-def test_any_bytes_travel_as_hexadecimal(replog: Replog) -> None:
+def test_the_hex_option_applies_to_payload_and_reply(replog: Replog) -> None:
     """With ``--hex``, both the payload and the reply are hexadecimal."""
     assert replog("submit", "--hex", "00ff").out == "3a00ff\n"
     assert replog("query", "--hex", "00FF").out == "31\n"
 
 
 @pytest.mark.parametrize("word", ["0", "0x00", "zz", "ä"])
-def test_what_is_no_hexadecimal_is_refused(replog: Replog, word: str) -> None:
+def test_invalid_hexadecimal_is_a_usage_error(replog: Replog, word: str) -> None:
     """Invalid hexadecimal exits with 2 and prints no reply."""
     done = replog("submit", "--hex", word)
     assert (done.code, done.out) == (2, "")
@@ -101,13 +101,13 @@ def test_what_is_no_hexadecimal_is_refused(replog: Replog, word: str) -> None:
 
 
 @pytest.mark.parametrize("reply", [b"\x1b[2J", b"\xff", b"a\nb"])
-def test_a_reply_never_steers_the_terminal(replog: Replog, stdin: Say, reply: bytes) -> None:
+def test_an_unprintable_reply_is_shown_in_hexadecimal(replog: Replog, stdin: Say, reply: bytes) -> None:
     """A reply that is not printable text is shown in hexadecimal, on one line."""
     stdin(reply)
     assert replog("submit").out == f"0x{(b':' + reply).hex()}\n"
 
 
-def test_standard_input_is_the_command_where_no_word_is_given(replog: Replog, stdin: Say) -> None:
+def test_stdin_is_the_payload_if_no_argument_is_given(replog: Replog, stdin: Say) -> None:
     """Without an argument, all of standard input is one payload, including its newlines."""
     stdin(b"two\nlines\n")
     assert replog("submit", "--json").fields["text"] == ":two\nlines\n"
@@ -124,7 +124,7 @@ def test_each_line_is_a_command(replog: Replog, stdin: Say) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_text_is_sent_as_utf8_however_it_was_saved(replog: Replog, stdin: Say, encoding: str) -> None:
+def test_text_input_is_converted_to_utf8(replog: Replog, stdin: Say, encoding: str) -> None:
     stdin("5\r\nzwölf\r\n\r\n".encode(encoding))
     assert replog("submit", "--lines").out == ":5\n:zwölf\n"
     stdin("00\r\nff\r\n\r\n".encode(encoding))
@@ -143,14 +143,14 @@ def test_text_is_sent_as_utf8_however_it_was_saved(replog: Replog, stdin: Say, e
         (b"\xef\xbb\xbf\0\xff", b"\xef\xbb\xbf\0\xff"),
     ],
 )
-def test_a_whole_input_is_converted_only_if_it_is_marked_text(
+def test_stdin_without_lines_is_converted_only_if_marked_as_text(
     replog: Replog, stdin: Say, given: bytes, sent: bytes
 ) -> None:
     stdin(given)
     assert replog("submit", "--json").fields["reply"] == (b":" + sent).hex()
 
 
-def test_many_lines_are_as_good_as_few(replog: Replog, stdin: Say) -> None:
+def test_a_large_input_gets_one_reply_per_line_in_order(replog: Replog, stdin: Say) -> None:
     """Input that spans several reads and frames gets exactly one reply per line, in order."""
     count = 20_000
     stdin(b"".join(b"many %d\n" % number for number in range(count)))
@@ -159,7 +159,7 @@ def test_many_lines_are_as_good_as_few(replog: Replog, stdin: Say) -> None:
     assert done.out.splitlines() == [f":many {number}" for number in range(count)]
 
 
-def test_lines_that_fail_are_named_and_the_others_run(replog: Replog, stdin: Say) -> None:
+def test_a_failing_line_is_reported_and_the_others_are_applied(replog: Replog, stdin: Say) -> None:
     """A failing line is reported by number, the other lines are applied, and the exit code is 4."""
     stdin(b"p\nraise[red]no\nq\n")
     done = replog("submit", "--lines")
@@ -168,7 +168,7 @@ def test_lines_that_fail_are_named_and_the_others_run(replog: Replog, stdin: Say
     assert "): ValueError: [red]no" in done.err
 
 
-def test_lines_as_json_are_one_object_a_line(replog: Replog, stdin: Say) -> None:
+def test_json_output_has_one_object_per_input_line(replog: Replog, stdin: Say) -> None:
     """``--lines --json`` prints one object per input line in order, including the lines that fail."""
     stdin(b"p\nraise no\n\xff\n")
     done = replog("submit", "--lines", "--json")
@@ -179,13 +179,13 @@ def test_lines_as_json_are_one_object_a_line(replog: Replog, stdin: Say) -> None
     assert second["offset"] == first["offset"] + 1
 
 
-def test_lines_and_a_word_contradict_each_other(replog: Replog) -> None:
+def test_lines_with_a_payload_argument_is_a_usage_error(replog: Replog) -> None:
     """Giving both ``--lines`` and a payload argument is a usage error."""
     for command in ("submit", "query"):
         assert replog(command, "word", "--lines").code == 2
 
 
-def test_a_wrong_line_is_named(replog: Replog, stdin: Say) -> None:
+def test_an_invalid_line_is_reported_by_number(replog: Replog, stdin: Say) -> None:
     """The error gives the number of the invalid line, and says which earlier lines were sent."""
     stdin(b"00\nfoo\n01\n")
     done = replog("submit", "--lines", "--hex")
@@ -198,7 +198,7 @@ def test_a_wrong_line_is_named(replog: Replog, stdin: Say) -> None:
     assert "were sent" not in done.err
 
 
-def test_requests_that_fail_are_named_and_the_others_asked(replog: Replog, stdin: Say) -> None:
+def test_a_failing_query_line_is_reported_and_the_others_are_sent(replog: Replog, stdin: Say) -> None:
     """``query --lines`` reports a failing line by number and still sends the others, as ``submit`` does."""
     for words in ((), ("--json",)):
         stdin(b"nobody\nraise no\nnobody\n")
@@ -210,13 +210,13 @@ def test_requests_that_fail_are_named_and_the_others_asked(replog: Replog, stdin
     assert (done.code, "line 1 was not answered" in done.err) == (3, True)
 
 
-def test_a_command_that_fails_is_an_error_with_what_was_raised(replog: Replog) -> None:
+def test_a_command_that_raises_prints_a_command_failed_json_error(replog: Replog) -> None:
     """With ``--json``, a command that raises produces one ``CommandFailed`` error object and exit code 4."""
     done = replog("submit", "raise no", "--json")
     assert (done.code, done.fields["error"]["kind"]) == (4, "CommandFailed")
 
 
-def test_nobody_there_is_unreachable(replog: Replog, stdin: Say) -> None:
+def test_an_unreachable_cluster_exits_with_3(replog: Replog, stdin: Say) -> None:
     """An unreachable cluster gives exit code 3 (definitely not applied), and the error names the affected lines."""
     stdin(b"a\nb\n")
     done = replog("submit", "--lines", "--endpoints", "127.0.0.1:1", "--timeout", "0.2")
@@ -224,13 +224,13 @@ def test_nobody_there_is_unreachable(replog: Replog, stdin: Say) -> None:
     assert "lines 1 to 2 were sent together" in done.err
 
 
-def test_a_closed_standard_input_is_said(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_stdin_is_reported(replog: Replog, monkeypatch: pytest.MonkeyPatch) -> None:
     """A closed standard input, as under some supervisors, produces a clear error."""
     monkeypatch.setattr("sys.stdin", None)
     assert "standard input is empty, or closed" in replog("submit").err
 
 
-def test_lines_are_sent_as_they_come(endpoint: str) -> None:
+def test_each_line_is_answered_without_waiting_for_more_input(endpoint: str) -> None:
     """``--lines`` prints each reply without waiting for more input, so a program can use it interactively."""
     import subprocess
     import sys

@@ -76,7 +76,7 @@ def test_every_setting_is_shown_with_its_origin(replog: Replog, file: Path, monk
     assert ["node.apply_slots_max", "9", "REPLOG_NODE_APPLY_SLOTS_MAX"] in rows
 
 
-def test_a_file_that_can_be_read_once_is_enough(replog: Replog, file: Path) -> None:
+def test_the_config_file_can_be_a_pipe(replog: Replog, file: Path) -> None:
     """The file is read only once, so a pipe works, as in ``config check <(sops -d replica.toml)``."""
     write(file)
     pipe = file.with_name("pipe")
@@ -88,7 +88,7 @@ def test_a_file_that_can_be_read_once_is_enough(replog: Replog, file: Path) -> N
     assert settings["members"] == {"value": MEMBERS, "origin": str(pipe)}
 
 
-def test_a_wrong_setting_ends_with_two(replog: Replog, file: Path) -> None:
+def test_an_unknown_setting_gives_the_same_error_as_serve(replog: Replog, file: Path) -> None:
     """An unknown setting gives the same error as in ``serve``, and ``--json`` also prints it as an object."""
     write(file, "[paxos]", "hartbeat_interval_s = 1")
     done = replog("config", "check", file, "--json")
@@ -108,7 +108,7 @@ def test_an_unformatted_directory_is_a_problem(replog: Replog, file: Path) -> No
     assert "is not a data directory of replog" in problems(replog, file)[0]
 
 
-def test_other_sessions_than_those_in_force_are_suspicious(replog: Replog, file: Path) -> None:
+def test_session_settings_that_differ_from_the_clusters_give_a_warning(replog: Replog, file: Path) -> None:
     """Session settings that differ from the cluster's produce a warning.
 
     The peers would reject a node started with them. Restarting a second node that way would lose the quorum.
@@ -138,7 +138,7 @@ def test_a_copied_directory_is_a_problem(replog: Replog, file: Path) -> None:
     assert not (data / "origin").exists()
 
 
-def test_certificates_that_the_node_would_not_start_with_are_a_problem(replog: Replog, file: Path) -> None:
+def test_a_missing_or_mismatched_certificate_is_a_problem(replog: Replog, file: Path) -> None:
     """A missing certificate, or one for another node or cluster, is a problem. The node's own certificate passes."""
     certs = file.parent / "certs"
     format_for(replog, file, "n1", "n2", "n3")
@@ -166,7 +166,7 @@ def test_members_without_an_address_are_a_problem(replog: Replog, file: Path) ->
     assert "members names n4, n5, unknown to this node" in warnings(replog, file)[0]
 
 
-def test_a_founder_may_name_who_joined_and_forget_who_went(replog: Replog, file: Path) -> None:
+def test_the_check_uses_the_membership_in_the_log_not_the_founders(replog: Replog, file: Path) -> None:
     """The check uses the membership in the log. Using the founders would block startup after a membership change."""
     write(file, members={"n1": MEMBERS["n1"], "n2": MEMBERS["n2"], "n4": "10.0.0.4:7101"})
     format_for(replog, file, "n1", "n2", "n3")
@@ -178,7 +178,7 @@ def test_a_founder_may_name_who_joined_and_forget_who_went(replog: Replog, file:
     assert (problems(replog, file), warnings(replog, file)) == ([], [])
 
 
-def test_a_node_that_rejoined_keeps_its_file(replog: Replog, file: Path) -> None:
+def test_the_old_config_file_stays_valid_after_a_rejoin(replog: Replog, file: Path) -> None:
     """After a rejoin, the old configuration file stays valid, because the log has the new id and its address."""
     write(file)
     one, two, four = map(NodeId, (1, 2, 4))
@@ -196,7 +196,7 @@ def test_a_damaged_identity_is_a_problem(replog: Replog, file: Path) -> None:
     assert "is damaged; run `replog verify" in problems(replog, file)[0]
 
 
-def test_likely_mistakes_are_warned_of(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_likely_mistakes_produce_warnings(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The check warns of an even member count, a loopback address among remote ones, and a misspelt variable."""
     write(file, members={"n1": "127.0.0.1:7101", "n2": "10.0.0.2:7101"})
     monkeypatch.setenv("REPLOG_PAXOS_WINDOW_SLOT", "3")
@@ -206,7 +206,7 @@ def test_likely_mistakes_are_warned_of(replog: Replog, file: Path, monkeypatch: 
     assert variable == "the variable REPLOG_PAXOS_WINDOW_SLOT is not a setting; did you mean REPLOG_PAXOS_WINDOW_SLOTS?"
 
 
-def test_the_roles_that_it_advises_are_those_of_a_cluster_without_rules(replog: Replog, file: Path) -> None:
+def test_the_suggested_roles_match_those_of_a_cluster_without_access_rules(replog: Replog, file: Path) -> None:
     """The warning suggests exactly the roles that anonymous clients have in a cluster without access rules.
 
     If the suggestion omitted a role, backups could be refused with no other symptom.
@@ -217,7 +217,7 @@ def test_the_roles_that_it_advises_are_those_of_a_cluster_without_rules(replog: 
     assert set(json.loads(advised)) == USUAL_RULES["anonymous"]
 
 
-def test_a_disk_without_room_is_told(replog: Replog, file: Path) -> None:
+def test_low_disk_space_produces_a_warning(replog: Replog, file: Path) -> None:
     """Free space below the reserve produces a warning, because the node would start but reject every command."""
     write(file, "[log]", f"reserve_bytes = {2**53}")
     format_for(replog, file, "n1", "n2", "n3")
@@ -225,7 +225,9 @@ def test_a_disk_without_room_is_told(replog: Replog, file: Path) -> None:
     assert "a node rejects commands; free some space, or lower it" in said
 
 
-def test_the_room_is_that_of_the_log(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_free_space_is_measured_in_the_log_directory(
+    replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Free space is measured in the log's directory, which may be on a separate disk."""
     write(file)
     format_for(replog, file, "n1", "n2", "n3")
@@ -244,7 +246,7 @@ def test_a_state_machine_that_cant_be_loaded_is_a_problem(replog: Replog, file: 
     assert "No module named 'no_such_module'" in problem
 
 
-def test_no_state_machine_is_a_problem(replog: Replog, file: Path) -> None:
+def test_a_missing_state_machine_setting_is_a_problem(replog: Replog, file: Path) -> None:
     """A missing ``state_machine`` setting is reported with the message that ``serve`` would exit with."""
     write(file, machine="")
     format_for(replog, file, "n1", "n2", "n3")
@@ -280,7 +282,7 @@ def named(replog: Replog, file: Path, second: str, *lines: str, own: str = "here
     assert replog("init", file.parent / "data", "--node", "n1", *words).code == 0
 
 
-def test_a_name_that_nobody_knows_is_told(replog: Replog, file: Path, resolver: threading.Event) -> None:
+def test_an_unresolvable_host_name_is_reported(replog: Replog, file: Path, resolver: threading.Event) -> None:
     """An unresolvable peer name is a warning. The node's own name must resolve unless ``bind`` is set."""
     named(replog, file, "there.test:7101")
     assert problems(replog, file) == warnings(replog, file) == []
@@ -294,7 +296,7 @@ def test_a_name_that_nobody_knows_is_told(replog: Replog, file: Path, resolver: 
     assert problems(replog, file) == []
 
 
-def test_an_own_name_that_means_this_machine_alone_is_told(
+def test_an_own_host_name_that_resolves_to_loopback_produces_a_warning(
     replog: Replog, file: Path, resolver: threading.Event
 ) -> None:
     """The check warns if the node's own name resolves to loopback, as in Debian's /etc/hosts.
@@ -308,7 +310,7 @@ def test_an_own_name_that_means_this_machine_alone_is_told(
     assert warnings(replog, file) == []
 
 
-def test_a_resolver_that_hangs_holds_nobody_up(
+def test_a_dns_timeout_produces_a_warning_and_the_check_finishes(
     replog: Replog, file: Path, resolver: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A DNS lookup that times out produces a warning for that name only, and the check finishes."""
@@ -321,9 +323,7 @@ def test_a_resolver_that_hangs_holds_nobody_up(
     assert warning.startswith("n2 can't be reached at slow.test:7101 from here: the DNS lookup timed out after")
 
 
-def test_a_directory_that_may_not_be_read_is_a_problem(
-    replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unreadable_directory_is_a_problem(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A permission error is reported as a problem that names the directory, and does not abort the check."""
 
     def refuse(*_: object) -> None:

@@ -107,7 +107,7 @@ def wait_gone(pids: list[int]) -> None:
         time.sleep(0.01)
 
 
-def test_a_cluster_starts_loses_a_replica_gets_it_back_and_ends(replog: Replog, tmp_path: Path) -> None:
+def test_dev_starts_a_cluster_restarts_a_killed_replica_and_stops(replog: Replog, tmp_path: Path) -> None:
     """``replog dev`` starts three replicas, restarts a killed one, and cleans up and exits with 0 on Ctrl-C.
 
     The replicas ignore ``REPLOG_DATA_DIR`` and ``REPLOG_BIND`` in the environment.
@@ -134,7 +134,7 @@ def test_a_cluster_starts_loses_a_replica_gets_it_back_and_ends(replog: Replog, 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Path) -> None:
+def test_an_explicit_data_directory_is_kept_and_reused(replog: Replog, tmp_path: Path) -> None:
     """A second run on the same relative ``--data-dir`` keeps the log, the cluster id and the state machine."""
     base = free_ports(1)
     words = ("--replicas", 1, "--base-port", base, "--data-dir", os.path.relpath(tmp_path / "data"))
@@ -154,7 +154,7 @@ def test_a_named_directory_stays_and_is_used_again(replog: Replog, tmp_path: Pat
     assert second["members"][0]["chosen_through"] > first["members"][0]["chosen_through"]
 
 
-def test_replicas_join_and_leave_while_it_runs(replog: Replog, tmp_path: Path) -> None:
+def test_replicas_can_be_added_and_removed_at_runtime(replog: Replog, tmp_path: Path) -> None:
     """The ``+`` and ``-`` keys and ``replog member`` change the cluster. A removed node's process and data go away."""
     base = free_ports(3)
     with dev("--replicas", 1, "--base-port", base, "--data-dir", tmp_path) as cluster:
@@ -175,7 +175,7 @@ def test_replicas_join_and_leave_while_it_runs(replog: Replog, tmp_path: Path) -
     assert [path.name for path in tmp_path.iterdir() if path.is_dir()] == list(alone["pids"])
 
 
-async def test_a_key_that_is_held_down_adds_no_more_than_nine() -> None:
+async def test_holding_the_add_key_cannot_exceed_the_replica_limit() -> None:
     """The replica count is capped, because a held key repeats 30 times a second and each replica is a process."""
 
     class Full:
@@ -186,7 +186,9 @@ async def test_a_key_that_is_held_down_adds_no_more_than_nine() -> None:
 
 
 @pytest.mark.parametrize(("code", "remark"), [(-signal.SIGKILL, ""), (0, ""), (5, "n1 exits on startup")])
-async def test_who_is_killed_while_it_starts_is_started_again(tmp_path: Path, code: int, remark: str) -> None:
+async def test_a_replica_killed_during_startup_is_not_reported_as_failed(
+    tmp_path: Path, code: int, remark: str
+) -> None:
     """A replica that exits with an error during startup is reported as failed. A killed or stopped one is not."""
 
     class Ending:
@@ -207,7 +209,7 @@ async def test_who_is_killed_while_it_starts_is_started_again(tmp_path: Path, co
     assert bool(keeper.remarks()) == bool(remark)
 
 
-async def test_who_is_starting_again_has_not_ended_well(tmp_path: Path) -> None:
+async def test_a_restarting_replica_is_shown_without_an_exit_status(tmp_path: Path) -> None:
     """A replica that is starting again is shown as restarting, without an exit status, which is no longer known."""
     told = []
 
@@ -234,7 +236,7 @@ async def test_who_is_starting_again_has_not_ended_well(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("becoming", ["nobody", "another node", "on its way"])
-async def test_only_its_own_directory_goes_with_a_removed_node(tmp_path: Path, becoming: str) -> None:
+async def test_a_removed_nodes_directory_is_kept_if_a_rejoin_reuses_it(tmp_path: Path, becoming: str) -> None:
     """A removed node's directory is kept if ``replog rejoin`` has given it, or is giving it, to another node."""
     cluster = LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1", NodeId(2): "127.0.0.1:2"}, "shop_sm:Shop", {})
     cluster._format()
@@ -247,7 +249,7 @@ async def test_only_its_own_directory_goes_with_a_removed_node(tmp_path: Path, b
     assert (tmp_path / "n1").exists() is (becoming != "nobody")
 
 
-def test_half_a_cluster_id_keeps_no_cluster_from_starting(tmp_path: Path) -> None:
+def test_an_empty_or_corrupt_cluster_id_file_is_rewritten(tmp_path: Path) -> None:
     """An empty or corrupt cluster-id file, as a full disk can leave, is rewritten to match the nodes' identity."""
     cluster = LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1"}, "shop_sm:Shop", {})
     for torn in ("", "zz"):
@@ -258,7 +260,7 @@ def test_half_a_cluster_id_keeps_no_cluster_from_starting(tmp_path: Path) -> Non
         assert (len(identity.cluster), identity.cluster.hex()) == (16, (tmp_path / "cluster-id").read_text())
 
 
-def test_a_second_cluster_in_one_directory_changes_nothing(replog: Replog, tmp_path: Path) -> None:
+def test_a_second_dev_on_one_directory_is_refused_before_it_writes(replog: Replog, tmp_path: Path) -> None:
     """A second ``replog dev`` on the same directory is refused before it overwrites the first one's configuration."""
     with dev("--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path) as cluster:
         cluster.wait_until(healthy)
@@ -269,7 +271,7 @@ def test_a_second_cluster_in_one_directory_changes_nothing(replog: Replog, tmp_p
         assert cluster.stop() == 0
 
 
-def test_a_person_at_a_pipe_reads_lines(tmp_path: Path) -> None:
+def test_output_to_a_pipe_is_plain_text(tmp_path: Path) -> None:
     """On a pipe, the output has the endpoints, data directory, usage hints and verdict, without escape codes."""
     base = free_ports(1)
     words = [sys.executable, "-m", "replog", "dev", "--replicas", "1", "--base-port", str(base)]
@@ -292,7 +294,7 @@ def test_a_person_at_a_pipe_reads_lines(tmp_path: Path) -> None:
     assert "\x1b" not in "".join(lines)
 
 
-def test_a_port_in_use_is_named_before_anything_starts(replog: Replog) -> None:
+def test_a_port_in_use_is_named_in_a_usage_error(replog: Replog) -> None:
     """A port that is in use, most likely by a running cluster, is named in a usage error."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -309,14 +311,14 @@ def test_a_port_in_use_is_named_before_anything_starts(replog: Replog) -> None:
         (("--state-machine", "no_such_module:Shop"), "No module named 'no_such_module'"),
     ],
 )
-def test_what_can_not_be_started_is_refused_at_once(replog: Replog, words: tuple[str, ...], mentions: str) -> None:
+def test_invalid_options_are_reported_directly(replog: Replog, words: tuple[str, ...], mentions: str) -> None:
     """Invalid options are reported directly, instead of in the log files of the replicas."""
     done = replog("dev", *words)
     assert done.code == 2
     assert mentions in done.err
 
 
-def test_how_a_replica_ended_is_said_in_words() -> None:
+def test_a_replicas_exit_code_or_signal_is_described() -> None:
     """A signal is shown by name and an exit code with its meaning. A code that replog does not define is "unknown"."""
     assert [how_it_ended(code) for code in (-9, 5, 77)] == [
         "SIGKILL",
@@ -325,7 +327,7 @@ def test_how_a_replica_ended_is_said_in_words() -> None:
     ]
 
 
-def test_why_a_replica_failed_is_taken_from_its_log(tmp_path: Path) -> None:
+def test_a_replicas_failure_reason_is_read_from_its_log(tmp_path: Path) -> None:
     """The reason comes from a ``failed`` event on the log's last line. Any other or missing log gives no reason."""
     path = tmp_path / "n1.log"
     assert last_failure(path) == ""
@@ -341,7 +343,7 @@ def test_why_a_replica_failed_is_taken_from_its_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n1.toml", "n1.log", "cluster-id", "lock"])
-def test_links_in_a_folder_are_not_followed(replog: Replog, tmp_path: Path, name: str) -> None:
+def test_symbolic_links_in_the_directory_are_refused(replog: Replog, tmp_path: Path, name: str) -> None:
     """Symbolic links in the directory are refused, because they could redirect a write to any other file."""
     elsewhere = tmp_path / "elsewhere"
     folder = tmp_path / "data"
@@ -353,7 +355,7 @@ def test_links_in_a_folder_are_not_followed(replog: Replog, tmp_path: Path, name
     assert [path.name for path in folder.iterdir()] == [name]
 
 
-def test_a_folder_that_others_may_write_to_is_refused(replog: Replog, tmp_path: Path) -> None:
+def test_a_world_writable_directory_is_refused(replog: Replog, tmp_path: Path) -> None:
     """A world-writable directory is refused, because another user could add a symbolic link after the check."""
     tmp_path.chmod(0o777)
     refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path)
@@ -361,13 +363,13 @@ def test_a_folder_that_others_may_write_to_is_refused(replog: Replog, tmp_path: 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_folder_that_no_file_can_name_is_refused(replog: Replog, tmp_path: Path) -> None:
+def test_a_path_that_is_not_valid_utf8_is_refused(replog: Replog, tmp_path: Path) -> None:
     """A path that is not valid UTF-8 is refused, because the replicas' configuration files could not contain it."""
     refused = replog("dev", "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path / "d\udcff")
     assert (refused.code, "UTF-8" in refused.err) == (2, True), refused.err
 
 
-def test_who_is_there_is_started(replog: Replog, tmp_path: Path) -> None:
+def test_an_existing_cluster_ignores_the_replicas_option(replog: Replog, tmp_path: Path) -> None:
     """An existing cluster keeps its members regardless of ``--replicas``, and the message gives the real count."""
     LocalCluster(tmp_path, {NodeId(1): "127.0.0.1:1"}, "shop_sm:Shop", {})._format()
     lock = DirectoryLock(tmp_path)  # so that nothing is started
@@ -376,7 +378,7 @@ def test_who_is_there_is_started(replog: Replog, tmp_path: Path) -> None:
     assert "starting 1 replica ..." in said
 
 
-def test_a_folder_may_be_called_as_people_like(tmp_path: Path) -> None:
+def test_the_directory_name_may_contain_special_characters(tmp_path: Path) -> None:
     """The directory name may contain emoji, quotes, backslashes and control characters."""
     with dev(
         "--replicas", 1, "--base-port", free_ports(1), "--data-dir", tmp_path / "\U0001f375 \x7f'\"\\ [x]"

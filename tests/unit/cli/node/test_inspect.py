@@ -67,7 +67,7 @@ def damage(path: Path, needle: bytes) -> None:
 # --- inspect ---
 
 
-def test_inspect_prints_who_it_is_what_it_promised_and_how_far_it_came(replog: Replog, directory: Path) -> None:
+def test_inspect_prints_identity_promise_membership_and_log_positions(replog: Replog, directory: Path) -> None:
     """The summary shows the node's identity, promise, membership and log positions."""
     done = replog("inspect", directory)
     assert done.code == 0
@@ -83,7 +83,7 @@ def test_inspect_prints_who_it_is_what_it_promised_and_how_far_it_came(replog: R
     assert lines["log"].startswith("25 slots, 3 of them above the chosen ones;")
 
 
-def test_inspect_lists_the_newest_slots_or_those_asked_for(replog: Replog, directory: Path) -> None:
+def test_inspect_lists_the_newest_or_the_requested_slots(replog: Replog, directory: Path) -> None:
     """Each listed slot shows its ballot and whether it is known to be chosen."""
     table = replog("inspect", directory).out.split("CONTENT\n")[1].splitlines()
     assert [line.split()[:3] for line in table] == [
@@ -93,7 +93,7 @@ def test_inspect_lists_the_newest_slots_or_those_asked_for(replog: Replog, direc
     assert [line.split()[2] for line in table] == ["6", "7"]
 
 
-def test_inspect_gives_programs_the_same_as_json(replog: Replog, directory: Path) -> None:
+def test_inspect_json_has_the_same_facts_as_the_text(replog: Replog, directory: Path) -> None:
     """``--json`` has the same facts as the text output, as separate fields."""
     fields = replog("inspect", directory, "--slots", "27:29", "--json").fields
     assert (fields["schema"], fields["node"], fields["holder"]) == (1, "n2", "")
@@ -118,7 +118,7 @@ def test_inspect_shows_a_node_that_never_ran(replog: Replog, tmp_path: Path) -> 
     assert "CONTENT" not in done.out
 
 
-def test_inspect_shows_what_is_damaged_where_it_stands(replog: Replog, directory: Path) -> None:
+def test_inspect_shows_a_corrupt_slot_as_a_table_row(replog: Replog, directory: Path) -> None:
     """A corrupt slot appears as a row of the table, with the reason."""
     damage(directory, b"needle 000026")
     done = replog("inspect", directory)
@@ -129,7 +129,7 @@ def test_inspect_shows_what_is_damaged_where_it_stands(replog: Replog, directory
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
-def test_what_is_no_data_directory_is_refused(replog: Replog, tmp_path: Path, command: str) -> None:
+def test_a_path_that_is_not_a_data_directory_is_refused(replog: Replog, tmp_path: Path, command: str) -> None:
     """A path that is not a data directory exits with 4, and the message does not suggest ``replog init``."""
     done = replog(command, tmp_path / "absent")
     assert done.code == 4
@@ -140,7 +140,7 @@ def test_what_is_no_data_directory_is_refused(replog: Replog, tmp_path: Path, co
 # --- verify ---
 
 
-def test_verify_says_that_a_whole_directory_is_intact(replog: Replog, directory: Path) -> None:
+def test_verify_accepts_an_intact_directory(replog: Replog, directory: Path) -> None:
     """``verify`` exits with 0 and reports how many slots and rows it read."""
     done = replog("verify", directory)
     assert done.code == 0
@@ -160,7 +160,7 @@ def findings(replog: Replog, directory: Path) -> list[tuple[str, str]]:
     return [(found["problem"], found["consequence"]) for found in done.fields["findings"]]
 
 
-def test_verify_finds_every_damaged_slot_and_says_what_each_means(replog: Replog, directory: Path) -> None:
+def test_verify_reports_each_corrupt_slot_and_its_consequence(replog: Replog, directory: Path) -> None:
     """A corrupt chosen slot can be fetched from peers, while an unchosen one makes the node abstain.
 
     ``verify`` reports both and does not modify the log.
@@ -178,7 +178,7 @@ def test_verify_finds_every_damaged_slot_and_says_what_each_means(replog: Replog
     assert (directory / LOG_FOLDER / DATA_FILE).read_bytes() == before
 
 
-def test_verify_says_once_what_is_damaged_in_a_row(replog: Replog, directory: Path) -> None:
+def test_verify_reports_consecutive_corrupt_slots_as_one_range(replog: Replog, directory: Path) -> None:
     """Consecutive corrupt slots are reported as one range, because one bad disk block can hold hundreds of them."""
     for slot in (7, 8, 9, 11, 28, 29):
         damage(directory, b"needle %06d" % slot)
@@ -186,7 +186,7 @@ def test_verify_says_once_what_is_damaged_in_a_row(replog: Replog, directory: Pa
     assert places == ["slots 7 to 9", "slot 11", "slots 28 to 29"]
 
 
-def test_verify_goes_on_after_a_damaged_identity(replog: Replog, directory: Path) -> None:
+def test_verify_continues_after_a_corrupt_identity_file(replog: Replog, directory: Path) -> None:
     """A corrupt identity file is the only finding, because ``verify`` continues with the copy in the log."""
     path = directory / IDENTITY_FILE
     path.write_bytes(path.read_bytes()[:-1] + b"?")
@@ -196,7 +196,7 @@ def test_verify_goes_on_after_a_damaged_identity(replog: Replog, directory: Path
 
 
 @pytest.mark.parametrize("folder", [LOG_FOLDER, STATE_FOLDER])
-def test_verify_survives_a_file_that_is_too_short(replog: Replog, directory: Path, folder: str) -> None:
+def test_verify_reports_a_truncated_data_file(replog: Replog, directory: Path, folder: str) -> None:
     """A truncated data file, which would crash the process inside LMDB, produces a finding that names the file."""
     path = directory / folder / DATA_FILE
     with path.open("r+b") as file:
@@ -206,7 +206,7 @@ def test_verify_survives_a_file_that_is_too_short(replog: Replog, directory: Pat
     assert consequence.startswith({LOG_FOLDER: "the node does not start", STATE_FOLDER: "the node stops"}[folder])
 
 
-def test_verify_finds_a_state_that_the_log_no_longer_reaches(replog: Replog, directory: Path) -> None:
+def test_verify_reports_a_state_older_than_the_compaction_point(replog: Replog, directory: Path) -> None:
     """A state that is older than the log's compaction point cannot catch up by replaying the log."""
     held = open_directory(directory)
     store = held.open_log()
@@ -246,7 +246,7 @@ while True:
 LOOKS = 30
 
 
-def test_both_look_at_a_directory_that_is_being_written(replog: Replog, directory: Path) -> None:
+def test_inspect_and_verify_work_with_a_concurrent_writer(replog: Replog, directory: Path) -> None:
     """With a concurrent writer, both commands see a consistent log, and ``inspect`` reports the writer's pid."""
     shutil.rmtree(directory / STATE_FOLDER)
     command = [sys.executable, "-c", WRITE_WITHOUT_END, str(directory)]
@@ -267,7 +267,7 @@ def test_both_look_at_a_directory_that_is_being_written(replog: Replog, director
     assert chosen[-1] > chosen[0]
 
 
-def test_a_name_that_is_no_unicode_is_a_name(replog: Replog, tmp_path: Path) -> None:
+def test_a_directory_name_that_is_not_valid_utf8_works(replog: Replog, tmp_path: Path) -> None:
     """A directory name that is not valid UTF-8 works, and is printed with escapes."""
     place = tmp_path / "d\udcff"
     assert replog("init", place, "--node", "n1", "--member", "n1=h:1").code == 0
@@ -276,7 +276,7 @@ def test_a_name_that_is_no_unicode_is_a_name(replog: Replog, tmp_path: Path) -> 
         assert (told.code, "d\\udcff" in told.out) == (0, True), told.err
 
 
-def test_an_interrupted_formatting_is_called_so(replog: Replog, tmp_path: Path) -> None:
+def test_a_partially_formatted_directory_is_recognised(replog: Replog, tmp_path: Path) -> None:
     """``init`` and ``inspect`` recognise a partially formatted directory. One with other files is "not empty"."""
     (tmp_path / "half" / "log").mkdir(parents=True)
     (tmp_path / "other").mkdir()
@@ -289,7 +289,7 @@ def test_an_interrupted_formatting_is_called_so(replog: Replog, tmp_path: Path) 
     assert (other.code, "is not empty (it has letter.txt)" in other.err) == (4, True)
 
 
-def test_a_place_where_nothing_can_be_made_is_no_broken_disk(replog: Replog, tmp_path: Path) -> None:
+def test_an_unusable_path_is_refused_and_is_not_a_storage_failure(replog: Replog, tmp_path: Path) -> None:
     """A path that cannot be a directory exits with 4 (refused), not with the code for a storage failure."""
     (tmp_path / "file").touch()
     for place in (tmp_path / "file", tmp_path / "file" / "below", tmp_path / ("x" * 300)):

@@ -92,7 +92,7 @@ def serving(*words: object, before: tuple[str, ...] = (), stdin: int | None = No
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_it_cleanly(file: Path, number: signal.Signals) -> None:
+def test_a_signal_stops_the_node_cleanly(file: Path, number: signal.Signals) -> None:
     """The node logs its address, the signal and the completed stop as JSON lines, and exits with 0."""
     format_data(file)
     with serving("--config", file) as replica:
@@ -105,7 +105,7 @@ def test_a_signal_stops_it_cleanly(file: Path, number: signal.Signals) -> None:
         assert replica.process.wait(DEADLINE_S) == 0
 
 
-def test_a_terminal_that_is_closed_stops_it_cleanly(file: Path) -> None:
+def test_a_closing_terminal_stops_the_node_cleanly(file: Path) -> None:
     """A closing terminal may send several SIGHUPs. The second one does not interrupt the clean shutdown."""
     format_data(file)
     terminal, end = pty.openpty()
@@ -119,7 +119,7 @@ def test_a_terminal_that_is_closed_stops_it_cleanly(file: Path) -> None:
         assert replica.process.wait(DEADLINE_S) == 0
 
 
-def test_a_hangup_without_a_terminal_does_not_stop_it(file: Path) -> None:
+def test_sighup_without_a_terminal_does_not_stop_the_node(file: Path) -> None:
     """Log rotation sends SIGHUP, and a supervisor would not restart a node that exited with 0."""
     format_data(file)
     with serving("--config", file, before=("setsid",)) as replica:
@@ -130,7 +130,7 @@ def test_a_hangup_without_a_terminal_does_not_stop_it(file: Path) -> None:
         assert replica.wait_for("stopping")["signal"] == "SIGTERM"
 
 
-def test_hangups_that_were_ignored_stay_ignored(file: Path) -> None:
+def test_sighup_under_nohup_does_not_stop_the_node(file: Path) -> None:
     """Under ``nohup``, SIGHUP does not stop the node."""
     format_data(file)
     with serving("--config", file, before=("nohup",)) as replica:
@@ -141,7 +141,7 @@ def test_hangups_that_were_ignored_stay_ignored(file: Path) -> None:
         assert replica.process.wait(DEADLINE_S) == 0
 
 
-def test_it_writes_no_core_dump(file: Path) -> None:
+def test_core_dumps_are_disabled(file: Path) -> None:
     """Core dumps are disabled, because they would contain the state, keys and secrets."""
     format_data(file)
     with serving("--config", file) as replica:
@@ -162,7 +162,7 @@ def test_an_unformatted_directory_is_refused_with_the_hint(file: Path) -> None:
     assert refused("--config", file)[0] == 4
 
 
-def test_a_certificate_that_is_not_there_yet_is_waited_for(file: Path) -> None:
+def test_a_missing_certificate_exits_with_the_retryable_code(file: Path) -> None:
     """A missing certificate exits with 3, so that a supervisor retries while another tool is writing the files."""
     format_data(file)
     file.write_text(file.read_text() + '[tls]\ncertificate = "tls.crt"\nkey = "tls.key"\nca = "ca.crt"\n')
@@ -182,7 +182,7 @@ def test_a_directory_in_use_is_refused(file: Path) -> None:
         assert replica.process.poll() is None
 
 
-def test_a_record_is_written_when_it_is_asked_for(file: Path) -> None:
+def test_the_record_option_writes_a_private_replayable_trace(file: Path) -> None:
     """``--record`` writes a trace that only the owner can read, and that replays completely after a clean stop."""
     format_data(file)
     record = file.parent / "n1.record"
@@ -197,7 +197,7 @@ def test_a_record_is_written_when_it_is_asked_for(file: Path) -> None:
     assert told.turns > 0
 
 
-def test_a_record_that_can_not_be_written_is_refused(file: Path) -> None:
+def test_invalid_record_options_are_usage_errors(file: Path) -> None:
     """An unwritable trace path, ``--record-contents`` without ``--record`` and a tiny size limit are usage errors."""
     format_data(file)
     code, stderr = refused("--config", file, "--record", file.parent / "nowhere" / "n1.record")
@@ -208,7 +208,7 @@ def test_a_record_that_can_not_be_written_is_refused(file: Path) -> None:
     assert (code, "not 7" in stderr) == (2, True)
 
 
-def test_an_address_in_use_is_named(file: Path) -> None:
+def test_an_address_in_use_exits_with_3_and_is_named(file: Path) -> None:
     """An address that is in use exits with 3, and the message contains the address."""
     format_data(file)
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -218,7 +218,7 @@ def test_an_address_in_use_is_named(file: Path) -> None:
     assert address in stderr
 
 
-def test_a_failure_is_in_the_log_too(file: Path) -> None:
+def test_a_startup_failure_is_logged_as_one_json_line(file: Path) -> None:
     """With JSON logging, a startup failure is one log line with the reason, the error kind and the exit code."""
     code, stderr = refused("--config", file, "--log-format", "json")
     fields = json.loads(stderr)  # no other output: log collectors expect one JSON object per line
@@ -227,7 +227,7 @@ def test_a_failure_is_in_the_log_too(file: Path) -> None:
     assert "is not formatted" in fields["reason"]
 
 
-def test_what_the_system_says_no_to_is_logged_as_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_os_error_is_logged_with_advice_and_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     """An ``OSError`` is not a bug, so it is logged with a reason and a next step instead of a traceback."""
 
     def refuse(*_: object) -> None:
@@ -251,7 +251,9 @@ def test_what_the_system_says_no_to_is_logged_as_a_sentence(monkeypatch: pytest.
         ("", ("--log-level", "loud"), "loud"),
     ],
 )
-def test_a_wrong_setting_ends_with_two(file: Path, text: str, words: tuple[str, ...], mentions: str) -> None:
+def test_an_invalid_or_missing_setting_exits_with_2(
+    file: Path, text: str, words: tuple[str, ...], mentions: str
+) -> None:
     """An invalid or missing setting exits with 2, and the message names it."""
     if text:
         file.write_text("\n".join(line for line in file.read_text().splitlines() if not line.startswith(text)))
@@ -278,7 +280,9 @@ def test_a_state_machine_in_the_working_directory_is_found(file: Path) -> None:
             process.kill()
 
 
-def test_systemd_learns_of_the_start_the_health_and_the_stop(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemd_gets_ready_status_watchdog_and_stopping_notifications(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     format_data(file)
     name = f"replog-test-{os.getpid()}"
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")

@@ -75,14 +75,14 @@ def test_the_documented_counters_get_valid_commands(replog: Replog, tmp_path: Pa
 
 
 @pytest.mark.parametrize("name", ["module_of_mine:Nothing", "module_of_mine:Missing", "nowhere:Counter", "Counter"])
-def test_what_is_no_state_machine_is_named(replog: Replog, name: str) -> None:
+def test_an_invalid_state_machine_name_is_a_usage_error(replog: Replog, name: str) -> None:
     """An invalid state machine name is a usage error, with the same message as in ``serve`` and ``config check``."""
     done = replog("sim", "--state-machine", name, "--seeds", "0:2", "--jobs", 1)
     assert done.code == 2
     assert done.err.startswith(f"error: state machine {name}") or f"{name!r} is not module:Class" in done.err
 
 
-def test_a_working_directory_that_was_deleted_is_no_defect(tmp_path: Path) -> None:
+def test_the_simulator_runs_in_a_deleted_working_directory(tmp_path: Path) -> None:
     """The simulator runs even if the shell's working directory has been deleted."""
     gone = tmp_path / "gone"
     gone.mkdir()
@@ -93,7 +93,7 @@ def test_a_working_directory_that_was_deleted_is_no_defect(tmp_path: Path) -> No
 
 
 @pytest.mark.processes
-def test_a_violation_is_told_while_the_bar_runs(tmp_path: Path) -> None:
+def test_a_violation_is_printed_before_the_run_ends(tmp_path: Path) -> None:
     """A violation and its seed are printed immediately, because Ctrl-C would skip the final report."""
     terminal, end = pty.openpty()
     words = ["--state-machine", "module_of_mine:Broken", "--seeds", "7", "--steps", "200", "--jobs", "1"]

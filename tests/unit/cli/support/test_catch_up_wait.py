@@ -12,7 +12,7 @@ from replog.errors import Unavailable
 from tests.unit.cli.clusters import up
 
 
-def test_who_needs_a_state_first_is_not_near() -> None:
+def test_a_member_that_needs_a_snapshot_is_not_caught_up() -> None:
     """A member behind the leader's compaction point needs a snapshot, so it is not caught up however small its lag."""
     leader = up(1, chosen_through=90, applied_through=90, compacted_through=60)
     for applied_through, expected in ((0, False), (59, False), (60, True), (90, True)):

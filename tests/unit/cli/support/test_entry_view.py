@@ -21,7 +21,7 @@ def commands(*payloads: bytes) -> bytes:
     return msgspec.msgpack.encode(Commands(7, 1, 1, list(payloads), bytes(16)))
 
 
-def test_a_batch_says_when_how_many_and_begins_with_its_first_command() -> None:
+def test_a_batch_line_shows_log_time_count_and_first_command() -> None:
     """A batch's line shows the log time, the number of commands and a preview of the first one."""
     value = batch(commands(b"put a=1", b"put b=2"))
     assert entry_line(1204311, value) == (
@@ -29,14 +29,14 @@ def test_a_batch_says_when_how_many_and_begins_with_its_first_command() -> None:
     )
 
 
-def test_a_no_op_and_a_membership_are_told_apart() -> None:
+def test_no_op_and_membership_slots_have_their_own_formats() -> None:
     """No-op and membership slots each have their own line format."""
     assert entry_line(2, NO_OP).split() == ["2", "-", "no-op"]
     membership = encode_value(Membership(version=3, voters=(NodeId(1), NodeId(2), NodeId(3))))
     assert "membership  version 3: n1, n2, n3" in entry_line(3, membership)
 
 
-def test_a_change_of_members_says_who_came_and_where() -> None:
+def test_a_membership_slot_shows_witnesses_learners_and_addresses() -> None:
     """Text and JSON show witnesses, learners and addresses, so that an operator can spot an unexpected member.
 
     Learners matter too, because they receive the whole state.
@@ -58,13 +58,13 @@ def test_opening_a_session_and_malformed_bytes_are_shown() -> None:
     assert "malformed, open session" in entry_line(5, value)
 
 
-def test_a_slot_that_holds_no_value_is_shown() -> None:
+def test_an_undecodable_slot_is_shown_as_malformed() -> None:
     """A slot that cannot be decoded is shown as malformed instead of raising an error. Replicas skip it too."""
     assert "malformed" in entry_line(5, b"\xc1")
     assert entry_fields(5, b"\x93\x01")["kind"] == "malformed"
 
 
-def test_json_holds_every_command_whole() -> None:
+def test_json_contains_the_complete_payloads() -> None:
     """The JSON form has the sequence number and the complete payloads, without truncation."""
     payload = b"x" * 500
     fields = entry_fields(9, batch(commands(payload, b"\x00")))
@@ -73,14 +73,14 @@ def test_json_holds_every_command_whole() -> None:
     assert fields["submissions"][0]["payloads"] == [payload, b"\x00"]
 
 
-def test_a_preview_never_breaks_a_line() -> None:
+def test_a_preview_shows_binary_data_in_hex_and_is_truncated() -> None:
     """Control characters and binary data are shown in hex, and a long preview is truncated."""
     assert preview(b"two\nlines") == b"two\nlines".hex()
     assert preview(b"\xff\x00") == "ff00"
     assert len(preview(b"long " * 100)) == PREVIEW_CHARACTERS
 
 
-def test_a_call_of_a_service_is_previewed_by_name() -> None:
+def test_a_service_call_is_previewed_by_name() -> None:
     """A service call is shown by name, so that an operator can find it in the log. Other MessagePack stays hex."""
     assert preview(msgspec.msgpack.encode(["free", {"seat": "1A", "count": 2}])) == "free seat='1A' count=2"
     assert preview(msgspec.msgpack.encode(["free", 2])) == "92a46672656502"

@@ -43,7 +43,7 @@ PLAN = RecoveryPlan(
     ],
     ids=" ".join,
 )
-def test_every_command_finds_it_in_the_working_directory(tmp_path: Path, words: tuple[str, ...]) -> None:
+def test_every_command_finds_a_state_machine_in_the_working_directory(tmp_path: Path, words: tuple[str, ...]) -> None:
     """The installed script does not have the working directory on ``sys.path``, so each command must add it.
 
     The test module raises on import, which shows that it was found and stops the command early.

@@ -35,13 +35,13 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
             timer.join()
 
 
-def test_a_standard_input_that_does_not_block_is_read_to_its_end(pieces: Callable[..., None]) -> None:
+def test_a_non_blocking_stdin_is_read_to_end_of_file(pieces: Callable[..., None]) -> None:
     """The reader waits for end of file. Otherwise it would submit a truncated command."""
     pieces(b"one ", b"command")
     assert payloads.single(None, is_hex=False) == b"one command"
 
 
-async def test_lines_are_waited_for_where_standard_input_does_not_block(pieces: Callable[..., None]) -> None:
+async def test_a_non_blocking_stdin_yields_only_complete_lines(pieces: Callable[..., None]) -> None:
     """Complete lines are yielded as they arrive, and a partial line waits for its remainder."""
     pieces(b"a\nb", b"b\n")
     assert [group async for group in payloads.lines(is_hex=False)] == [[b"a"], [b"bb"]]
@@ -66,7 +66,7 @@ class Leaving:
 
 
 @pytest.mark.parametrize(("count", "code"), [(0, 3), (1, 6)])
-def test_nothing_was_done_is_never_said_after_some_lines_were(
+def test_a_failure_after_some_lines_were_applied_exits_with_6(
     replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch, count: int, code: int
 ) -> None:
     """After some lines were applied, a failure exits with 6. Exit code 3 would make a script resend all lines."""
@@ -77,7 +77,7 @@ def test_nothing_was_done_is_never_said_after_some_lines_were(
     assert "nobody answers" in done.err
 
 
-def test_no_thread_to_read_on_is_no_reason_to_send_all_again(
+def test_thread_exhaustion_after_a_line_was_applied_exits_with_6(
     replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Running out of threads after a line was applied also exits with 6, not with the retryable code 3."""

@@ -38,20 +38,20 @@ def drawn(renderable: object, width: int) -> str:
     return "\n".join(line.rstrip() for line in capture.get().splitlines())
 
 
-def test_a_wide_screen_shows_everything() -> None:
+def test_a_wide_terminal_shows_all_columns() -> None:
     """A wide terminal shows the verdict, one row per node with all columns, and the next step."""
     report = judge([up(1), up(2), down(3, "timed out")], voter_count=3)
     assert drawn(render_cluster(report, width=115), 115) == WIDE
 
 
-def test_the_monitoring_page_shows_the_table_as_it_is() -> None:
+def test_the_monitoring_page_example_has_the_real_column_headings() -> None:
     """The example in the monitoring page has the same column headings as the real table."""
     page = (Path(__file__).parents[4] / "docs/operate/monitoring.md").read_text()
     shown_there = next(line for line in page.splitlines() if line.startswith("NODE  ROLE"))
     assert re.split(r"\s{2,}", shown_there) == [column.heading for column in COLUMNS]
 
 
-def test_a_narrow_screen_gives_up_columns_and_folds_nothing() -> None:
+def test_a_narrow_terminal_drops_columns_instead_of_wrapping() -> None:
     """At 80 columns, the table drops columns instead of wrapping rows."""
     report = judge([up(1), up(2), up(3)], voter_count=3)
     assert drawn(member_table(report, width=80), 80) == NARROW
@@ -97,12 +97,12 @@ def test_a_long_id_is_shortened_a_short_one_is_not() -> None:
         (3 * 86_400_000, "+3.0 d"),
     ],
 )
-def test_a_clocks_offset_reads_as_a_person_says_it(offset_ms: int | None, text: str) -> None:
+def test_a_clock_offset_is_shown_with_a_sign_and_a_readable_unit(offset_ms: int | None, text: str) -> None:
     """An offset has a sign, and uses the largest unit in which its magnitude is at least 2."""
     assert format_offset(offset_ms) == text
 
 
-def test_who_does_not_hear_whom_stands_in_the_row() -> None:
+def test_a_broken_link_is_shown_in_the_reporting_nodes_row() -> None:
     """A broken connection is shown in the row of the node that reports it. A node of another cluster is marked."""
     links = {"n2": "", "n3": "timed out"}
     report = judge([up(1, links=links), up(2), up(3), up(3, cluster_id="ff" * 16)], voter_count=3)
@@ -113,7 +113,7 @@ def test_who_does_not_hear_whom_stands_in_the_row() -> None:
 
 @pytest.mark.parametrize("text", ["\x1b]0;mine\x07", "\x1b[2J", "a\nn9  leader", "[/]", "\u202eko"], ids=ascii)
 @pytest.mark.parametrize("field", ["role", "address", "problem", "version"])
-def test_what_a_node_says_is_shown_and_does_nothing(
+def test_text_from_a_node_is_escaped(
     field: str, text: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Text from a node is escaped, so that it cannot forge table rows or send control sequences to the terminal."""

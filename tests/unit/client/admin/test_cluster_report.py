@@ -27,7 +27,7 @@ def test_all_voters_up_is_healthy() -> None:
     assert report.next_steps == ()
 
 
-def test_a_node_down_is_never_healthy() -> None:
+def test_one_voter_down_is_degraded_but_writable() -> None:
     """A cluster with one voter down is degraded but writable, and the summary gives the remaining fault tolerance."""
     report = judged(up(1), up(2), down(3))
     assert (report.verdict, report.can_write) == ("degraded", True)
@@ -36,7 +36,7 @@ def test_a_node_down_is_never_healthy() -> None:
     assert "run `replog join --replace`, never `replog init`" in report.next_steps[0]
 
 
-def test_a_node_that_hangs_is_looked_at_before_it_is_replaced() -> None:
+def test_the_advice_for_a_hung_node_is_to_check_its_disk() -> None:
     """For a hung node, the advice is to check its disk, not to start or replace it. The disk may only be slow."""
     first, second = judged(up(1), down(2), down(3, HANGS)).next_steps
     assert first.startswith("check n2 (refused). If a disk is lost")
@@ -45,14 +45,14 @@ def test_a_node_that_hangs_is_looked_at_before_it_is_replaced() -> None:
     assert only == second
 
 
-def test_without_a_quorum_nobody_is_said_to_lead() -> None:
+def test_no_leader_is_reported_without_a_quorum() -> None:
     """Without a quorum the report names no leader, even if the old leader still claims to lead."""
     report = judged(up(1), down(2), down(3, "timed out"))
     assert (report.verdict, report.leader, report.can_write) == ("no_quorum", None, False)
     assert report.summary.startswith("1 of 3 voters up, 2 needed: writes and linearizable reads stop")
 
 
-def test_nobody_answering_asks_for_the_endpoints_first() -> None:
+def test_if_no_node_answers_the_first_advice_is_to_check_the_endpoints() -> None:
     """If no node answers, the first advice is to check the endpoints, which are the likeliest mistake."""
     report = judged(down(1), down(2), down(3))
     assert report.verdict == "no_quorum"
@@ -60,7 +60,7 @@ def test_nobody_answering_asks_for_the_endpoints_first() -> None:
     assert report.next_steps[0].startswith("check the endpoints")
 
 
-def test_who_refuses_is_not_down() -> None:
+def test_a_node_that_refuses_the_client_is_not_reported_as_down() -> None:
     """Nodes that refuse the client are not reported as down, and a reason that they share is given once."""
     refused = [attrs.evolve(down(number, "it speaks TLS only"), is_refusing=True) for number in (1, 2, 3)]
     report = judged(*refused)
@@ -79,13 +79,13 @@ def test_a_quorum_without_a_leader_is_electing() -> None:
     assert report.summary == "3 of 3 voters up, electing a leader, writes wait"
 
 
-def test_the_newest_ballot_leads() -> None:
+def test_the_node_with_the_highest_ballot_is_reported_as_leader() -> None:
     """If a paused old leader still claims to lead, the numerically higher ballot decides."""
     report = judged(up(1, ballot="9.n1"), up(2, role="leader", ballot="10.n2"), up(3, ballot="10.n2"))
     assert report.leader == "n2"
 
 
-def test_a_silent_voter_is_not_counted() -> None:
+def test_an_abstaining_voter_does_not_count_towards_a_quorum() -> None:
     """A voter that abstains is up but does not count towards a quorum (P10)."""
     report = judged(up(1), up(2), up(3, is_voting=False, problem="promise damaged"))
     assert report.verdict == "degraded"
@@ -96,7 +96,7 @@ def test_a_silent_voter_is_not_counted() -> None:
     )
 
 
-def test_a_node_in_doubt_about_its_memory_is_no_damaged_one_nor_has_it_lost_a_link() -> None:
+def test_a_suspected_disk_rollback_is_not_reported_as_damage_or_a_lost_link() -> None:
     """A node that a peer suspects of a disk rollback gets its own advice, and no missing link is reported.
 
     Its disk may be intact, so even a single voter is not sent to recovery. The node ignores its peers on purpose.
@@ -113,21 +113,21 @@ def test_a_node_in_doubt_about_its_memory_is_no_damaged_one_nor_has_it_lost_a_li
     assert report.summary == "2 of 3 voters up, n1 leads, writes OK, one more failure stops writes, n3 does not vote"
 
 
-def test_a_learner_is_no_voter() -> None:
+def test_a_learner_is_not_counted_as_a_voter() -> None:
     """A learner does not change the number of voters."""
     learner = up(4, role="learner", is_voter=False)
     assert judged(up(1), up(2), up(3), learner).verdict == "healthy"
     assert judged(up(1), up(2), down(3), learner).summary.startswith("2 of 3 voters up")
 
 
-def test_far_behind_is_named() -> None:
+def test_a_voter_that_lags_far_behind_degrades_the_cluster() -> None:
     """A voter that lags far behind degrades the cluster, even though all voters are up."""
     report = judged(up(1), up(2), up(3, applied_through=4_311))
     assert report.verdict == "degraded"
     assert "n3 is 1,200,000 slots behind" in report.summary
 
 
-def test_lag_counts_from_the_furthest_node() -> None:
+def test_lag_is_measured_from_the_highest_chosen_slot() -> None:
     """Lag is measured from the highest slot that any node knows to be chosen, not from the node's own."""
     late = up(3, chosen_through=100, applied_through=100)
     assert lag_of(late, [up(1), up(2), late]) == 1_204_211
@@ -141,7 +141,7 @@ def test_a_leader_with_a_full_disk_refuses_writes() -> None:
     assert "free some disk space" in report.next_steps[0]
 
 
-def test_a_log_at_its_quota_is_no_full_disk() -> None:
+def test_a_log_at_its_quota_is_not_reported_as_a_full_disk() -> None:
     """A log at its quota is not reported as a full disk. If a member is down, the advice is to bring it back."""
     full = {"is_storage_full": True, "is_quota_full": True}
     report = judged(up(1, **full), up(2), up(3))
@@ -151,7 +151,7 @@ def test_a_log_at_its_quota_is_no_full_disk() -> None:
     assert step.startswith("n3's log has reached `[log] bytes_max`: bring back n2, ")
 
 
-def test_a_process_without_address_space_is_no_full_disk() -> None:
+def test_exhausted_address_space_is_not_reported_as_a_full_disk() -> None:
     """Exhausted address space for the state's memory map is not reported as a full disk."""
     report = judged(up(1, is_storage_full=True, is_address_space_full=True), up(2), up(3))
     assert "n1 leads, its address space is used up: writes refused, reads OK" in report.summary
@@ -160,7 +160,7 @@ def test_a_process_without_address_space_is_no_full_disk() -> None:
     )
 
 
-def test_a_voter_whose_disk_hangs_is_none_to_count_on() -> None:
+def test_a_voter_with_a_stalled_disk_does_not_count_towards_a_quorum() -> None:
     """A voter with a stalled disk answers but cannot accept, so it does not count towards a quorum."""
     report = judged(up(1), up(2), up(3, is_disk_stalled=True))
     assert (report.can_write, report.failures_survived) == (True, 0)
@@ -170,7 +170,7 @@ def test_a_voter_whose_disk_hangs_is_none_to_count_on() -> None:
     assert "check the disk of n3: the cluster resumes when that disk responds." in report.next_steps
 
 
-def test_a_voter_that_is_left_behind_is_none_to_count_on() -> None:
+def test_a_voter_that_needs_a_snapshot_does_not_count_towards_a_quorum() -> None:
     """A voter that needs a snapshot accepts nothing new, so it does not count towards a quorum."""
     behind = up(3, is_left_behind=True, chosen_through=7, applied_through=7)
     report = judged(up(1), up(2), behind)
@@ -181,7 +181,7 @@ def test_a_voter_that_is_left_behind_is_none_to_count_on() -> None:
     assert "n3 is too far behind to vote" in report.summary
 
 
-def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
+def test_an_abstaining_voter_is_advised_to_rejoin_only_with_a_quorum() -> None:
     """An abstaining voter is advised to rejoin only if the others form a quorum, which rejoining needs."""
     silent = up(3, is_voting=False, problem="its disk was rolled back")
     assert "`replog rejoin`" in judged(up(1), up(2), silent).next_steps[-1]
@@ -197,13 +197,13 @@ def test_a_silent_voter_comes_back_by_what_is_possible() -> None:
     )
 
 
-def test_a_node_that_others_hear_and_nobody_finds_has_moved() -> None:
+def test_set_address_is_advised_for_an_unreachable_node_that_peers_hear() -> None:
     """If peers hear a node that is unreachable at its recorded address, the advice is ``member set-address``."""
     report = judged(up(1, links={"n2": "", "n3": ""}), up(2, links={"n1": "", "n3": ""}), down(3))
     assert "`replog member set-address n3=HOST:PORT`" in report.next_steps[-1]
 
 
-def test_a_leader_that_only_the_asker_does_not_reach_leads() -> None:
+def test_a_leader_unreachable_only_by_the_client_is_a_network_problem() -> None:
     """If followers hear a leader that only the client cannot reach, the report blames the network.
 
     It reports neither an election nor a lost disk.
@@ -220,7 +220,7 @@ def test_a_leader_that_only_the_asker_does_not_reach_leads() -> None:
     assert "electing a leader" in judged(down(1), *unheard).summary
 
 
-def test_a_quorum_that_only_the_asker_does_not_reach_is_hidden() -> None:
+def test_a_quorum_unreachable_only_by_the_client_gives_the_hidden_verdict() -> None:
     """The verdict is ``hidden`` if only one node is reachable and that node hears a quorum."""
     report = judged(down(1), up(2, links={"n1": "", "n3": ""}), down(3))
     assert (report.verdict, exit_code(report)) == ("hidden", ExitCode.UNREACHABLE)
@@ -231,7 +231,7 @@ def test_a_quorum_that_only_the_asker_does_not_reach_is_hidden() -> None:
     assert leader.summary == "2 of 3 voters cannot be queried from here, n1 leads, according to itself"
 
 
-def test_where_all_others_are_full_the_leader_must_not_fail() -> None:
+def test_no_failure_is_tolerated_if_no_successor_could_take_writes() -> None:
     """If every other voter is full or a witness, no successor could take writes, so no failure is tolerated."""
     report = judged(up(1), up(2, is_storage_full=True), up(3, is_storage_full=True))
     assert (report.can_write, report.failures_survived) == (True, 0)
@@ -240,7 +240,7 @@ def test_where_all_others_are_full_the_leader_must_not_fail() -> None:
     assert judged(up(1), up(2, is_storage_full=True), up(3, role="witness")).failures_survived == 0
 
 
-def test_different_states_at_one_slot_are_seen() -> None:
+def test_different_digests_at_one_slot_are_reported_as_divergence() -> None:
     """Different digests at the same slot are reported as divergence. Digests at different slots are not compared."""
     same = judged(up(1, digest="aa"), up(2, digest="bb", applied_through=1_204_311), up(3, digest="cc"))
     assert same.verdict == "degraded"
@@ -260,7 +260,7 @@ def test_different_states_at_one_slot_are_seen() -> None:
     assert apart.verdict == "healthy"
 
 
-def test_endpoints_of_two_clusters_are_not_one_cluster() -> None:
+def test_endpoints_of_two_different_clusters_are_reported() -> None:
     """The report says so if the addresses belong to two different clusters."""
     report = judged(up(1), up(2), up(3, cluster_id="ff" * 16))
     assert (report.verdict, report.failures_survived) == ("degraded", 0)
@@ -271,7 +271,7 @@ def test_endpoints_of_two_clusters_are_not_one_cluster() -> None:
     assert "a member's address is wrong" in report.next_steps[0]
 
 
-def test_a_node_of_another_cluster_is_no_help_to_a_quorum() -> None:
+def test_a_node_of_another_cluster_counts_for_neither_quorum_nor_lag() -> None:
     """A node of another cluster counts for neither quorum nor lag, whatever its id and its chosen slot."""
     stranger = up(3, cluster_id="ff" * 16, role="leader", ballot="99.n3", chosen_through=9_999_999)
     report = judged(up(1), down(2), stranger)
@@ -285,7 +285,7 @@ def hearing(node: int, *others: int, deaf: dict[int, str] | None = None, **chang
     return up(node, links=links | {f"n{other}": why for other, why in (deaf or {}).items()}, **changes)
 
 
-def test_a_link_that_is_missing_is_named_and_counted() -> None:
+def test_a_missing_link_is_reported_and_lowers_fault_tolerance() -> None:
     """A missing link is named, and it lowers the fault tolerance: if n2 fails, n1 and n3 form no quorum."""
     report = judged(
         hearing(1, 2, deaf={3: "connection refused"}),
@@ -302,14 +302,14 @@ def test_a_link_that_is_missing_is_named_and_counted() -> None:
     )
 
 
-def test_a_link_that_is_missing_may_cost_no_failure() -> None:
+def test_one_missing_link_among_five_voters_keeps_the_fault_tolerance() -> None:
     """With five voters, one missing link leaves the fault tolerance unchanged but still degrades the cluster."""
     report = judged(hearing(1, deaf={2: "timed out"}), *(up(node) for node in range(2, 6)), voters=5)
     assert (report.verdict, report.failures_survived) == ("degraded", 2)
     assert report.summary.endswith("survives 2 failures, n1 does not hear n2")
 
 
-def test_a_node_that_nobody_hears_is_named_once() -> None:
+def test_a_node_cut_off_from_all_peers_is_reported_once() -> None:
     """A reachable node that is cut off from all peers is reported once, and does not add fault tolerance."""
     alone = {1: "not connected yet", 2: "not connected yet"}
     refusal = "n3 has another incarnation."
@@ -324,7 +324,7 @@ def test_a_node_that_nobody_hears_is_named_once() -> None:
     assert report.next_steps[0].startswith("n3 is cut off from n1 and n2: n3 has another incarnation; not connected")
 
 
-def test_voters_that_hear_nobody_are_no_quorum() -> None:
+def test_voters_that_cannot_reach_each_other_are_not_a_quorum() -> None:
     """Voters that the client reaches but that do not hear each other are no quorum."""
     report = judged(hearing(1, deaf={2: "x", 3: "x"}), hearing(2, deaf={1: "x", 3: "x"}), hearing(3, deaf={1: "x"}))
     assert (report.verdict, report.leader, report.can_write, report.failures_survived) == ("no_quorum", None, False, -1)
@@ -332,7 +332,7 @@ def test_voters_that_hear_nobody_are_no_quorum() -> None:
     assert "n1 and n2 do not hear each other" in report.summary
 
 
-def test_whom_a_member_follows_counts() -> None:
+def test_writes_wait_unless_a_quorum_follows_the_leader() -> None:
     """Writes wait unless a quorum follows the leader. A voter that follows another node is named."""
     report = judged(up(1), up(2, leader=""), up(3, leader=""))
     assert (report.verdict, report.can_write) == ("degraded", False)
@@ -342,7 +342,7 @@ def test_whom_a_member_follows_counts() -> None:
     assert "n3 follows n2" in report.summary
 
 
-def test_who_is_sent_a_state_may_hear_its_leader_late() -> None:
+def test_a_node_fetching_a_snapshot_need_not_know_the_leader() -> None:
     """A node that is fetching a snapshot may know no leader, but is still reported if it follows another node.
 
     On a slow link, the leader's messages queue behind the snapshot.
@@ -351,7 +351,7 @@ def test_who_is_sent_a_state_may_hear_its_leader_late() -> None:
     assert "n3 follows n2" in judged(up(1), up(2), up(3, leader="n2", is_fetching=True)).summary
 
 
-def test_a_lag_that_does_not_move_is_named() -> None:
+def test_a_small_lag_is_reported_if_the_node_is_not_catching_up() -> None:
     """Even a small lag is reported if the node is not catching up."""
     report = judged(up(1), up(2), up(3, applied_through=1_204_069, is_stuck=True))
     assert report.verdict == "degraded"
@@ -359,20 +359,20 @@ def test_a_lag_that_does_not_move_is_named() -> None:
     assert judged(up(1), up(2), up(3, applied_through=1_204_069)).verdict == "healthy"
 
 
-def test_a_leader_that_applies_nothing_answers_no_write() -> None:
+def test_writes_wait_if_the_leader_applies_nothing() -> None:
     """Writes wait if the leader applies nothing, as when it has lost its state and cannot fetch one."""
     report = judged(up(1, applied_through=0, is_stuck=True), up(2), up(3))
     assert (report.verdict, report.can_write) == ("degraded", False)
     assert "n1 leads, and applies nothing: writes wait" in report.summary
 
 
-def test_five_voters_survive_two() -> None:
+def test_five_voters_tolerate_two_failures() -> None:
     """The fault tolerance is the number of live voters beyond a quorum."""
     assert "survives 2 failures" in judged(*(up(node) for node in range(1, 6)), voters=5).summary
     assert "survives 1 failure" in judged(*(up(node) for node in range(1, 5)), down(5), voters=5).summary
 
 
-def test_states_without_a_majority_are_a_verdict_of_their_own() -> None:
+def test_states_without_a_majority_give_the_contradicted_verdict() -> None:
     """If no state has a majority, the verdict is ``contradicted``: writes go on, but no answer can be trusted."""
     report = judged(*(up(node, is_contradicted=True, problem="its state differs from n9's") for node in (1, 2, 3)))
     assert (report.verdict, report.can_write) == ("contradicted", True)
@@ -381,7 +381,7 @@ def test_states_without_a_majority_are_a_verdict_of_their_own() -> None:
     assert exit_code(report) == ExitCode.BUG
 
 
-def test_two_contradict_while_the_third_is_down() -> None:
+def test_two_diverged_states_are_reported_with_or_without_a_quorum() -> None:
     """The verdict is ``contradicted`` with a quorum and ``no_quorum`` without one, which still reports the conflict."""
     report = judged(up(1, is_contradicted=True), up(2, is_contradicted=True), down(3))
     assert (report.verdict, exit_code(report)) == ("contradicted", ExitCode.BUG)
@@ -391,7 +391,7 @@ def test_two_contradict_while_the_third_is_down() -> None:
     assert "the replicas contradict" in alone.next_steps[0]
 
 
-def test_a_wrong_clock_is_named_and_writes_go_on() -> None:
+def test_a_wrong_clock_is_reported_and_the_exit_code_stays_ok() -> None:
     """The report names the node with the wrong clock and gives advice. The exit code stays OK."""
     report = judged(up(1), up(2, is_clock_right=False, problem="its clock is 10.0 y ahead"), up(3))
     assert (report.verdict, exit_code(report)) == ("degraded", ExitCode.OK)
@@ -399,7 +399,7 @@ def test_a_wrong_clock_is_named_and_writes_go_on() -> None:
     assert 'see "a clock is wrong"' in report.next_steps[0]
 
 
-def test_log_time_that_waits_for_the_clocks_is_no_trouble() -> None:
+def test_log_time_ahead_of_the_clocks_is_reported_as_harmless() -> None:
     """Log time that is ahead of the clocks is harmless, and the report says when the clocks will catch up."""
     report = judged(*[up(number, log_time_ahead_ms=2 * 3_600_000) for number in (1, 2, 3)])
     assert report.verdict == "healthy"
@@ -408,13 +408,13 @@ def test_log_time_that_waits_for_the_clocks_is_no_trouble() -> None:
     assert "they catch up in about 20.0 h" in step
 
 
-def test_ballots_of_changed_members_are_compared() -> None:
+def test_ballots_are_compared_by_configuration_epoch_first() -> None:
     """Among self-declared leaders, the newest configuration epoch wins. An unparsable ballot ranks lowest."""
     report = judged(up(1, ballot="v2/1.n1"), up(2, role="leader", ballot="v3/1.n2"), up(3, role="leader", ballot="odd"))
     assert report.leader == "n2"
 
 
-def test_a_follower_vouches_for_a_leader_that_has_moved() -> None:
+def test_a_followers_quorum_flag_decides_between_hidden_and_no_quorum() -> None:
     """After an address change, the only node that answers may hear no voter but the leader."""
     links = {"n1": "", "n3": "x", "n4": "x", "n5": "x"}
     others = [down(number) for number in (1, 3, 4, 5)]
@@ -449,7 +449,7 @@ def test_a_node_whose_code_was_outvoted_degrades_the_cluster() -> None:
     assert any("start one with the previous code" in step for step in report.next_steps)
 
 
-def test_a_full_node_is_told_how_much_space_it_needs_and_can_get() -> None:
+def test_the_advice_for_a_full_disk_gives_needed_and_reclaimable_space() -> None:
     mib = 2**20
     fetching = up(3, is_storage_full=True, is_fetching=True, fetched_bytes=100 * mib, disk_free_bytes=20 * mib)
     steps = " ".join(judged(up(1, live_state_bytes=500 * mib), up(2), fetching).next_steps)

@@ -42,12 +42,12 @@ def reach(count: int, *missing: tuple[int, int], voters: int = 0) -> Connectivit
         (reach(5, (1, 2), (2, 3), (3, 4), (4, 5), (5, 1)), 1),
     ],
 )
-def test_how_many_failures_are_survived(network: Connectivity, survived: int) -> None:
+def test_fault_tolerance_is_computed_from_connectivity(network: Connectivity, survived: int) -> None:
     """A leader must hear a quorum directly. Live voters that do not hear each other are no quorum."""
     assert network.survives() == survived
 
 
-def test_a_link_is_lost_where_either_end_says_so() -> None:
+def test_a_link_is_missing_if_either_end_reports_a_problem() -> None:
     """A link is missing if either end reports a problem. An end that reports nothing is assumed to hear its peer."""
     both, one = gaps(
         nodes(3), {"n1": {"n2": "timed out", "n3": ""}, "n2": {"n1": "refused", "n3": ""}, "n3": {"n1": "x"}}
@@ -59,7 +59,7 @@ def test_a_link_is_lost_where_either_end_says_so() -> None:
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_the_count_is_what_trying_every_failure_finds(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_fault_tolerance_matches_brute_force_on_random_networks(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """``survives`` matches brute force on random networks, and the bound for large clusters never exceeds it."""
     draw = random.Random(seed)
     count = draw.randint(1, 7)
@@ -78,7 +78,7 @@ def test_the_count_is_what_trying_every_failure_finds(monkeypatch: pytest.Monkey
     assert network.survives() <= min(map(len, fatal)) - 1
 
 
-def test_a_report_of_very_many_voters_is_judged_at_once() -> None:
+def test_the_analysis_finishes_for_101_voters() -> None:
     """The analysis finishes for 101 voters. A node's status can name any number of them."""
     missing = list(chain(combinations(range(1, 6), 2)))
     assert reach(101).survives() == 50

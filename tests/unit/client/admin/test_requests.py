@@ -62,7 +62,7 @@ def _of_a_follower(message: ClientMessage) -> tuple[NodeMessage, ...]:
     raise AssertionError(message)
 
 
-async def test_a_node_that_does_not_lead_answers_for_itself() -> None:
+async def test_a_follower_answers_status_and_stale_queries_but_refuses_a_transfer() -> None:
     """A follower answers status requests and stale queries, and refuses a leadership transfer."""
     async with scripted_nodes(follows) as (node,):
         assert (await replog.ask_status(node.address)).node == "n1"
@@ -71,7 +71,7 @@ async def test_a_node_that_does_not_lead_answers_for_itself() -> None:
             await replog.ask_transfer(node.address, "n3")
 
 
-async def test_the_addresses_that_were_given_say_which_cluster_is_meant() -> None:
+async def test_ask_cluster_keeps_only_the_cluster_of_the_given_addresses() -> None:
     """``ask_cluster`` keeps only the cluster of the given addresses. Another may have reused a member's address."""
 
     def belongs_to(cluster_id: str) -> Script:
@@ -90,7 +90,7 @@ async def test_the_addresses_that_were_given_say_which_cluster_is_meant() -> Non
             await ask_cluster([own, foreign])
 
 
-async def test_an_asyncio_program_asks_as_well() -> None:
+async def test_ask_status_works_under_asyncio() -> None:
     """``ask_status`` also works under asyncio."""
     async with scripted_nodes(follows) as (node,):
 
@@ -110,7 +110,7 @@ async def test_an_asyncio_program_asks_as_well() -> None:
     ],
     ids=["no", "yes", "hangs", "refuses"],
 )
-async def test_what_came_of_asking_for_a_hand_over(script: Script, error: type[Exception] | None) -> None:
+async def test_ask_transfer_distinguishes_its_outcomes(script: Script, error: type[Exception] | None) -> None:
     """``ask_transfer`` distinguishes success, refusal, an unknown outcome and an unavailable node."""
     async with scripted_nodes(script) as (node,):
         if error is None:
@@ -135,14 +135,16 @@ async def test_what_came_of_asking_for_a_hand_over(script: Script, error: type[E
         (lambda _: replog.ask_status("127.0.0.1:9"), Unavailable),
     ],
 )
-async def test_asking_says_what_is_wrong(ask: Callable[[str], Awaitable[object]], error: type[Exception]) -> None:
+async def test_a_hung_or_unreachable_node_or_an_invalid_argument_raises(
+    ask: Callable[[str], Awaitable[object]], error: type[Exception]
+) -> None:
     """A hung or unreachable node raises a replog error, and an invalid argument raises before any waiting."""
     async with scripted_nodes(greets_and_hangs) as (node,):
         with pytest.raises(error):
             await ask(node.address)
 
 
-async def test_a_query_that_raises_there_is_told() -> None:
+async def test_a_query_that_raises_on_the_node_becomes_command_failed() -> None:
     """A query that raises on the node becomes ``CommandFailed`` with the node's error text."""
     async with scripted_nodes(answers(QueryAnswers(1, Slot(7), [b"ValueError: no"], [0]))) as (node,):
         with pytest.raises(CommandFailed) as caught:
@@ -150,7 +152,7 @@ async def test_a_query_that_raises_there_is_told() -> None:
         assert caught.value.text == "ValueError: no"
 
 
-async def test_a_long_request_is_sent_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_larger_than_the_send_buffer_is_sent_completely(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request that exceeds the socket's send buffer is sent completely."""
     request = bytes(2**20 - 2**10)
 

@@ -36,7 +36,7 @@ async def dribble(stream: trio.SocketStream, frame: bytes) -> None:
         await stream.send_all(frame[start : start + 50])
 
 
-async def test_a_piece_that_is_on_its_way_is_not_asked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slowly_arriving_chunk_is_not_requested_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """A chunk that is arriving slowly neither times out nor is requested again. Duplicates would fill the link."""
     monkeypatch.setattr(snapshot_download, "_ASK_AGAIN_S", 0.2)
     asked: list[FetchState] = []

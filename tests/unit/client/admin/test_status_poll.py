@@ -15,7 +15,7 @@ from replog.wire.status import RestoredFrom
 from tests.unit.cli.fake_nodes import fake_cluster
 
 
-async def test_one_endpoint_finds_every_member() -> None:
+async def test_all_members_are_discovered_from_one_endpoint() -> None:
     """The survey learns the other members from the first node that answers, and queries them too."""
     with fake_cluster(3) as nodes:
         report = await survey([nodes[1].address], timeout_s=5.0)
@@ -25,7 +25,7 @@ async def test_one_endpoint_finds_every_member() -> None:
     assert (report.verdict, report.leader, report.cluster_id) == ("healthy", "n1", nodes[0].report().cluster_id)
 
 
-async def test_a_member_that_is_down_has_its_name_and_its_reason() -> None:
+async def test_a_down_member_is_listed_with_its_name_and_connection_error() -> None:
     """A member that is down is listed with its connection error and the name that the others know."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs_up"
@@ -46,7 +46,7 @@ async def test_two_clusters_with_one_name_are_told_apart() -> None:
     assert f"another cluster answers at {nodes[0].address}" in report.summary
 
 
-async def test_a_founder_that_has_applied_nothing_hides_no_other_cluster() -> None:
+async def test_a_node_without_a_genesis_does_not_mask_a_cluster_mismatch() -> None:
     """A node without a genesis matches every cluster, but must not hide that two other nodes differ."""
     founders = (NodeId(1), NodeId(2), NodeId(3))
     with fake_cluster(3) as nodes:
@@ -56,7 +56,7 @@ async def test_a_founder_that_has_applied_nothing_hides_no_other_cluster() -> No
     assert "another cluster answers at" in report.summary
 
 
-async def test_a_node_that_hangs_is_not_called_cut_off() -> None:
+async def test_a_hung_node_is_not_reported_as_merely_unreachable() -> None:
     """Peers briefly still hear a hung node, so the survey polls again before it calls the node merely unreachable."""
     with fake_cluster(3) as nodes:
         nodes[2].mood = "hangs"
@@ -72,7 +72,7 @@ async def test_a_node_that_hangs_is_not_called_cut_off() -> None:
     assert report.summary.startswith("2 of 3 voters up")
 
 
-async def test_a_node_that_hangs_costs_only_its_own_row() -> None:
+async def test_a_hung_node_does_not_block_the_report_on_the_others() -> None:
     """A hung node does not keep the others from being reported within the deadline."""
     with fake_cluster(3) as nodes:
         nodes[0].mood = "hangs"
@@ -91,7 +91,7 @@ async def test_a_node_reached_by_two_addresses_is_one_row() -> None:
     assert report.members[0].address == nodes[0].address
 
 
-async def test_a_member_behind_another_address_is_up() -> None:
+async def test_a_member_is_up_if_any_endpoint_reaches_it() -> None:
     """A member is up if any endpoint reaches it. Its advertised address may work only between the nodes."""
     with fake_cluster(1) as (node,):
         node.members = {node.number: "127.0.0.1:1"}
@@ -110,7 +110,7 @@ async def test_without_any_answer_the_endpoints_are_reported_unreachable() -> No
     assert [member.address for member in report.members] == sorted(addresses)
 
 
-async def test_an_endpoint_that_nobody_knows_is_no_missing_learner() -> None:
+async def test_an_unknown_endpoint_is_reported_as_wrong_and_not_as_a_member() -> None:
     """An endpoint that belongs to no member is reported as wrong, and is not counted as a member."""
     with fake_cluster(1) as (stranger,):
         wrong = stranger.address
@@ -124,7 +124,7 @@ async def test_an_endpoint_that_nobody_knows_is_no_missing_learner() -> None:
     )
 
 
-async def test_another_name_of_a_member_that_is_down_is_no_wrong_endpoint() -> None:
+async def test_an_alias_of_a_down_member_is_not_reported_as_wrong() -> None:
     """An alias of a down member's address is not reported as wrong, although that member cannot identify itself."""
     with fake_cluster(3) as nodes:
         endpoints = [node.address.replace("127.0.0.1", "localhost") for node in nodes]
@@ -134,7 +134,7 @@ async def test_another_name_of_a_member_that_is_down_is_no_wrong_endpoint() -> N
     assert not [step for step in report.next_steps if "out of the endpoints" in step]
 
 
-async def test_an_address_that_may_be_a_missing_members_is_not_called_wrong() -> None:
+async def test_an_unknown_endpoint_is_not_flagged_while_a_member_is_down() -> None:
     """An unknown endpoint is not reported as wrong while a member is down: it may be its external address."""
     with fake_cluster(1) as (stranger,):
         outside = stranger.address
@@ -145,7 +145,7 @@ async def test_an_address_that_may_be_a_missing_members_is_not_called_wrong() ->
     assert f"unless n3 is there: take {outside} out of the endpoints" in " ".join(report.next_steps)
 
 
-async def test_the_newest_membership_says_who_votes() -> None:
+async def test_the_newest_membership_defines_the_voters() -> None:
     """The newest membership defines the voters. A node that missed the change cannot vote until it learns it (M6)."""
     with fake_cluster(3) as nodes:
         for node in nodes[1:]:
@@ -161,7 +161,7 @@ async def test_the_newest_membership_says_who_votes() -> None:
     assert "learner n3 down" in report.summary
 
 
-async def test_a_removed_node_counts_for_nothing() -> None:
+async def test_a_removed_node_is_not_a_voter_and_is_listed_only_while_it_answers() -> None:
     """A removed node is listed, with advice, only while it answers. It is no voter, even if its own log says so."""
     with fake_cluster(4) as nodes:
         for node in nodes[:2]:
@@ -178,7 +178,7 @@ async def test_a_removed_node_counts_for_nothing() -> None:
     assert membership_line(report.membership) == "members: version 3; removed: n3, n4, not needed any more"
 
 
-async def test_a_node_that_was_formatted_anew_is_down() -> None:
+async def test_a_reformatted_node_is_down_while_its_peers_reject_it() -> None:
     """A reformatted node counts as down while its peers reject it, and as up once a peer accepts its incarnation."""
     with fake_cluster(3) as nodes:
         for node in nodes:
@@ -196,7 +196,7 @@ async def test_a_node_that_was_formatted_anew_is_down() -> None:
         assert (await survey([nodes[0].address], timeout_s=5.0)).members[2].up
 
 
-async def test_what_is_saved_is_told_by_whoever_knows() -> None:
+async def test_backup_and_archive_progress_is_merged_from_all_nodes() -> None:
     """The report merges backup and archive progress from all nodes, because each may have missed an update."""
     before = RestoredFrom(cluster_id="e4c1" + "0" * 26 + "9a", slot=1_204_311, log_time_ms=1_700_000_000_000)
     with fake_cluster(3) as nodes:
@@ -217,7 +217,7 @@ async def test_what_is_saved_is_told_by_whoever_knows() -> None:
         ({"fetched_bytes": 41_000_000}, "fetching the state: 41 MB of about 90 MB"),  # before ``is_fetching``
     ],
 )
-async def test_a_newcomer_may_be_far_behind(says: dict[str, Any], shown: str) -> None:
+async def test_a_learner_fetching_a_snapshot_leaves_the_cluster_healthy(says: dict[str, Any], shown: str) -> None:
     """A learner that is fetching a snapshot applies nothing, and the cluster is still healthy.
 
     The fetch is shown from its first request on, because the first chunk may take long to arrive.
@@ -231,7 +231,7 @@ async def test_a_newcomer_may_be_far_behind(says: dict[str, Any], shown: str) ->
     assert (report.verdict, state_text(report.members[2], report)) == ("healthy", shown)
 
 
-async def test_a_node_of_another_cluster_at_a_members_address() -> None:
+async def test_a_member_is_down_if_another_clusters_node_has_its_address() -> None:
     """If another cluster's node has a member's address, the member is down. Only that foreign node is listed."""
     with fake_cluster(3) as nodes, fake_cluster(3) as others:
         for other in others:
@@ -251,7 +251,7 @@ async def test_a_node_of_another_cluster_at_a_members_address() -> None:
     assert "n3 (n1 of another cluster answers at its address)" in report.next_steps[0]
 
 
-async def test_addresses_that_were_mixed_up() -> None:
+async def test_a_member_is_down_if_another_member_answers_at_its_address() -> None:
     """If n2 answers at n3's address, n3 is reported as down."""
     with fake_cluster(3) as nodes:
         for node in nodes:
@@ -261,7 +261,7 @@ async def test_addresses_that_were_mixed_up() -> None:
     assert report.members[2].problem == "n2 answers at its address"
 
 
-async def test_most_nodes_say_which_cluster_is_meant() -> None:
+async def test_the_survey_picks_the_cluster_of_most_answering_nodes() -> None:
     """Most of the answering nodes decide which cluster is meant, even if a wrong endpoint comes first."""
     with fake_cluster(3) as nodes, fake_cluster(1) as (other,):
         other.cluster = "ff" * 16
@@ -270,7 +270,7 @@ async def test_most_nodes_say_which_cluster_is_meant() -> None:
     assert report.summary.startswith("3 of 3 voters up, n1 leads, writes OK, survives 1 failure, another cluster")
 
 
-async def test_a_second_look_tells_whether_a_node_moves() -> None:
+async def test_a_lagging_node_is_stuck_only_if_two_polls_show_no_progress() -> None:
     """A lagging node is stuck only if its applied slot is the same in two polls."""
     with fake_cluster(3) as nodes:
         nodes[1].status = {"applied_through": 7}
@@ -281,7 +281,7 @@ async def test_a_second_look_tells_whether_a_node_moves() -> None:
     assert "n2 is 113 slots behind and not catching up" in report.summary
 
 
-async def test_what_the_nodes_hear_is_judged() -> None:
+async def test_the_verdict_includes_each_nodes_view_of_its_peer_links() -> None:
     """The survey includes each node's view of its peer links in the verdict."""
     with fake_cluster(3) as nodes:
         nodes[0].status = {"links": {"n2": "", "n3": "timed out"}}

@@ -37,7 +37,7 @@ def _asking(
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_read_waits_for_a_command_whose_caller_has_gone(is_cancelled: bool) -> None:
+def test_a_linearizable_read_waits_for_an_abandoned_command_in_flight(is_cancelled: bool) -> None:
     """A linearizable read waits for an abandoned command that is still in flight. A stale read does not.
 
     Otherwise the read could show the command as not applied, and the command could be applied afterwards.
@@ -56,14 +56,14 @@ def test_a_read_waits_for_a_command_whose_caller_has_gone(is_cancelled: bool) ->
     assert [message.is_stale for message in client.take(2.0) if isinstance(message, Query)] == [False]
 
 
-def test_a_read_waits_for_no_command_that_is_waited_for() -> None:
+def test_a_read_does_not_wait_for_a_concurrent_command() -> None:
     """A read does not wait for a command whose caller is still waiting, because the two calls are concurrent."""
     client = _asking(ClientOptions(), Call((b"a",), 9.0))
     client.read(Read(b"what is there?", 9.0, is_stale=False))
     assert len(client.take(0.0)) == 1
 
 
-def test_a_read_waits_for_nothing_that_was_given_up_after_it() -> None:
+def test_a_read_does_not_wait_for_commands_abandoned_after_it() -> None:
     """A read waits only for commands that were abandoned before it, so later ones cannot starve it."""
     first, second = Call((b"a",), 9.0), Call((b"b",), 9.0)
     client = _asking(ClientOptions(), first)
@@ -77,7 +77,7 @@ def test_a_read_waits_for_nothing_that_was_given_up_after_it() -> None:
     assert [message.requests for message in client.take(2.0) if isinstance(message, Query)] == [[b"was a done?"]]
 
 
-def test_a_call_that_is_over_holds_back_nothing() -> None:
+def test_abandoning_a_finished_call_delays_no_read() -> None:
     """Abandoning a finished call delays no read. Its sequence number would mean nothing in the next session."""
     call = Call((b"a",), 9.0)
     client = _asking(ClientOptions(), call)
@@ -87,7 +87,7 @@ def test_a_call_that_is_over_holds_back_nothing() -> None:
     assert len(client.take(1.0)) == 1
 
 
-def test_a_read_waits_for_what_was_taken_of_a_call_that_was_refused_in_part() -> None:
+def test_a_read_waits_for_the_accepted_part_of_a_partly_refused_call() -> None:
     """A read waits for the accepted part of a partly refused call, because that part may still be applied."""
     call = Call((b"a" * 600, b"b" * 600), 9.0)
     client = _asking(ClientOptions(), call, submission_bytes_max=1_000, submissions=2)
@@ -99,7 +99,7 @@ def test_a_read_waits_for_what_was_taken_of_a_call_that_was_refused_in_part() ->
     client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 10.0)
 
 
-def test_a_read_that_was_sent_before_leaves_first_over_the_next_link() -> None:
+def test_a_read_that_was_already_sent_is_resent_at_once_after_a_reconnect() -> None:
     """After a reconnect, a read that was already sent is resent at once, even if later reads must wait."""
     call = Call((b"a",), 9.0)
     client = _asking(ClientOptions(), call)
@@ -129,7 +129,7 @@ def _asked_again(client: ClientProtocol, now_s: float) -> list[Submit]:
 
 @pytest.mark.parametrize("code", ["overloaded", "storage_full", "malformed"])
 @pytest.mark.parametrize("is_asked_late", [False, True])
-def test_a_read_waits_for_a_command_that_no_node_takes_any_more(code: str, is_asked_late: bool) -> None:
+def test_a_read_waits_for_session_close_if_an_abandoned_resend_is_refused(code: str, is_asked_late: bool) -> None:
     """If an abandoned command's resend is refused, reads wait until its session is closed in the log.
 
     An earlier leader has the command and may still commit it.
@@ -154,7 +154,7 @@ def test_a_read_waits_for_a_command_that_no_node_takes_any_more(code: str, is_as
     assert [type(message) for message in client.take(50.0)] == [Query]
 
 
-def test_a_read_that_waits_for_ever_says_so() -> None:
+def test_reads_fail_if_the_abandoned_session_cannot_be_closed() -> None:
     """Linearizable reads fail with ``Refused`` if the client may not close the abandoned command's session.
 
     This happens when the client's identity has changed. Under its old identity, the client can close the session.

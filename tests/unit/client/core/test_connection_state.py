@@ -36,7 +36,7 @@ def greeted(connection: Connection, node: int = 1) -> Connection:
 # --- the state table ---
 
 
-def test_every_state_can_be_reached_and_left() -> None:
+def test_every_state_is_reachable_and_only_closed_is_terminal() -> None:
     """Every state is reachable, every event is used, and only ``CLOSED`` is terminal."""
     reached = {State.IDLE}
     while more := {after for state in reached for after in TRANSITIONS[state].values()} - reached:
@@ -46,13 +46,13 @@ def test_every_state_can_be_reached_and_left() -> None:
     assert {event for moves in TRANSITIONS.values() for event in moves} == set(Event)
 
 
-def test_every_state_can_be_left_for_good() -> None:
+def test_the_client_can_be_closed_in_every_state() -> None:
     """The program can close the client in every state."""
     assert all(moves[Event.LEFT] is State.CLOSED for moves in TRANSITIONS.values())
 
 
 @pytest.mark.parametrize("is_reached", [True, False])
-def test_what_was_under_way_may_end_after_the_client_was_left(connection: Connection, is_reached: bool) -> None:
+def test_pending_operations_may_finish_after_close_but_no_dial_starts(connection: Connection, is_reached: bool) -> None:
     """A dial, a connection or a backoff delay may finish after the client is closed, but no new dial starts."""
     connection.dial(0.0)
     connection.on_left()
@@ -69,7 +69,7 @@ def test_what_was_under_way_may_end_after_the_client_was_left(connection: Connec
         connection.dial(0.0)
 
 
-def test_what_the_table_does_not_know_is_a_mistake(connection: Connection) -> None:
+def test_an_invalid_transition_fails_an_assertion(connection: Connection) -> None:
     """An event that the table does not allow, such as losing a connection while idle, fails an assertion."""
     with pytest.raises(AssertionError, match="LOST in state IDLE"):
         connection.on_lost(None, 0.0)
@@ -78,7 +78,7 @@ def test_what_the_table_does_not_know_is_a_mistake(connection: Connection) -> No
 # --- choosing a node ---
 
 
-def test_a_redirect_is_followed_at_once_but_not_for_ever(connection: Connection) -> None:
+def test_redirects_are_followed_at_once_up_to_a_limit(connection: Connection) -> None:
     """The client follows ``redirects_max`` redirects at once, and backs off before further ones."""
     pauses = []
     for _ in range(6):
@@ -91,7 +91,7 @@ def test_a_redirect_is_followed_at_once_but_not_for_ever(connection: Connection)
     assert all(pause_s > 0.0 for pause_s in pauses[OPTIONS.redirects_max :])
 
 
-def test_a_node_that_ends_link_after_link_is_dialled_less_and_less(connection: Connection) -> None:
+def test_backoff_grows_while_connections_are_short_lived(connection: Connection) -> None:
     """The backoff grows while connections are short-lived, even if they carry replies. A lasting one resets it."""
     pauses: list[float] = []
     now_s = 0.0
@@ -107,7 +107,7 @@ def test_a_node_that_ends_link_after_link_is_dialled_less_and_less(connection: C
     assert pauses[8] <= OPTIONS.redial_first_s
 
 
-def test_a_node_that_refuses_reads_because_it_does_not_lead_is_of_no_use(connection: Connection) -> None:
+def test_a_not_leader_refusal_of_a_read_does_not_reset_the_backoff(connection: Connection) -> None:
     """A ``not_leader`` refusal of a read does not reset the backoff between nodes that redirect to each other."""
     pauses = []
     for _ in range(4 * OPTIONS.redirects_max):
@@ -120,7 +120,7 @@ def test_a_node_that_refuses_reads_because_it_does_not_lead_is_of_no_use(connect
     assert all(pause_s > 0.0 for pause_s in pauses[OPTIONS.redirects_max :])
 
 
-def test_a_leader_that_just_failed_is_not_gone_to(connection: Connection) -> None:
+def test_a_redirect_to_a_node_that_just_failed_is_ignored(connection: Connection) -> None:
     """The client ignores a redirect to a node that has just failed, and waits at the redirecting node.
 
     That node may not have noticed the failure yet.
@@ -135,7 +135,7 @@ def test_a_leader_that_just_failed_is_not_gone_to(connection: Connection) -> Non
     assert connection.on_not_leader(NotLeader(NodeId(9), failed), 0.1 + OPTIONS.avoid_failed_s)
 
 
-def test_a_leader_that_others_still_name_is_gone_to_again(connection: Connection) -> None:
+def test_a_failed_leader_that_others_still_name_is_retried_later(connection: Connection) -> None:
     """After ``avoid_failed_s``, the client retries a failed leader that others still name, before any other node.
 
     Only the connection may have failed.
@@ -152,7 +152,7 @@ def test_a_leader_that_others_still_name_is_gone_to_again(connection: Connection
     assert connection.dial(OPTIONS.avoid_failed_s) == leader
 
 
-def test_who_was_cut_off_from_all_avoids_none_of_them() -> None:
+def test_no_node_is_avoided_after_an_outage_of_all_nodes() -> None:
     """If all nodes failed and one answers again, the client avoids none: the network was the likely cause."""
     endpoints = Endpoints([A, B, C], OPTIONS, random.Random(1))
     for address in (A, B):
@@ -167,7 +167,7 @@ def test_who_was_cut_off_from_all_avoids_none_of_them() -> None:
     assert endpoints.failed_lately(A, 10.1)
 
 
-def test_a_node_that_knows_no_leader_is_left_after_a_while(connection: Connection) -> None:
+def test_the_client_leaves_a_leaderless_node_after_a_timeout(connection: Connection) -> None:
     """The client leaves a leaderless node after ``leader_patience_s``. Repeated replies do not extend that time."""
     greeted(connection)
     for tenth in range(10):
@@ -176,7 +176,7 @@ def test_a_node_that_knows_no_leader_is_left_after_a_while(connection: Connectio
     assert connection.judge(Flow(0), OPTIONS.leader_patience_s, is_waiting=True) is Verdict.LEAVE
 
 
-def test_a_silent_node_is_asked_and_then_left(connection: Connection) -> None:
+def test_a_silent_node_is_pinged_and_then_disconnected(connection: Connection) -> None:
     """The client pings a silent node and then leaves it, unless bytes arrive or no request is pending."""
     greeted(connection)
     assert connection.judge(Flow(10), 0.0, is_waiting=True) is Verdict.WAIT
@@ -215,7 +215,7 @@ def alone() -> Connection:
     return greeted(Connection(Endpoints([A], OPTIONS, chance), OPTIONS, chance))
 
 
-def test_a_node_that_was_left_and_lives_is_borne_for_longer(alone: Connection) -> None:
+def test_the_silence_timeout_grows_for_a_slow_but_live_node(alone: Connection) -> None:
     """The silence timeout grows, up to a limit, for a node that timed out but accepts a new connection.
 
     The node may be running a slow query, whose answer would never arrive with a fixed timeout.
@@ -227,7 +227,7 @@ def test_a_node_that_was_left_and_lives_is_borne_for_longer(alone: Connection) -
     assert (SLOWER_TIMES, SLOWEST_TIMES) == (4, 16)
 
 
-def test_a_node_that_is_not_slow_any_more_is_left_as_soon_as_ever(alone: Connection) -> None:
+def test_the_extended_silence_timeout_expires(alone: Connection) -> None:
     """The longer timeout expires ``PATIENT_S`` after it was last needed."""
     silence_borne_s(alone, 0.0)
     left_and_met_again(alone, 1.0)
@@ -243,7 +243,7 @@ def test_a_node_that_is_not_slow_any_more_is_left_as_soon_as_ever(alone: Connect
     assert silence_borne_s(left_and_met_again(alone, again_s), again_s) < 2 * OPTIONS.hung_after_s
 
 
-def test_who_was_never_left_is_given_the_ordinary_time(connection: Connection) -> None:
+def test_a_hung_node_does_not_extend_another_nodes_timeout(connection: Connection) -> None:
     """One hung node does not lengthen the timeout for another node."""
     greeted(connection)
     silence_borne_s(connection, 0.0)
@@ -255,7 +255,7 @@ def test_who_was_never_left_is_given_the_ordinary_time(connection: Connection) -
     assert silence_borne_s(connection, 1.0) < 2 * OPTIONS.hung_after_s
 
 
-def test_a_member_with_no_address_is_not_learned() -> None:
+def test_an_invalid_member_address_is_ignored() -> None:
     """The client learns only those member addresses that are valid."""
     endpoints = Endpoints([A], OPTIONS, random.Random(1))
     endpoints.learn(["", B, "nonsense", A])
@@ -265,7 +265,7 @@ def test_a_member_with_no_address_is_not_learned() -> None:
 # --- backoff ---
 
 
-def test_pauses_double_up_to_a_limit_and_start_again() -> None:
+def test_backoff_doubles_up_to_a_limit_and_can_be_reset() -> None:
     """The delay doubles up to a limit and can be reset. Jitter shortens each delay by at most half."""
     backoff = Backoff(0.1, 0.5, random.Random(1))
     for whole_s in (0.1, 0.2, 0.4, 0.5, 0.5):
@@ -293,7 +293,7 @@ def asked(reads: Reads, now_s: float) -> list[Query]:
     return [message for message in reads.take(now_s, is_accepting=True) if isinstance(message, Query)]
 
 
-def test_only_a_leader_is_asked_for_what_only_it_can_answer(reads: Reads) -> None:
+def test_a_linearizable_read_waits_for_a_leader_but_a_stale_read_does_not(reads: Reads) -> None:
     """A stale read is sent to any node at once, and a linearizable read waits for a leader."""
     reads.add(Read(b"b", 10.0, is_stale=True))
     (query,) = reads.take(0.0, is_accepting=False)
@@ -301,7 +301,7 @@ def test_only_a_leader_is_asked_for_what_only_it_can_answer(reads: Reads) -> Non
     assert (query.is_stale, query.requests) == (True, [b"b"])
 
 
-def test_large_requests_do_not_leave_all_at_once(reads: Reads, woken: list[Parked]) -> None:
+def test_the_bytes_of_reads_in_flight_are_limited(reads: Reads, woken: list[Parked]) -> None:
     """The bytes of reads in flight are limited, and more reads are sent as answers arrive.
 
     Sending all at once would overload the connection, and again after every reconnect.
@@ -317,7 +317,7 @@ def test_large_requests_do_not_leave_all_at_once(reads: Reads, woken: list[Parke
     assert answered == len(woken) == 100
 
 
-def test_a_node_that_names_itself_and_refuses_reads_is_asked_less_and_less(reads: Reads) -> None:
+def test_reads_back_off_if_a_self_declared_leader_refuses_them(reads: Reads) -> None:
     """Reads back off, like commands, if a node claims to lead but refuses them. A deposed leader may do that."""
     now_s, attempts = 0.0, 0
     while now_s < 5.0:
@@ -329,7 +329,7 @@ def test_a_node_that_names_itself_and_refuses_reads_is_asked_less_and_less(reads
     assert 1 < attempts < 20
 
 
-def test_a_read_that_is_refused_for_want_of_room_waits(reads: Reads, woken: list[Parked]) -> None:
+def test_a_read_refused_as_overloaded_is_retried_after_a_delay(reads: Reads, woken: list[Parked]) -> None:
     """A read that is refused as ``overloaded`` is retried automatically after a delay."""
     (query,) = asked(reads, 0.0)
     reads.on_refused(QueryRefused(query.first_id, 1, "overloaded", "because"), 0.0)
@@ -342,7 +342,7 @@ def test_a_read_that_is_refused_for_want_of_room_waits(reads: Reads, woken: list
     assert not reads.has_work
 
 
-def test_a_read_that_nobody_waits_for_is_dropped(reads: Reads) -> None:
+def test_a_cancelled_read_is_never_sent(reads: Reads) -> None:
     """The read of a cancelled caller is dropped and never sent."""
     read = Read(b"b", 10.0, is_stale=False)
     reads.add(read)

@@ -12,7 +12,7 @@ def endpoints() -> Endpoints:
     return Endpoints(["a:1", "b:1"], ClientOptions(), random.Random(1))
 
 
-def test_members_of_a_later_version_take_the_place_of_those_before() -> None:
+def test_a_newer_membership_replaces_the_learned_addresses() -> None:
     """A newer membership replaces the learned addresses, and the configured ones stay.
 
     A long-lived client therefore does not keep trying former members.
@@ -27,7 +27,7 @@ def test_members_of_a_later_version_take_the_place_of_those_before() -> None:
     assert "is gone" not in found.situation()
 
 
-def test_what_a_node_says_that_is_behind_changes_nothing() -> None:
+def test_an_older_membership_is_ignored() -> None:
     """The client ignores an older membership. The node that reports it may itself have been removed."""
     found = endpoints()
     found.learn(["d:1"], 3)

@@ -211,7 +211,7 @@ def test_a_session_that_expires_never_lets_a_command_run_twice(
             assert counts == [1] * len(counts)
 
 
-def test_the_stories_reach_what_they_are_about() -> None:
+def test_random_scenarios_cover_resends_and_new_sessions() -> None:
     """Random scenarios do resend commands and open new sessions. Otherwise the tests above would prove little."""
     weights = {
         "call": 3,
@@ -239,7 +239,7 @@ def test_the_stories_reach_what_they_are_about() -> None:
     assert repeats_met > 100
 
 
-def test_who_asks_hears_what_stays_true() -> None:
+def test_a_command_that_a_read_shows_as_not_applied_is_never_applied_later() -> None:
     """Despite refusals and leader changes, a command that a read shows as not applied is never applied later."""
     weights = {
         "call": 1,

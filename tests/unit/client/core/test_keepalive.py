@@ -25,7 +25,7 @@ def left_after_s(flow_at: Callable[[float], Flow]) -> float:
     return FOR_EVER_S
 
 
-def test_a_large_command_may_take_long_over_a_slow_uplink() -> None:
+def test_the_timeout_starts_only_after_a_large_command_is_delivered() -> None:
     """The timeout starts only when a large command has been delivered, because the ping is queued behind it."""
     command_bytes, bytes_a_second = 800_000, 100_000
 
@@ -37,13 +37,13 @@ def test_a_large_command_may_take_long_over_a_slow_uplink() -> None:
     assert arrived_s < left_after_s(flow_at) <= arrived_s + OPTIONS.hung_after_s
 
 
-def test_what_a_machine_takes_for_a_process_that_hangs_is_no_sign_of_life() -> None:
+def test_tcp_acks_for_a_hung_process_do_not_count_as_liveness() -> None:
     """Bytes that the kernel acknowledges for a hung process are no sign of life, however many requests follow."""
     assert left_after_s(lambda now_s: Flow(0, round(1000 * now_s))) == pytest.approx(OPTIONS.hung_after_s)
     assert left_after_s(lambda now_s: Flow(0, round(1000 * now_s), 30)) <= 2 * OPTIONS.hung_after_s
 
 
-def test_where_nothing_arrives_there_is_time_to_send_it_again() -> None:
+def test_the_timeout_allows_for_a_tcp_retransmission() -> None:
     """If no bytes are delivered, the client allows time for a TCP retransmission.
 
     The kernel retransmits after 200 ms at the earliest, and later on a link that was slow before.
@@ -54,7 +54,7 @@ def test_where_nothing_arrives_there_is_time_to_send_it_again() -> None:
     assert OPTIONS.hung_after_s < borne_s <= SLOWEST_TIMES * OPTIONS.hung_after_s
 
 
-def test_one_last_piece_that_a_stopped_machine_takes_is_no_slow_way() -> None:
+def test_a_last_tcp_ack_from_a_stopped_node_is_not_taken_for_a_slow_link() -> None:
     """One last acknowledgement from a stopped node's kernel is not mistaken for a slow link.
 
     That kernel has buffer space for a little more of a large command. On a slow link, bytes keep being delivered.
@@ -68,7 +68,7 @@ def test_one_last_piece_that_a_stopped_machine_takes_is_no_slow_way() -> None:
     assert left_after_s(flow_at) <= 0.35 + 2 * OPTIONS.hung_after_s
 
 
-def test_patience_that_is_over_does_not_come_back() -> None:
+def test_a_short_silence_does_not_restore_an_expired_extended_timeout() -> None:
     """Once the longer timeout has expired, a short silence much later does not restore it."""
     patience = AdaptiveTimeout(OPTIONS)
     for now_s in (1.0, 2.0):

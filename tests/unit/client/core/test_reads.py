@@ -40,7 +40,7 @@ def test_an_answer_below_min_slot_is_retried_with_growing_pauses() -> None:
     assert [read.answer for read in finished if isinstance(read, Read)] == [(b"new", 9)]
 
 
-def test_a_read_that_a_node_has_waited_for_in_vain_is_resent_at_once_and_names_its_slot_at_the_deadline() -> None:
+def test_a_read_refused_as_behind_is_resent_and_its_timeout_names_the_slot() -> None:
     reads, finished = reads_with(9)
     reads.take(0.0, is_accepting=True)
     reads.on_refused(QueryRefused(1, 1, BEHIND, ""), 1.0)

@@ -6,7 +6,7 @@ from replog.client.core.queues import Pending
 from replog.client.core.retry import Resending
 
 
-def test_a_refusal_further_on_keeps_what_is_held_back() -> None:
+def test_a_later_refusal_does_not_skip_commands_held_behind_a_probe() -> None:
     """A refusal of a later command does not skip the commands that are held back behind a probe.
 
     Resending only from the refused command would leave those before it unanswered until a reconnect (seed 12684).
@@ -19,7 +19,7 @@ def test_a_refusal_further_on_keeps_what_is_held_back() -> None:
     assert (resending.due_from, resending.held_from) == (4, 4)
 
 
-def test_what_was_withdrawn_makes_no_answer_old() -> None:
+def test_withdrawing_an_unsent_resend_does_not_invalidate_gap_reports() -> None:
     """Withdrawing an unsent resend does not make gap reports about earlier resends look outdated.
 
     If the session ignored such a report, it would not resend the missing commands (seed 22408).

@@ -160,7 +160,7 @@ def test_an_old_node_gets_no_watch_message_and_fails_the_watch_only_if_it_leads(
     assert "replog 0.1.0" in str(client.watch.error)
 
 
-def test_a_cursor_names_its_position_and_its_prefix() -> None:
+def test_a_cursor_encodes_its_position_and_is_bound_to_its_prefix() -> None:
     cursor = encode_cursor(b"p", 10**12, DIGEST)
     assert decode_cursor(b"p", cursor) == (10**12, DIGEST)
     assert {decode_cursor(b"p", start) for start in (None, "", SNAPSHOT_CURSOR, encode_cursor(b"p", 5, b""))} == {

@@ -106,7 +106,7 @@ def test_a_read_waits_for_its_min_slot_and_does_not_hold_up_others(is_stale: boo
 
 
 @pytest.mark.parametrize("is_leading", [True, False])
-def test_a_slot_that_does_not_come_is_refused_and_only_a_follower_redirects(is_leading: bool) -> None:
+def test_an_unreached_min_slot_is_refused_and_only_a_follower_redirects(is_leading: bool) -> None:
     cluster = Cluster()
     node = cluster.chief if is_leading else cluster.follower
     node.ask(Query(1, True, [b"a"], 2**62))

@@ -36,7 +36,7 @@ class Careless(Machine):
 
 
 @pytest.mark.parametrize(("request_", "answer"), [(b"", b"done"), (b"fail", b"ValueError: as asked")])
-def test_a_query_leaves_nothing_behind(request_: bytes, answer: bytes) -> None:
+def test_a_query_restores_the_recursion_limit(request_: bytes, answer: bytes) -> None:
     """The node restores the recursion limit after a query, because a tiny limit would crash the event loop."""
     applier = Applier(Careless(), MemoryStateStore())
     before = sys.getrecursionlimit(), decimal.getcontext().prec

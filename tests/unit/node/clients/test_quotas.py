@@ -26,7 +26,7 @@ from tests.unit.node.drivers import DrivenNode, Drivers, NearLink
 
 
 @pytest.mark.parametrize("count", [1, 2, 5])
-def test_nobody_keeps_more_than_is_free(count: int) -> None:
+def test_each_clients_share_of_the_quota_leaves_room_for_a_new_client(count: int) -> None:
     """One client may use half of the quota, and two may use a third each.
 
     That leaves room for a new client. Releasing all bytes leaves no entry behind.
@@ -43,7 +43,7 @@ def test_nobody_keeps_more_than_is_free(count: int) -> None:
     assert (kept.bytes, kept._bytes_of) == (0, {})
 
 
-def test_who_has_nothing_here_is_let_in() -> None:
+def test_a_client_with_nothing_queued_is_admitted() -> None:
     """A client with nothing queued is admitted, even if another client's frame exceeded the whole quota."""
     kept = MemoryQuota(1_000, 10)
     kept.add("flood", 5_000)
@@ -53,7 +53,7 @@ def test_who_has_nothing_here_is_let_in() -> None:
     assert kept.is_over_quota("shop")
 
 
-def test_a_small_submission_counts_as_one_of_so_many() -> None:
+def test_a_small_submission_is_charged_a_minimum_weight() -> None:
     """A submission has a minimum weight, because the overhead of many tiny submissions would fill the memory."""
     assert [MemoryQuota(1_000, 10).weight(size) for size in (0, 100, 101)] == [100, 100, 101]
 
@@ -61,7 +61,7 @@ def test_a_small_submission_counts_as_one_of_so_many() -> None:
 # --- fair queueing ---
 
 
-def test_everybody_takes_as_much_as_the_others() -> None:
+def test_tenants_are_served_about_the_same_total_cost() -> None:
     """Each tenant is served about the same total cost, regardless of the size and number of its items."""
     turns: FairQueue[tuple[str, int]] = FairQueue()
     for who, cost, count in (("large", 10 * TURN_COST, 1_000), ("small", 100, 100_000), ("middle", 5_000, 10_000)):
@@ -74,7 +74,7 @@ def test_everybody_takes_as_much_as_the_others() -> None:
     assert max(taken.values()) - min(taken.values()) <= 11 * TURN_COST
 
 
-def test_who_comes_and_owes_nothing_is_next() -> None:
+def test_a_new_tenant_is_served_next_but_one_that_overspent_is_not() -> None:
     """A new tenant is served next.
 
     A tenant that overspent does not regain priority by emptying its queue and adding another item.
@@ -93,7 +93,7 @@ def test_who_comes_and_owes_nothing_is_next() -> None:
     assert not turns._queues
 
 
-def test_who_brings_little_beside_much_is_seen() -> None:
+def test_a_flood_is_reported_only_if_one_tenant_queues_far_more_than_another() -> None:
     """The queue reports a flood only if one tenant has queued far more than another waiting tenant."""
     turns: FairQueue[str] = FairQueue()
     assert not turns.is_flooded
@@ -109,7 +109,7 @@ def test_who_brings_little_beside_much_is_seen() -> None:
     assert not turns.is_flooded
 
 
-def test_what_is_put_back_is_the_first_of_its_own_and_behind_the_others() -> None:
+def test_a_requeued_item_stays_first_for_its_tenant_but_yields_to_others() -> None:
     """A requeued item stays first in its tenant's queue, but other tenants are served before it.
 
     The item is counted once, however often it is requeued.
@@ -132,7 +132,7 @@ def test_what_is_put_back_is_the_first_of_its_own_and_behind_the_others() -> Non
 # --- rates ---
 
 
-def test_a_tenant_has_its_rate_and_a_seconds_worth_at_once() -> None:
+def test_each_tenant_has_its_own_command_and_byte_rate_limits() -> None:
     """The command limit and the byte limit both apply, and each tenant has its own allowance."""
     rates = Rates(1_000, 50_000)
     now_s, taken = 10.0, 0
@@ -148,7 +148,7 @@ def test_a_tenant_has_its_rate_and_a_seconds_worth_at_once() -> None:
     assert not rates.debt_s("nobody", now_s)
 
 
-def test_tenants_that_owe_nothing_are_forgotten() -> None:
+def test_the_rate_limit_table_stays_bounded() -> None:
     """The table of rate limits stays bounded, however many tenant names it has seen."""
     rates = Rates(1_000, 0)
     for number in range(20_000):
@@ -186,7 +186,7 @@ class Writer:
         return [told.slot for told in self.link.heard if isinstance(told, Replies)]
 
 
-def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
+def test_a_command_is_not_starved_by_another_clients_flood() -> None:
     """A command that arrives behind a flood of 10,000 commands is committed within the next few slots.
 
     All commands of the flood are applied too.
@@ -208,7 +208,7 @@ def test_one_command_is_not_behind_a_flood_of_another_client() -> None:
     assert leader.driver.applier.commands_applied == 10_001
 
 
-def test_one_read_is_not_behind_a_flood_of_another_client() -> None:
+def test_a_read_is_not_starved_by_another_clients_flood() -> None:
     """Reads are also queued fairly between clients."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -224,7 +224,7 @@ def test_one_read_is_not_behind_a_flood_of_another_client() -> None:
     assert order.index("other") < 10
 
 
-def test_a_read_without_requests_takes_a_turn_as_others_do() -> None:
+def test_empty_reads_are_queued_fairly_with_other_reads() -> None:
     """Empty reads have a cost, so they are interleaved with another client's ordinary reads."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -238,7 +238,7 @@ def test_a_read_without_requests_takes_a_turn_as_others_do() -> None:
     assert len({*order[:200]}) == 2
 
 
-def test_a_read_without_requests_counts_as_one() -> None:
+def test_an_empty_read_counts_against_the_rate_limit() -> None:
     """An empty read counts against the tenant's rate limit, because the node still has to answer it."""
     cluster = Drivers(tenant_commands_per_s_max=100)
     leader = cluster.leader()
@@ -248,7 +248,7 @@ def test_a_read_without_requests_counts_as_one() -> None:
     assert sum(isinstance(told, QueryAnswers) for told in greedy.heard) <= 101
 
 
-def test_many_links_of_one_name_have_one_turn() -> None:
+def test_connections_of_one_identity_share_one_fair_queue() -> None:
     """All connections of one client identity share one fair queue.
 
     Another client does not wait for each of those connections, even if their requests are denied.
@@ -274,7 +274,7 @@ def test_many_links_of_one_name_have_one_turn() -> None:
     [Ping(1), Query(0, True, []), Query(0, False, [b""]), StatusRequest(1), ChangeMembersRequest(1, (), (), 0, ())],
     ids=str,
 )
-def test_whatever_waits_takes_room(message: ClientMessage) -> None:
+def test_every_queued_message_is_charged_to_its_senders_quota(message: ClientMessage) -> None:
     """Every queued message is charged to its sender's quota, across all of the sender's connections.
 
     Backpressure also applies to a client that has no role.
@@ -292,7 +292,7 @@ def test_whatever_waits_takes_room(message: ClientMessage) -> None:
     assert not serving.held_up_s(one.number, cluster.clock.now_s)
 
 
-def test_reads_of_nothing_take_room_until_they_are_answered() -> None:
+def test_empty_reads_are_charged_until_they_are_answered() -> None:
     """Empty reads are charged until they are answered, because a node receives them faster than it answers them."""
     cluster = Drivers(inbox_submissions_max=1_000)
     leader = cluster.leader()
@@ -303,7 +303,7 @@ def test_reads_of_nothing_take_room_until_they_are_answered() -> None:
     assert leader.driver.dispatcher.held_up_s(leader.link.number, cluster.clock.now_s)
 
 
-def test_what_is_above_its_rate_is_refused_as_overload() -> None:
+def test_a_request_above_the_rate_limit_is_refused_as_overloaded() -> None:
     """A request above the rate limit gets the code ``overloaded``, on which clients back off and retry.
 
     A client with another identity is unaffected.

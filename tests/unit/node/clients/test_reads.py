@@ -79,7 +79,7 @@ def answer(reads: ClientReads, hall: Hall) -> bool:
     return is_more
 
 
-def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
+def test_reads_of_a_blocked_connection_are_not_rescanned() -> None:
     """Scanning all reads of a blocked connection in each driver iteration would delay every client's commands."""
     hall, kept = Hall(), MemoryQuota(2**26, 65_536)
     reads = new_reads(hall, kept)
@@ -105,7 +105,7 @@ def test_a_full_link_is_not_looked_at_for_each_of_its_reads() -> None:
     assert kept.bytes == 0
 
 
-def test_what_a_link_has_not_taken_goes_with_it() -> None:
+def test_closing_a_connection_releases_the_quota_of_its_unanswered_reads() -> None:
     """Closing a connection immediately releases the quota of its unanswered reads."""
     hall, kept = Hall(), MemoryQuota(2**26, 65_536)
     reads = new_reads(hall, kept)

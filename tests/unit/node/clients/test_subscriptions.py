@@ -64,7 +64,7 @@ def read_log(first: Slot, last: Slot, _slots_max: int, _bytes_max: int) -> list[
     return [AcceptedSlot(Slot(slot), BALLOT_ZERO, 0, b"value") for slot in range(first, last + 1)]
 
 
-def test_nobody_is_looked_at_who_has_everything() -> None:
+def test_caught_up_subscribers_are_not_scanned_in_each_iteration() -> None:
     """Checking thousands of idle subscribers in each driver iteration would slow down all commands."""
     position, speaker = Position(), Speaker()
     followers = new_subscriptions(position, speaker)
@@ -97,7 +97,7 @@ def test_nobody_is_looked_at_who_has_everything() -> None:
     assert turn() == [(3, [12])]
 
 
-def test_who_follows_hears_how_the_log_began_as_soon_as_it_is_known() -> None:
+def test_a_subscriber_is_sent_the_genesis_once_as_soon_as_it_is_known() -> None:
     """A subscriber is sent the log's genesis once, even if it waits for a slot that the log has not reached."""
     position, speaker = Position(), Speaker()
     followers = new_subscriptions(position, speaker)
@@ -112,7 +112,7 @@ def test_who_follows_hears_how_the_log_began_as_soon_as_it_is_known() -> None:
 
 
 @pytest.mark.parametrize(("wanted", "is_replaced"), [(7, False), (8, False), (9, True), (1_007, True), (1_008, False)])
-def test_what_a_restored_cluster_never_had_is_not_called_compacted(wanted: int, is_replaced: bool) -> None:
+def test_slots_skipped_by_a_restore_are_refused_as_replaced_not_compacted(wanted: int, is_replaced: bool) -> None:
     """A subscriber that asks for slots which a restore skipped is refused with ``REPLACED``.
 
     The restored state ends at slot 7 and lacks the old cluster's later commands, so reporting those slots as compacted

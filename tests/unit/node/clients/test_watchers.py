@@ -79,7 +79,7 @@ def test_a_snapshot_is_followed_by_each_commands_writes_in_order() -> None:
     assert (batch.changes, batch.is_reset) == ([(b"a/2", b"1"), (b"a/1", None), (b"a/2", b"2"), (b"a/", b"")], False)
 
 
-def test_a_change_leaves_with_the_reply_to_its_command() -> None:
+def test_a_change_is_sent_right_after_the_reply_to_its_command() -> None:
     stage = Stage(1)
     stage.ask(WatchStart(1, b""))
     stage.ask(WatchNext(1))
@@ -95,7 +95,7 @@ def test_writes_that_the_digest_folds_in_the_middle_of_a_slot_are_delivered() ->
     assert len(stage.ask(WatchNext(1)).changes) == 5001
 
 
-def test_the_pages_of_a_snapshot_show_one_moment() -> None:
+def test_the_pages_of_a_snapshot_are_consistent_despite_later_writes() -> None:
     stage = Stage(watch_page_bytes=1)
     stage.write(script(("a", "old"), ("b", "old")))
     pages = [stage.ask(WatchStart(1, b""))]
@@ -144,7 +144,7 @@ def test_a_watch_resumes_on_the_next_leader_even_right_after_it_began() -> None:
     assert (batch.changes, batch.is_reset) == ([(b"a", b"1"), (b"a", b"2"), (b"a", b"3")], False)
 
 
-def test_a_quiet_watch_is_told_its_progress_and_resumes_from_it() -> None:
+def test_an_idle_watch_gets_progress_notifications_and_resumes_from_them() -> None:
     stage = Stage(watch_history_bytes=1000)
     stage.ask(WatchStart(1, b"quiet"))
     stage.ask(WatchNext(1))
@@ -187,7 +187,7 @@ def test_a_slot_that_is_too_large_for_a_frame_causes_a_snapshot(monkeypatch: pyt
     assert stage.ask(WatchNext(1)).is_reset
 
 
-def test_nodes_keep_changes_only_while_a_client_watches_and_a_while_after() -> None:
+def test_nodes_retain_changes_only_during_a_watch_and_its_linger_period() -> None:
     stage = Stage(watch_linger_s=1.0)
 
     def retaining() -> list[bool]:

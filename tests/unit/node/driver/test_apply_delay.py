@@ -51,7 +51,7 @@ class Stream:
 
 
 @pytest.mark.parametrize(("gather_s", "within_s"), [(GATHER_S, 1.51 * GATHER_S), (1000.0, 0.1)])
-def test_what_has_gathered_is_applied_though_nothing_more_comes(gather_s: float, within_s: float) -> None:
+def test_deferred_slots_are_applied_within_a_heartbeat_interval(gather_s: float, within_s: float) -> None:
     """A follower applies the deferred slots within a heartbeat interval, even if ``gather_s`` is much longer."""
     stream = Stream(gather_s=gather_s)
     assert stream.gathered >= 5
@@ -62,17 +62,17 @@ def test_what_has_gathered_is_applied_though_nothing_more_comes(gather_s: float,
     assert (stream.gathered, stream.driver.apply_queue.deadline_s) == (0, math.inf)
 
 
-def test_it_can_be_switched_off() -> None:
+def test_a_zero_apply_delay_applies_each_slot_immediately() -> None:
     """With ``gather_s=0``, each slot is applied in the driver iteration that releases it."""
     assert Stream(gather_s=0.0).gathered == 0
 
 
-def test_large_slots_do_not_gather() -> None:
+def test_large_slots_are_not_deferred() -> None:
     """Deferring large slots would cost memory and gain nothing."""
     assert Stream(b"x" * GATHERED_BYTES_MAX).gathered == 0
 
 
-def test_a_client_that_comes_reads_what_had_gathered() -> None:
+def test_a_new_clients_stale_read_sees_the_deferred_slots() -> None:
     """If commands are fast, a new client's first stale read already sees all deferred slots."""
     stream = Stream()
     link = stream.follower.meet("")
@@ -83,7 +83,7 @@ def test_a_client_that_comes_reads_what_had_gathered() -> None:
 
 
 @pytest.mark.parametrize("takes_s", [0.0, 1.1 * SHORT_TURN_S])
-def test_a_clean_stop_leaves_nothing_of_it_to_the_next_start(monkeypatch: pytest.MonkeyPatch, takes_s: float) -> None:
+def test_a_clean_stop_applies_and_flushes_all_deferred_slots(monkeypatch: pytest.MonkeyPatch, takes_s: float) -> None:
     """A clean stop applies and flushes all deferred slots, even if that takes several driver iterations.
 
     Slots that are chosen after the stop request are not applied, because a busy node would otherwise never stop.
@@ -97,7 +97,7 @@ def test_a_clean_stop_leaves_nothing_of_it_to_the_next_start(monkeypatch: pytest
     assert stream.follower.store.durable_through == chosen_through < stream.driver.replica.chosen_through
 
 
-def test_who_loses_its_leader_applies_at_once() -> None:
+def test_a_follower_that_loses_its_leader_applies_deferred_slots_at_once() -> None:
     """A follower that loses its leader applies the deferred slots at once, because it may become the next leader."""
     stream = Stream()
     stream.driver.put(PeerClosed(stream.leader.number))
@@ -105,7 +105,7 @@ def test_who_loses_its_leader_applies_at_once() -> None:
     assert stream.gathered == 0
 
 
-def test_slow_commands_that_have_gathered_leave_room_for_votes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_driver_iteration_ends_after_one_slow_deferred_command(monkeypatch: pytest.MonkeyPatch) -> None:
     """A driver iteration ends after one slow command, and the next iteration is due immediately."""
     stream = Stream()
     monkeypatch.setattr(TimedLedger, "takes_s", 1.1 * SHORT_TURN_S)

@@ -36,7 +36,7 @@ def leave_space(cluster: Drivers, node: DrivenNode, available_bytes: int) -> Non
 
 
 @pytest.mark.parametrize("full", ["log", "state"])
-def test_a_full_leader_accepts_only_what_shrinks_the_state(full: str) -> None:
+def test_a_leader_with_a_full_disk_accepts_only_commands_that_shrink_the_state(full: str) -> None:
     cluster, leader = started()
     if full == "log":
         leader.driver.put(LogFull(True))
@@ -56,7 +56,7 @@ def test_writes_resume_only_with_a_margin() -> None:
         assert outcome(cluster, leader, b"put c 1") == expected
 
 
-def test_small_commands_cannot_write_more_than_the_room() -> None:
+def test_small_commands_with_large_writes_cannot_exceed_the_free_space() -> None:
     cluster, leader = started()
     leave_space(cluster, leader, 100_000)
     leader.held = []
@@ -105,7 +105,7 @@ def test_a_deletion_is_merged_into_a_flush_that_did_not_fit() -> None:
     assert (leader.store.get(b"big"), leader.store.durable_through) == (None, leader.driver.applied_through)
 
 
-def test_a_request_compacts_the_state_and_spares_unarchived_slots() -> None:
+def test_a_compact_request_compacts_the_state_and_keeps_unarchived_slots() -> None:
     cluster, leader = started()
     cluster.until(lambda: leader.store.durable_through == leader.driver.applied_through)
     leader.ask(CompactRequest(1), CompactRequest(2, is_log=True))
@@ -116,7 +116,7 @@ def test_a_request_compacts_the_state_and_spares_unarchived_slots() -> None:
     assert leader.shrunk_through == 2
 
 
-def test_a_long_reader_starts_a_compaction() -> None:
+def test_bloat_from_a_long_running_reader_triggers_a_compaction() -> None:
     cluster, leader = started()
     leader.store.is_bloated_by_reader = True
     assert outcome(cluster, leader, b"put c 1") == "applied"

@@ -95,7 +95,7 @@ class SlowLedger(Ledger):
 # --- clients ---
 
 
-def test_reads_that_a_turn_has_no_time_for_are_answered_in_the_next() -> None:
+def test_reads_beyond_an_iterations_time_limit_are_answered_in_later_ones() -> None:
     """A slow query does not delay heartbeats, and all answers arrive in order without a further event."""
     cluster = Drivers(machine=SlowLedger)
     leader = cluster.leader()
@@ -119,7 +119,7 @@ def test_reads_that_a_turn_has_no_time_for_are_answered_in_the_next() -> None:
     assert [message.answers for message in told if message.first_id == 20] == [[b"3"]]
 
 
-def test_what_is_refused_does_not_hang_on_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refusals_do_not_depend_on_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """Refusals must not read the clock, because the replay of a recording has only each driver iteration's time."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -131,7 +131,7 @@ def test_what_is_refused_does_not_hang_on_the_clock(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
-def test_a_read_of_nothing_says_how_far_the_node_is(is_stale: bool) -> None:
+def test_an_empty_read_returns_the_applied_position(is_stale: bool) -> None:
     """An empty read returns the applied position without running a query on the state machine."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -142,7 +142,7 @@ def test_a_read_of_nothing_says_how_far_the_node_is(is_stale: bool) -> None:
     assert leader.heard(QueryAnswers) == [QueryAnswers(7, leader.driver.applied_through, [])]
 
 
-def test_a_node_says_how_it_is_when_all_of_a_turn_is_done() -> None:
+def test_the_status_is_built_at_the_end_of_a_driver_iteration() -> None:
     """A status is built at the end of a driver iteration, so it never shows new members without their addresses.
 
     The Paxos core learns of a membership change before the address book does.
@@ -164,7 +164,7 @@ def test_a_node_says_how_it_is_when_all_of_a_turn_is_done() -> None:
     assert {status.report for node in cluster.nodes for status in node.heard(Status)} == {b"1 1", b"2 2"}
 
 
-def test_a_follower_of_the_log_is_fed_turn_by_turn() -> None:
+def test_a_subscriber_gets_one_batch_per_driver_iteration() -> None:
     """A subscriber gets one batch of the log in each driver iteration, without needing a further event."""
     cluster = Drivers(count=1)
     leader = cluster.leader()
@@ -186,7 +186,7 @@ def pieces_of(link: NearLink) -> int:
     return sum(bool(message.entries) for message in link.heard if isinstance(message, Entries))
 
 
-def test_followers_of_the_log_have_turns_by_name() -> None:
+def test_subscribers_are_served_fairly_by_client_identity() -> None:
     """Subscribers are served fairly by client identity, however many connections an identity has.
 
     A driver iteration stops sending at its time limit or its size limit. Every subscriber eventually gets the whole
@@ -216,7 +216,7 @@ def test_followers_of_the_log_have_turns_by_name() -> None:
         assert told == list(range(1, last + 1))
 
 
-def test_followers_of_a_node_that_is_cut_off_are_sent_elsewhere() -> None:
+def test_a_partitioned_node_redirects_its_subscribers_after_a_delay() -> None:
     """A partitioned node redirects its caught-up subscribers only after ``LEADERLESS_S_MAX``.
 
     A shorter time without a leader may be just an election.
@@ -277,7 +277,7 @@ def test_a_read_that_is_confirmed_as_its_leader_is_deposed_is_refused() -> None:
     assert leader.driver.clients.reads.under_way == 0
 
 
-def test_a_follower_with_no_room_for_reads_says_that_it_does_not_lead() -> None:
+def test_an_overloaded_follower_redirects_reads_instead_of_reporting_overload() -> None:
     """A follower redirects instead of reporting overload, which would make the client retry on the wrong node."""
     cluster = Drivers()
     follower = next(node for node in cluster.nodes if node is not cluster.leader())
@@ -289,7 +289,7 @@ def test_a_follower_with_no_room_for_reads_says_that_it_does_not_lead() -> None:
     assert [message.code for message in follower.heard(QueryRefused)] == ["not_leader"]
 
 
-def test_a_stale_read_between_turns_sees_no_half_of_a_slot() -> None:
+def test_a_stale_read_never_sees_a_partly_applied_slot() -> None:
     """The node finishes a partly applied slot before it answers a read, and does not start the next slot.
 
     Each driver iteration still keeps to its time limit.
@@ -314,7 +314,7 @@ def test_a_stale_read_between_turns_sees_no_half_of_a_slot() -> None:
     assert not leader.driver.clients.reads.may_answer_now(leader.driver.applied_through + 1)
 
 
-def test_the_core_hears_of_the_last_slot_however_many_turns_it_took() -> None:
+def test_the_core_is_notified_of_a_slot_applied_over_several_iterations() -> None:
     """Otherwise the Paxos core would consider the state machine stalled, and waiting submissions would hang."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
@@ -325,7 +325,7 @@ def test_the_core_hears_of_the_last_slot_however_many_turns_it_took() -> None:
     assert leader.driver.replica.local_state.applied_through == leader.driver.applied_through
 
 
-def test_a_piece_that_lies_far_ahead_is_gone_for_until_it_is_there() -> None:
+def test_seeking_to_a_distant_snapshot_position_takes_several_short_jobs() -> None:
     """The node seeks to a distant snapshot position in several short jobs, so a flush need not wait for all of them."""
     cluster = Drivers(count=1)
     leader = cluster.leader()
@@ -342,7 +342,7 @@ def test_a_piece_that_lies_far_ahead_is_gone_for_until_it_is_there() -> None:
     assert reads == 4
 
 
-def test_a_node_whose_turns_all_end_inside_a_slot_flushes_between_two() -> None:
+def test_a_busy_node_flushes_between_slots() -> None:
     """Otherwise a busy node that crashes would have to reapply everything since it was last idle."""
     cluster = Drivers(count=1, machine=SlowLedger, flush_interval_s=0.25)
     leader = cluster.leader()
@@ -353,7 +353,7 @@ def test_a_node_whose_turns_all_end_inside_a_slot_flushes_between_two() -> None:
     assert leader.driver.jobs.flushes >= 4
 
 
-def test_a_node_that_is_always_spoken_to_applies_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_requests_do_not_starve_applying(monkeypatch: pytest.MonkeyPatch) -> None:
     """Applying gets its own time even if client requests use up every driver iteration.
 
     Otherwise the node would apply only one command in each iteration.
@@ -375,7 +375,7 @@ def test_a_node_that_is_always_spoken_to_applies_all_the_same(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
-def test_a_node_whose_turns_all_end_inside_a_slot_answers_reads_between_two(is_stale: bool) -> None:
+def test_a_busy_node_answers_reads_between_slots(is_stale: bool) -> None:
     """Otherwise a read on a busy node would wait until the load ends."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
@@ -388,7 +388,7 @@ def test_a_node_whose_turns_all_end_inside_a_slot_answers_reads_between_two(is_s
     assert leader.driver.applied_through < leader.driver.replica.chosen_through
 
 
-def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most() -> None:
+def test_a_read_waits_for_at_most_two_slots_of_an_apply_backlog() -> None:
     """The node answers a waiting read before it starts another slot, wherever in an iteration the current one ends."""
     cluster = Drivers(count=1, machine=SlowLedger)
     leader = cluster.leader()
@@ -405,7 +405,7 @@ def test_a_read_of_a_node_that_applies_a_backlog_waits_for_two_slots_at_most() -
         assert leader.driver.applied_through <= before + 2
 
 
-def test_a_leader_that_always_has_more_to_apply_tells_the_log_its_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_with_an_apply_backlog_still_proposes_its_session_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Before it proposes its session settings, a leader needs to apply only the slots chosen before its election."""
     changed = SessionOptions(sessions_max=7)
     monkeypatch.setattr(drivers, "Applier", lambda machine, store, **others: Applier(machine, store, changed, **others))
@@ -424,7 +424,7 @@ def test_a_leader_that_always_has_more_to_apply_tells_the_log_its_settings(monke
     assert not leader.driver.applier.settings_to_tell()
 
 
-def test_a_late_word_of_damage_does_no_harm_to_a_slot_that_was_repaired() -> None:
+def test_a_late_damage_report_for_a_repaired_slot_is_ignored() -> None:
     """The node ignores a damage report for a slot that is intact.
 
     Otherwise the slot would count as lost once the peers have compacted it, and subscribers would be told so.
@@ -446,7 +446,7 @@ def test_a_late_word_of_damage_does_no_harm_to_a_slot_that_was_repaired() -> Non
 # --- shutdown ---
 
 
-def test_a_leader_that_is_to_stop_hands_over() -> None:
+def test_a_stopping_leader_transfers_leadership() -> None:
     """Another node becomes the leader before the next heartbeat is due. A follower ignores the handover request."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -461,7 +461,7 @@ def test_a_leader_that_is_to_stop_hands_over() -> None:
     assert not leader.is_leading
 
 
-def test_a_node_that_is_about_to_stop_applies_nothing_more_and_makes_the_rest_durable() -> None:
+def test_a_stopping_node_stops_applying_and_flushes_its_state() -> None:
     """The node restarts at the slot where it stopped applying. Slots that are chosen meanwhile stay in its log."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -484,7 +484,7 @@ def test_a_node_that_is_about_to_stop_applies_nothing_more_and_makes_the_rest_du
 # --- a snapshot that arrives too late ---
 
 
-def test_reads_are_answered_while_a_state_that_came_inside_a_slot_is_checked() -> None:
+def test_reads_are_answered_while_a_snapshot_received_mid_slot_is_verified() -> None:
     """Verifying a large snapshot takes minutes, so the node keeps answering reads meanwhile.
 
     It first finishes the partly applied slot, because no read may see half of a slot.
@@ -521,7 +521,7 @@ def test_reads_are_answered_while_a_state_that_came_inside_a_slot_is_checked() -
     assert node.driver.applied_through < node.driver.replica.chosen_through
 
 
-def test_a_received_state_of_the_release_before_does_not_make_a_node_forget_its_cluster() -> None:
+def test_a_node_keeps_its_genesis_after_a_snapshot_from_the_previous_release() -> None:
     """A snapshot from the previous release has no genesis, so the node keeps the one that it knows.
 
     Otherwise it would accept nodes of another cluster.
@@ -536,7 +536,7 @@ def test_a_received_state_of_the_release_before_does_not_make_a_node_forget_its_
     assert leader.driver.applier.genesis == genesis != b""
 
 
-def test_what_was_counted_outlives_the_state() -> None:
+def test_counters_do_not_decrease_when_a_snapshot_is_installed() -> None:
     """No counter decreases when a snapshot replaces the state."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -550,7 +550,7 @@ def test_what_was_counted_outlives_the_state() -> None:
     assert applying.counts() == before
 
 
-def test_a_received_state_that_the_log_has_overtaken_is_not_installed() -> None:
+def test_a_snapshot_older_than_the_applied_state_is_not_installed() -> None:
     """Installing the snapshot would move the state backwards, so the node continues from its log.
 
     It fetches later slots from a peer's log.

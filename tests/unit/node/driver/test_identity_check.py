@@ -55,7 +55,7 @@ class Founder:
         self.check.on_refused(RefusedByPeer(peer, "elsewhere:1", is_about_incarnation=True), 2.0)
 
 
-def test_an_empty_log_votes_once_every_founder_has_answered() -> None:
+def test_a_node_with_an_empty_log_votes_once_every_founder_has_answered() -> None:
     node = Founder()
     node.hears(N3)
     assert not node.replica.is_voting

@@ -55,14 +55,14 @@ def rounds_until_closed(links: Links, role: SilentLinks, first: int = 1) -> int:
     raise AssertionError("never closed")
 
 
-def test_a_link_that_brings_nothing_is_closed_after_so_many_rounds() -> None:
+def test_a_silent_connection_is_closed_after_the_round_limit() -> None:
     """Counting starts at the end of the first silent round, because the bytes received during it are unknown."""
     links = Links({N2: 700})
     assert rounds_until_closed(links, SilentLinks(links, ROUNDS_MAX, Quiet())) == 1 + ROUNDS_MAX
     assert links.closed == [N2]
 
 
-def test_bytes_keep_a_link_though_no_heartbeat_is_whole_yet() -> None:
+def test_incoming_bytes_keep_a_connection_open_without_a_complete_heartbeat() -> None:
     """A connection that still receives bytes is not silent, because a heartbeat may be behind a large message."""
     links = Links({N2: 0})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
@@ -73,7 +73,7 @@ def test_bytes_keep_a_link_though_no_heartbeat_is_whole_yet() -> None:
     assert rounds_until_closed(links, role, 100) < 100 + ROUNDS_MAX
 
 
-def test_the_rounds_of_one_peer_are_not_anothers() -> None:
+def test_silence_is_tracked_separately_for_each_peer() -> None:
     """Silence is tracked separately for each peer's connection."""
     links = Links({N2: 0, N3: 0})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
@@ -84,7 +84,7 @@ def test_the_rounds_of_one_peer_are_not_anothers() -> None:
     assert links.closed == [N2]
 
 
-def test_a_new_silence_begins_from_its_own_first_round() -> None:
+def test_the_round_count_restarts_with_each_period_of_silence() -> None:
     """The count restarts with each period of silence, even if the byte count is unchanged, as after a reconnect."""
     links = Links({N2: 40})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
@@ -94,7 +94,7 @@ def test_a_new_silence_begins_from_its_own_first_round() -> None:
     assert not links.closed
 
 
-def test_where_there_is_no_link_nothing_is_closed() -> None:
+def test_silence_of_a_peer_without_a_connection_closes_nothing() -> None:
     """A peer without a connection is already being dialed or awaited, so there is nothing to reset."""
     links = Links({N2: -1})
     role = SilentLinks(links, ROUNDS_MAX, Quiet())
@@ -128,7 +128,7 @@ async def accepted(listener: trio.SocketListener, member: Member) -> Link:
     return link
 
 
-async def test_who_dialled_closes_a_silent_link_and_dials_again(tmp_path: Path) -> None:
+async def test_the_dialing_node_closes_a_silent_connection_and_redials(tmp_path: Path) -> None:
     """n1 dials n3, which completes every handshake and then stays silent."""
     async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         listener = await listener_at(cluster[3])
@@ -144,7 +144,7 @@ async def test_who_dialled_closes_a_silent_link_and_dials_again(tmp_path: Path) 
         await listener.aclose()
 
 
-async def test_who_was_dialled_closes_a_silent_link_too(tmp_path: Path) -> None:
+async def test_the_accepting_node_closes_a_silent_connection(tmp_path: Path) -> None:
     """Otherwise a half-open connection would keep buffering messages for a peer that is gone."""
     async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         await cluster[3].start()
@@ -153,7 +153,7 @@ async def test_who_was_dialled_closes_a_silent_link_too(tmp_path: Path) -> None:
         await eventually(lambda: not cluster[3].node.transport.peers_connected)
 
 
-async def test_a_link_over_which_a_large_frame_trickles_stays(tmp_path: Path) -> None:
+async def test_a_connection_stays_open_while_a_large_frame_arrives_slowly(tmp_path: Path) -> None:
     """The connection stays open while bytes arrive, although no message is completed for many heartbeat rounds."""
     async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         await cluster[3].start()

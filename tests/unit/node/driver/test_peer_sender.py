@@ -55,7 +55,7 @@ def wire() -> Wire:
     return Wire()
 
 
-def test_the_others_get_everything_a_moment_later_in_one_frame(wire: Wire) -> None:
+def test_peers_outside_the_quorum_get_deferred_messages_in_one_frame(wire: Wire) -> None:
     assert wire.propose(1) == {2}
     wire.chosen_through = 1
     wire.wait(KEEP_S / 2)
@@ -69,7 +69,7 @@ def test_the_others_get_everything_a_moment_later_in_one_frame(wire: Wire) -> No
     assert wire.sent[1:] == [(3, [message(3)])]
 
 
-def test_while_each_is_chosen_in_time_the_others_are_spared_for_longer_and_not_for_ever(wire: Wire) -> None:
+def test_timely_commits_extend_the_deferral_up_to_a_limit(wire: Wire) -> None:
     began_s = wire.now_s
     while not wire.sent:
         assert wire.now_s < began_s + (KEPT_TIMES_MAX + 1) * KEEP_S
@@ -80,14 +80,14 @@ def test_while_each_is_chosen_in_time_the_others_are_spared_for_longer_and_not_f
     assert wire.sent == [(3, [message(slot + 1) for slot in range(wire.chosen_through)])]
 
 
-def test_one_that_is_not_chosen_waits_no_longer_for_those_behind_it(wire: Wire) -> None:
+def test_later_proposals_do_not_extend_the_deferral_of_an_unchosen_slot(wire: Wire) -> None:
     for slot in range(1, 5):
         wire.propose(slot)
         wire.wait(0.4 * KEEP_S)
     assert wire.sent == [(3, [message(slot) for slot in range(1, 5)])]
 
 
-def test_nothing_overtakes_what_was_kept(wire: Wire) -> None:
+def test_deferred_messages_are_sent_before_newer_ones(wire: Wire) -> None:
     wire.propose(1)
     assert wire.thrift.with_kept(NodeId(3), [message(7)]) == [message(1), message(7)]
     assert wire.thrift.with_kept(NodeId(3), [message(8)]) == [message(8)]
@@ -96,7 +96,7 @@ def test_nothing_overtakes_what_was_kept(wire: Wire) -> None:
     assert wire.sent == []
 
 
-def test_after_a_slow_answer_all_are_asked_and_then_others_first(wire: Wire) -> None:
+def test_a_slow_reply_causes_a_broadcast_and_then_another_preferred_peer(wire: Wire) -> None:
     wire.propose(1)
     wire.wait(2 * KEEP_S)
     assert wire.sent == [(3, [message(1)])]
@@ -106,15 +106,15 @@ def test_after_a_slow_answer_all_are_asked_and_then_others_first(wire: Wire) -> 
 
 
 @pytest.mark.parametrize("reachable", [frozenset({NodeId(2)}), frozenset({NodeId(3)}), frozenset[NodeId]()])
-def test_whoever_is_needed_is_asked_at_once(wire: Wire, reachable: frozenset[NodeId]) -> None:
+def test_peers_needed_for_a_quorum_get_a_proposal_immediately(wire: Wire, reachable: frozenset[NodeId]) -> None:
     assert wire.propose(1, reachable) == reachable
 
 
-def test_it_can_be_switched_off() -> None:
+def test_a_zero_delay_sends_a_proposal_to_all_peers() -> None:
     assert Wire(keep_s=0.0).propose(1) == PEERS
 
 
-async def test_a_replica_that_is_spared_follows(tmp_path: Path) -> None:
+async def test_a_replica_whose_messages_are_deferred_applies_the_last_command(tmp_path: Path) -> None:
     """With real nodes, every replica applies the last command although no further command follows it."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         for number in range(5):
@@ -125,7 +125,7 @@ async def test_a_replica_that_is_spared_follows(tmp_path: Path) -> None:
         await eventually(lambda: all(member.node.applied_through >= goal for member in cluster.running))
 
 
-def test_when_much_is_kept_nobody_is_spared() -> None:
+def test_the_number_of_deferred_messages_is_bounded() -> None:
     """The number of deferred messages is bounded, because a fast network commits many commands within the delay."""
     wire = Wire(keep_s=10.0)
     for slot in range(1, KEPT_MESSAGES_MAX + 1):
@@ -136,7 +136,7 @@ def test_when_much_is_kept_nobody_is_spared() -> None:
     assert len(wire.thrift.with_kept(NodeId(3), [message(0)])) == KEPT_MESSAGES_MAX + 1
 
 
-def test_peers_that_come_are_asked_last() -> None:
+def test_new_peers_come_last_in_the_send_order() -> None:
     """After a membership change, remaining peers keep their order, new peers come last and removed ones are dropped."""
     wire = Wire()
     wire.thrift.follow([NodeId(4), NodeId(3)])

@@ -16,7 +16,7 @@ from replog.wire.status import SlowSlot
 from tests.unit.node.stage import stage
 
 
-async def test_a_receipt_says_where_the_time_went(tmp_path: Path) -> None:
+async def test_a_receipt_has_a_latency_breakdown_only_if_timing_is_enabled(tmp_path: Path) -> None:
     """Only a client that enables ``timing`` gets the breakdown, and its stages add up to the total."""
     async with stage(tmp_path) as cluster, cluster.client() as other:
         async with connect(cluster.endpoints, options=ClientOptions(timing=True)) as client:
@@ -31,7 +31,7 @@ async def test_a_receipt_says_where_the_time_went(tmp_path: Path) -> None:
         assert (await other.submit(b"c")).timing is None
 
 
-async def test_the_parts_add_up(tmp_path: Path) -> None:
+async def test_the_stage_histograms_add_up_to_the_total(tmp_path: Path) -> None:
     """The stage histograms add up to the total, and the status lists the slowest slots. Followers measure nothing."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         for payload in (b"a", b"b", b"c"):
@@ -47,7 +47,7 @@ async def test_the_parts_add_up(tmp_path: Path) -> None:
             assert follower.node.driver.times.whole.quantiles().count == 0
 
 
-def test_what_waits_for_another_command_waits_for_the_state_machine() -> None:
+def test_waiting_behind_a_slow_command_counts_as_apply_time() -> None:
     """Time spent behind a slow command counts as apply time, so that an operator does not blame the disk."""
     now_s = 10.0
     replica: Any = SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0)
@@ -74,7 +74,7 @@ def slot(at_ms: int, total_ms: float) -> SlowSlot:
     return SlowSlot(at_ms=at_ms, slot=at_ms, total_ms=total_ms)
 
 
-def test_the_slowest_are_kept_and_forgotten_in_time() -> None:
+def test_the_slowest_slots_are_kept_until_they_expire() -> None:
     """The node keeps the ``SLOW_KEPT`` slowest slots, slowest first, and drops those older than two time windows."""
     slowest = Slowest()
     for number in range(100):
@@ -92,7 +92,7 @@ def test_the_slowest_are_kept_and_forgotten_in_time() -> None:
 
 
 @pytest.mark.parametrize("passed_ms", [3 * SLOW_FOR_MS, -3 * SLOW_FOR_MS])
-def test_a_bad_moment_does_not_hide_what_is_slow_at_another_time(passed_ms: int) -> None:
+def test_slow_slots_from_a_distant_time_do_not_displace_current_ones(passed_ms: int) -> None:
     """Slow slots from the distant past, or from a clock that was far ahead, do not displace current ones."""
     slowest, bad_ms = Slowest(), 10 * SLOW_FOR_MS
     for _ in range(SLOW_KEPT):

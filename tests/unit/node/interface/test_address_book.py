@@ -14,14 +14,14 @@ FOUNDERS = Membership(1, (N1, N2, N3))
 LATER = Membership(3, (N2, N3, N4), (), N5, (Member(N3, "cc:3"), Member(N4, "d:4", b"fourth")))
 
 
-def test_before_the_first_change_the_configuration_counts() -> None:
+def test_configured_addresses_apply_before_the_first_membership_change() -> None:
     """The node with the lower id dials first, and the other after a delay. Addresses keep the configured order."""
     reach = AddressBook(N2, SEEDS, FOUNDERS)
     assert list(reach.addresses.items()) == list(SEEDS.items())
     assert reach.routes == {N1: Route(("a:1",), SECOND_S), N3: Route(("c:3",))}
 
 
-def test_then_the_log_counts_where_it_says_something() -> None:
+def test_an_address_in_the_log_takes_precedence_over_the_configured_one() -> None:
     """An address in the log takes precedence. A member without one in the log keeps its configured address."""
     reach = AddressBook(N3, SEEDS, FOUNDERS)
     reach.follow(LATER)
@@ -29,20 +29,20 @@ def test_then_the_log_counts_where_it_says_something() -> None:
     assert reach.routes == {N2: Route(("b:2",), SECOND_S), N4: Route(("d:4",))}
 
 
-def test_where_log_and_configuration_differ_both_are_tried() -> None:
+def test_both_addresses_are_tried_if_log_and_configuration_differ() -> None:
     """If all nodes move, they need the configured addresses to form the quorum that updates the log's addresses."""
     reach = AddressBook(N2, {**SEEDS, N4: "dd:4"}, LATER)
     assert reach.addresses[N3] == "cc:3"
     assert reach.routes == {N3: Route(("cc:3", "c:3")), N4: Route(("d:4", "dd:4"))}
 
 
-def test_a_member_without_an_address_is_waited_for() -> None:
+def test_a_member_without_an_address_is_not_dialled() -> None:
     """A node has no route to a member without an address, so that member has to connect to it."""
     assert AddressBook(N2, {}, FOUNDERS).routes == {}
     assert AddressBook(N2, {}, FOUNDERS).addresses == {N1: "", N2: "", N3: ""}
 
 
-def test_whom_to_ask_first_is_dialled_unless_it_was_removed() -> None:
+def test_a_seed_is_dialled_unless_it_was_removed() -> None:
     """An unknown seed may have joined while this node was down (M6). A removed node's id is never reused (M8)."""
     assert AddressBook(N1, {**SEEDS, N9: "z:9"}, FOUNDERS).routes[N9] == Route(("z:9",))
     assert N1 not in AddressBook(N3, SEEDS, LATER).routes
@@ -59,7 +59,9 @@ def test_whom_to_ask_first_is_dialled_unless_it_was_removed() -> None:
     ],
     ids=["a member", "a stranger", "asked by a newcomer", "removed here", "unknown here"],
 )
-def test_whose_link_is_taken(node: NodeId, membership: Membership, peer: NodeId, is_taken: bool) -> None:
+def test_a_non_member_is_refused_only_before_the_first_membership_change(
+    node: NodeId, membership: Membership, peer: NodeId, is_taken: bool
+) -> None:
     """Before the first membership change, a node refuses a non-member as a misconfiguration.
 
     After a change, or while the node is joining, either side may need the other's log to catch up (M6).
@@ -69,14 +71,14 @@ def test_whose_link_is_taken(node: NodeId, membership: Membership, peer: NodeId,
     assert is_taken or "is not another member" in refusal
 
 
-def test_a_node_that_finds_itself_hears_whose_address_is_wrong() -> None:
+def test_a_node_that_dials_itself_reports_the_wrong_address() -> None:
     """If two data directories are swapped, each node dials its own address when it looks for the other node."""
     refusal = AddressBook(N1, SEEDS, FOUNDERS).refusal_of(N1, b"any")
     assert "leads back to n1 itself" in refusal
     assert "replog member set-address" in refusal
 
 
-def test_who_knows_of_a_later_change_may_teach() -> None:
+def test_an_unknown_peer_with_a_newer_membership_version_is_accepted() -> None:
     """M6: a node accepts an unknown peer that has a newer membership version.
 
     If all members that it knew were replaced during a partition, only the new members can update it.

@@ -58,7 +58,7 @@ SHOP = "client/shop"
 # --- the table ---
 
 
-def test_every_kind_of_message_has_its_role() -> None:
+def test_every_message_type_has_a_required_role() -> None:
     """A message type without a role is denied, so this test fails if a new type is missing from the table."""
     expected = {
         Submit: WRITE,
@@ -96,7 +96,7 @@ def test_every_kind_of_message_has_its_role() -> None:
         (Principal("client", "Shop"), {"client/shop": ["read"]}, set()),
     ],
 )
-def test_roles_follow_from_who_somebody_is_proved_to_be(
+def test_roles_are_derived_from_the_authenticated_identity(
     principal: Principal, rules: dict[str, Any], roles: set[Role]
 ) -> None:
     """Once any rule exists, access is denied by default.
@@ -117,7 +117,7 @@ def test_roles_follow_from_who_somebody_is_proved_to_be(
         ({"client/": ["read"]}, 'use "client/NAME"'),
     ],
 )
-def test_a_rule_that_can_not_be_meant_is_named(rules: dict[str, Any], problem: str) -> None:
+def test_an_invalid_access_rule_raises_an_error_that_names_the_problem(rules: dict[str, Any], problem: str) -> None:
     """An invalid access rule raises a ``ValueError`` that names the problem."""
     with pytest.raises(ValueError, match=problem.replace("[", r"\[")):
         rules_checked(rules)
@@ -131,7 +131,7 @@ def ask(node: DrivenNode, link: NearLink, *messages: ClientMessage) -> None:
 
 
 @pytest.mark.parametrize("message", CLIENT_MESSAGES, ids=lambda message: type(message).__name__)
-def test_who_has_no_role_is_told_so_and_nothing_is_done(message: ClientMessage) -> None:
+def test_requests_from_a_client_without_a_role_are_refused_with_a_reason(message: ClientMessage) -> None:
     """Each message type except ``Ping`` is refused with a reason.
 
     The connection stays open, and the node still serves a client that has the role.
@@ -155,7 +155,7 @@ def test_who_has_no_role_is_told_so_and_nothing_is_done(message: ClientMessage) 
     assert leader.driver.applier.sessions_open == 1
 
 
-def test_what_is_refused_again_and_again_is_told_once_a_second() -> None:
+def test_audit_logging_of_denied_requests_is_rate_limited() -> None:
     """The node answers every denied request, but rate-limits the audit log because logging each one is costly."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -171,7 +171,7 @@ def test_what_is_refused_again_and_again_is_told_once_a_second() -> None:
     assert [line["what"] for line in lines if line["event"] == "audit_refused"] == ["Query", "StatusRequest", "Query"]
 
 
-def test_what_a_node_heard_of_others_is_for_nodes() -> None:
+def test_the_memory_part_of_the_status_needs_the_peer_role() -> None:
     """The ``memory`` part of the status needs the peer role, and the ordinary status needs the read role."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -184,7 +184,7 @@ def test_what_a_node_heard_of_others_is_for_nodes() -> None:
     assert reader.heard[0].reason == "client/shop lacks the role peer, which a node's certificate gives"
 
 
-def test_a_change_that_is_only_tried_is_a_question() -> None:
+def test_a_membership_dry_run_needs_only_the_read_role() -> None:
     """A dry run of a membership change needs only the read role, so a reader can ask the leader for the members."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -200,7 +200,7 @@ def test_a_change_that_is_only_tried_is_a_question() -> None:
     "member",
     [Described(NodeId(4), "ü"), Described(NodeId(4), "a" * 321), Described(NodeId(2**32 - 1)), Described(NodeId(0))],
 )
-def test_members_that_there_can_not_be_are_looked_at_behind_the_role(
+def test_the_role_is_checked_before_the_members_are_validated(
     member: Described, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node checks the role before it validates the members.
@@ -255,7 +255,7 @@ def command(session: int, number: int, key: bytes, secret: bytes) -> Submit:
     return Submit(session, msgspec.msgpack.encode(Commands(session, number, number, [b"a"], key)), secret)
 
 
-def test_a_session_is_of_no_use_under_another_name() -> None:
+def test_a_session_cannot_be_used_by_another_identity() -> None:
     """A client with another name cannot use a session, even with its secret.
 
     This holds on the node that opened the session and on each later leader. The owner can use it on all of them.
@@ -282,7 +282,7 @@ def test_a_session_is_of_no_use_under_another_name() -> None:
     assert leader.driver.applier.commands_applied == 3
 
 
-def test_a_session_without_a_name_is_of_whoever_holds_its_secret() -> None:
+def test_an_anonymous_session_stays_usable_after_its_client_gets_a_certificate() -> None:
     """A client that gets a certificate while the cluster switches to TLS can keep using its anonymous session."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -292,7 +292,7 @@ def test_a_session_without_a_name_is_of_whoever_holds_its_secret() -> None:
     cluster.until(lambda: any(isinstance(told, Replies) for told in link.heard))
 
 
-def test_who_may_not_write_any_more_can_end_his_session() -> None:
+def test_a_client_that_lost_the_write_role_can_close_its_session() -> None:
     """A client that lost the write role must close its session to learn the outcome of its last command.
 
     A request to close a session that does not exist is not written to the log.
@@ -316,7 +316,7 @@ def test_who_may_not_write_any_more_can_end_his_session() -> None:
     assert (refused.code, leader.driver.replica.chosen_through) == (NOT_ALLOWED, chosen_through)
 
 
-def test_a_frame_that_is_played_again_does_nothing() -> None:
+def test_a_replayed_frame_runs_only_once() -> None:
     """A replayed frame runs only once, whether it comes from its sender or from a client with another name."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -351,7 +351,7 @@ def allow(member: Member, rules: Rules) -> None:
     member.node.config.access.update(rules)
 
 
-async def test_a_client_that_may_not_hears_it_as_an_error_of_its_own(tmp_path: Path, proved: list[Principal]) -> None:
+async def test_a_denied_client_call_raises_not_allowed(tmp_path: Path, proved: list[Principal]) -> None:
     """Each denied client call raises ``NotAllowed``, and permitted calls on the same client still succeed."""
     async with stage(tmp_path, count=1) as cluster:
         allow(cluster[1], {SHOP: frozenset({READ}), "client/clerk": frozenset({WRITE})})
@@ -379,7 +379,7 @@ async def test_a_client_that_may_not_hears_it_as_an_error_of_its_own(tmp_path: P
                     await refused
 
 
-async def test_a_clients_certificate_makes_nobody_a_node(tmp_path: Path, proved: list[Principal]) -> None:
+async def test_a_peer_handshake_needs_that_nodes_own_certificate(tmp_path: Path, proved: list[Principal]) -> None:
     """A peer handshake is refused if the certificate belongs to a client, even an admin, or to another node."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -394,6 +394,6 @@ async def test_a_clients_certificate_makes_nobody_a_node(tmp_path: Path, proved:
             link.close()
 
 
-def test_roles_that_can_be_given_are_not_all() -> None:
+def test_only_the_peer_role_cannot_be_granted_to_a_client() -> None:
     """The peer role is the only role that cannot be granted to a client."""
     assert {PEER} == ALL_ROLES - GIVEN

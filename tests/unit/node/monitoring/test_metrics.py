@@ -35,21 +35,21 @@ from tests.unit.node.stage import DEADLINE_S, Member, eventually, stage
 LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-+0-9.e]+')
 
 
-def test_names_follow_the_custom() -> None:
+def test_metric_names_and_descriptions_follow_the_conventions() -> None:
     """Each metric has a unique name, the prefix ``replog`` or ``process``, and a sentence as its description."""
     assert len({metric.name for metric in METRICS}) == len(METRICS)
     assert {metric.name.partition("_")[0] for metric in METRICS} == {"replog", "process"}
     assert {metric.meaning[-1] for metric in METRICS} == {"."}
 
 
-def test_whatever_the_core_and_the_log_count_is_told() -> None:
+def test_every_core_and_log_statistic_is_exposed() -> None:
     """Every statistic of the Paxos core and the log writer is exposed in the metrics or in the node's status."""
     modules = (ast.parse(inspect.getsource(module)) for module in (metrics_module, report_module))
     read = {node.attr for module in modules for node in ast.walk(module) if isinstance(node, ast.Attribute)}
     assert {*ReplicaStatistics.__struct_fields__, *WriterStatistics.__struct_fields__} <= read
 
 
-async def test_every_metric_is_there_and_readable(tmp_path: Path) -> None:
+async def test_every_metric_is_exported_in_valid_syntax(tmp_path: Path) -> None:
     """The leader and the followers export every metric in valid syntax, and the counters match the workload."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
@@ -72,7 +72,9 @@ async def test_every_metric_is_there_and_readable(tmp_path: Path) -> None:
         assert 'replog_submissions_total{outcome="overloaded"} 0\n' in text
 
 
-async def test_what_a_sandbox_hides_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_memory_metric_is_omitted_if_it_cannot_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """If the process cannot read its memory usage, the node omits that metric and still exports others."""
 
     def hidden(name: str, **_: object) -> None:
@@ -87,7 +89,7 @@ async def test_what_a_sandbox_hides_is_left_out(tmp_path: Path, monkeypatch: pyt
     assert "\nprocess_cpu_seconds_total " in text
 
 
-async def test_the_disk_that_has_less_left_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_disk_with_the_least_free_space_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The log and the state may be on separate disks, and either one stops the node when it is full."""
     free = {"log": 9, "state": 5, "n1": 7}
 
@@ -102,7 +104,7 @@ async def test_the_disk_that_has_less_left_is_told(tmp_path: Path, monkeypatch: 
         assert cluster[1].node.sampler.disk_size_bytes == 50 * 4096
 
 
-def test_a_histogram_counts_what_is_below_each_bound() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     """Bucket counts are cumulative. The sum is exact, because averages are computed from its differences."""
     held = Histogram()
     for value_us in (10, 100, 5_000, 10**9):
@@ -113,7 +115,7 @@ def test_a_histogram_counts_what_is_below_each_bound() -> None:
     assert lines[-3:] == ['a_seconds_bucket{le="+Inf"} 4', "a_seconds_sum 1000.00511", "a_seconds_count 4"]
 
 
-def test_what_a_label_holds_is_data() -> None:
+def test_label_values_are_escaped() -> None:
     """Quotes, backslashes and newlines are escaped, so text cannot break the exposition format."""
     text = exposition([Family("a", "gauge", "A\nB.", "of", {'"\\\n': 1})])
     assert text == '# HELP a A\\nB.\n# TYPE a gauge\na{of="\\"\\\\\\n"} 1\n'
@@ -128,7 +130,7 @@ def is_ready(member: Member) -> bool:
     return not any(check.problem for check in ready_checks(member.node, is_strict=True))
 
 
-async def test_a_node_is_ready_as_long_as_it_can_do_its_part(tmp_path: Path) -> None:
+async def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path: Path) -> None:
     """A node without a quorum is live but not ready, and gives the reason. It is ready again when a peer returns."""
     async with stage(tmp_path) as cluster:
         member = (await cluster.followers())[0]
@@ -143,7 +145,7 @@ async def test_a_node_is_ready_as_long_as_it_can_do_its_part(tmp_path: Path) -> 
         await eventually(lambda: is_ready(member), "it is ready again")
 
 
-async def test_who_is_gone_falls_behind(tmp_path: Path) -> None:
+async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> None:
     """The leader computes a crashed peer's lag from its last reported position, so the lag keeps growing.
 
     An operator can therefore see that the peer will need a snapshot before it returns.
@@ -160,7 +162,7 @@ async def test_who_is_gone_falls_behind(tmp_path: Path) -> None:
         assert sample(leader, lag) >= 3
 
 
-async def test_a_quorum_that_votes_for_nothing_is_none(tmp_path: Path) -> None:
+async def test_strict_readiness_fails_on_the_leader_if_the_followers_disks_hang(tmp_path: Path) -> None:
     """If both followers answer heartbeats while their disks hang, the leader's readiness check reports the stall."""
     async with stage(tmp_path, node={"wait_for_commit_s_max": 0.0}) as cluster:
         leader, go_on = await cluster.leader(), threading.Event()
@@ -191,7 +193,7 @@ async def test_a_quorum_that_votes_for_nothing_is_none(tmp_path: Path) -> None:
         await eventually(lambda: sample(leader, "replog_oldest_proposal_seconds") == 0, "the session's end is, too")
 
 
-async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
+async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
     """The sampler's recent activity includes the commands, and the ``history`` and ``debug`` reports are served."""
     async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
@@ -209,7 +211,7 @@ async def test_a_node_tells_what_it_did_lately(tmp_path: Path) -> None:
         assert b"driver_events" in told(node, "debug")
 
 
-async def test_a_disk_is_judged_by_what_it_did_lately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The reported fsync p99 covers recent writes only, so it rises and falls with the disk's current speed."""
     monkeypatch.setattr(sampler, "SAMPLE_INTERVAL_S", 0.02)
     monkeypatch.setattr(sampler, "SYNC_SPANS", 2)

@@ -14,7 +14,7 @@ from replog.paxos.replica import Replica
 from tests.unit.node.stage import eventually, stage
 
 
-def test_a_node_that_starts_behind_is_behind_at_once_and_until_the_end() -> None:
+def test_a_node_that_starts_behind_reports_lag_until_it_has_caught_up() -> None:
     tracker = CatchUpTracker()
     assert tracker.slots_behind(0.0, 400, 0) == 400
     for step in range(1, 5):
@@ -22,7 +22,7 @@ def test_a_node_that_starts_behind_is_behind_at_once_and_until_the_end() -> None
         assert tracker.slots_behind(step / 2, 400, 100 * step) == 400 - 100 * step
 
 
-def test_a_node_under_load_keeps_up_without_ever_reaching_the_end() -> None:
+def test_a_node_that_keeps_up_under_load_reports_no_lag() -> None:
     tracker = CatchUpTracker()
     tracker.observe(0.0, 0)
     for step in range(1, 20):
@@ -30,7 +30,7 @@ def test_a_node_under_load_keeps_up_without_ever_reaching_the_end() -> None:
         assert tracker.slots_behind(step / 2, 1000 * step, 1000 * step - 500) == 0
 
 
-def test_a_node_that_returns_from_a_partition_is_behind_at_once() -> None:
+def test_a_node_that_returns_from_a_partition_reports_lag_immediately() -> None:
     tracker = CatchUpTracker()
     tracker.observe(0.0, 100)
     assert tracker.slots_behind(60.0, 5000, 100) == 4900

@@ -47,7 +47,7 @@ def more_than(driver: Driver) -> Watermark:
     return Watermark(Slot(had.log_through + 1), had.promise, had.incarnation)
 
 
-def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
+def test_a_node_with_a_suspected_rollback_does_not_vote_until_cleared() -> None:
     """A node with a suspected disk rollback does not vote, and resumes once the peer's answer clears the suspicion."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -73,7 +73,7 @@ def test_a_node_whose_memory_is_in_doubt_hears_nobody() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_leader_whose_memory_is_in_doubt_leads_no_more(count: int) -> None:
+def test_a_leader_with_a_suspected_rollback_steps_down(count: int) -> None:
     """A leader with a suspected disk rollback steps down, because a sole voter would otherwise keep committing."""
     cluster = Drivers(count=count)
     leader = cluster.leader()
@@ -94,7 +94,7 @@ def test_a_leader_whose_memory_is_in_doubt_leads_no_more(count: int) -> None:
     assert leader.driver.replica.is_voting
 
 
-def test_what_a_node_had_when_it_started_counts_and_not_what_it_was_taught_since() -> None:
+def test_a_rollback_claim_is_compared_with_the_log_at_startup() -> None:
     """The claim is compared with the log at startup, because another peer may have resent the lost slots since."""
     cluster = Drivers()
     leader = cluster.leader()
@@ -121,7 +121,9 @@ HEARD: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("heard", HEARD)
-async def test_a_question_is_asked_until_it_is_answered(heard: str, autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_rollback_query_is_retried_until_the_peer_itself_answers(
+    heard: str, autojump_clock: trio.testing.MockClock
+) -> None:
     """The node queries each known address of the peer until the peer itself answers.
 
     No reply, a malformed reply and another node's reply do not count. The node logs one warning.
@@ -160,7 +162,9 @@ async def nobody_is_asked(address: str) -> Answer[Status]:
     raise AssertionError(address)
 
 
-async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_clock: trio.testing.MockClock) -> None:
+async def test_operator_advice_is_logged_if_the_peer_has_no_known_address(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     """If the node has no address for the peer, it logs advice for the operator once every ``TOLD_EACH_S``.
 
     This happens when all members that the node knew were replaced after its disk was copied.
@@ -178,14 +182,14 @@ async def test_where_nobody_can_be_asked_a_person_hears_what_to_do(autojump_cloc
     )
 
 
-def test_who_proves_his_name_is_believed_at_once() -> None:
+def test_an_authenticated_peers_rollback_claim_needs_no_verification() -> None:
     """A claim from an authenticated peer needs no check, which would be impossible if all peers were replaced."""
     driver = Drivers()[1].driver
     with pytest.raises(SetBack, match="lost data that it acknowledged to n9"):
         driver.peer_handler.on_opened(PeerOpened(NodeId(9), more_than(driver), is_proved=True), 0.0)
 
 
-async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
+async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Path) -> None:
     """TLS authenticates the peer that makes the claim, so a node whose disk was rolled back stops at once."""
     certificates = cluster_certificates(tmp_path / "certificates", CLUSTER.hex())
     async with stage(tmp_path, tls=certificates) as cluster:
@@ -199,7 +203,7 @@ async def test_a_greeting_over_tls_needs_no_question(tmp_path: Path) -> None:
         assert isinstance(await member.ended(), SetBack)
 
 
-async def test_the_status_tells_a_doubt_from_a_damaged_disk(tmp_path: Path) -> None:
+async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk(tmp_path: Path) -> None:
     """The status marks a suspected rollback, so that an operator does not recover a node that may be healthy."""
     async with stage(tmp_path, count=1) as cluster:
         node = (await cluster.leader()).node
@@ -209,7 +213,7 @@ async def test_the_status_tells_a_doubt_from_a_damaged_disk(tmp_path: Path) -> N
         assert (status.is_doubted, status.is_voting, status.role) == (True, False, "follower")
 
 
-async def test_a_node_answers_others_what_it_heard_whoever_may_read(tmp_path: Path) -> None:
+async def test_the_rollback_query_needs_no_read_role(tmp_path: Path) -> None:
     """The rollback query needs no read role, because a node without TLS has no identity to grant that role to."""
     async with stage(tmp_path, count=2, starts=False) as cluster:
         for member in cluster.members:

@@ -45,7 +45,7 @@ trio.run(main)
 
 
 @pytest.mark.parametrize("is_cancelled_before", [False, True])
-def test_a_child_waits_for_no_thread_of_its_parent(is_cancelled_before: bool) -> None:
+def test_a_forked_child_does_not_wait_for_its_parents_threads(is_cancelled_before: bool) -> None:
     """A child that returns to the event loop by mistake still exits."""
     text = PROGRAM.format(is_cancelled_before=is_cancelled_before)
     done = subprocess.run([sys.executable, "-c", text], capture_output=True, text=True, timeout=DEADLINE_S, check=False)
@@ -53,7 +53,7 @@ def test_a_child_waits_for_no_thread_of_its_parent(is_cancelled_before: bool) ->
     assert done.returncode == 0
 
 
-async def test_what_is_returned_or_raised_arrives() -> None:
+async def test_in_thread_returns_the_result_or_raises_the_exception() -> None:
     """``in_thread`` runs the function on another thread, and returns its result or raises its exception."""
     limiter = trio.CapacityLimiter(1)
     assert await in_thread(threading.get_ident, limiter=limiter) != threading.get_ident()
@@ -62,7 +62,7 @@ async def test_what_is_returned_or_raised_arrives() -> None:
     assert limiter.borrowed_tokens == 0
 
 
-async def test_work_that_has_begun_is_waited_for() -> None:
+async def test_a_cancelled_caller_waits_for_the_thread_to_finish() -> None:
     """A cancelled caller waits until the thread's work is finished."""
     may_end, has_ended = threading.Event(), threading.Event()
 
@@ -78,7 +78,7 @@ async def test_work_that_has_begun_is_waited_for() -> None:
     assert has_ended.is_set()
 
 
-async def test_a_machine_without_a_thread_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_in_thread_retries_if_a_thread_cannot_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
     """``in_thread`` retries if the system cannot start a thread, and raises any other error unchanged."""
     start, errors = trio.lowlevel.start_thread_soon, [RuntimeError("can't start new thread")] * 2
 

@@ -32,7 +32,7 @@ def catching_up(peer: Peer) -> LogRetention:
     return catching_up
 
 
-def test_the_log_stays_until_a_node_has_caught_up(peer: Peer, catching_up: LogRetention) -> None:
+def test_the_log_is_retained_until_a_peer_has_caught_up(peer: Peer, catching_up: LogRetention) -> None:
     """The log is retained after the snapshot's slot, and then after the peer's position while the peer progresses."""
     peer.taken_before = 100
     assert catching_up.held_through(NEWEST, 0.0) == 50
@@ -43,7 +43,7 @@ def test_the_log_stays_until_a_node_has_caught_up(peer: Peer, catching_up: LogRe
     assert catching_up.held_through(NEWEST, 50 * IDLE_S) == NEWEST
 
 
-def test_a_chunk_may_take_as_long_as_it_does(peer: Peer, catching_up: LogRetention) -> None:
+def test_the_log_is_retained_while_a_peer_is_receiving_the_snapshot(peer: Peer, catching_up: LogRetention) -> None:
     """The log is retained while the peer is still receiving the snapshot, and released if the peer then stalls."""
     peer.taken_before = 7
     for second in range(1000):
@@ -52,14 +52,14 @@ def test_a_chunk_may_take_as_long_as_it_does(peer: Peer, catching_up: LogRetenti
     assert catching_up.held_through(NEWEST, 999 + STEP_IDLES_MAX * LATE_S) == NEWEST
 
 
-def test_the_log_waits_for_nobody_who_is_gone(peer: Peer, catching_up: LogRetention) -> None:
+def test_log_retention_for_a_disconnected_peer_expires(peer: Peer, catching_up: LogRetention) -> None:
     """The log is retained for a disconnected peer only for ``IDLE_S``, which gives it time to reconnect."""
     peer.close_link()
     assert catching_up.held_through(NEWEST, IDLE_S) == 50
     assert catching_up.held_through(NEWEST, LATE_S) == NEWEST
 
 
-def test_who_has_to_begin_anew_keeps_nothing(peer: Peer, catching_up: LogRetention) -> None:
+def test_no_log_is_retained_for_a_peer_whose_next_slots_were_compacted(peer: Peer, catching_up: LogRetention) -> None:
     """Nothing is retained for a peer whose next slots were already compacted, for example to free space."""
     catching_up._replica.local_state.compacted_through = Slot(51)
     assert catching_up.held_through(NEWEST, 0.0) == NEWEST

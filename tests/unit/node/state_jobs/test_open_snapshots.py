@@ -60,7 +60,7 @@ class Source:
         return self.node.driver.replica.compacted_through
 
 
-def test_who_begins_to_read_a_state_takes_nobodys_away() -> None:
+def test_a_new_snapshot_reader_does_not_disturb_a_reader_of_an_older_one() -> None:
     """A new reader gets a snapshot of the current state, and a reader of an older snapshot can still continue."""
     source = Source()
     first = source.fetch()
@@ -71,7 +71,7 @@ def test_who_begins_to_read_a_state_takes_nobodys_away() -> None:
     assert (second.snapshot, second.position) == (first.snapshot, len(first.data))
 
 
-def test_a_reader_that_was_away_goes_on_in_the_same_state() -> None:
+def test_a_reader_resumes_a_closed_snapshot_if_the_state_is_unchanged() -> None:
     """A reader resumes a closed snapshot, because reopening an unchanged state gives the same bytes.
 
     A slow reader that had to restart each time would never finish.
@@ -83,7 +83,7 @@ def test_a_reader_that_was_away_goes_on_in_the_same_state() -> None:
     assert (second.snapshot, second.position) == (first.snapshot, len(first.data))
 
 
-def test_a_backup_goes_on_however_long_a_piece_takes() -> None:
+def test_a_backups_snapshot_stays_open_while_its_connection_drains() -> None:
     """A backup's snapshot stays open while its connection drains, and is closed once the connection stalls."""
     source = Source()
     link = source.node.meet("backup")
@@ -100,7 +100,7 @@ def test_a_backup_goes_on_however_long_a_piece_takes() -> None:
     assert source.save(source.node.meet("again"), first.snapshot, len(first.data)).snapshot != first.snapshot
 
 
-def test_a_backup_keeps_nothing_of_the_log() -> None:
+def test_a_backup_does_not_hold_back_log_compaction() -> None:
     """A backup does not hold back log compaction, because restoring it needs no later slots."""
     source = Source()
     piece = source.save(source.node.meet("backup"))
@@ -108,7 +108,7 @@ def test_a_backup_keeps_nothing_of_the_log() -> None:
     assert source.floor > piece.applied_through
 
 
-def test_the_log_above_a_state_waits_for_the_node_that_fetches_it() -> None:
+def test_the_log_after_a_snapshot_is_retained_for_the_fetching_node() -> None:
     """The log after a snapshot is retained for the fetching node, until that node has been idle for ``IDLE_S``."""
     source = Source()
     fetched = source.fetch()
@@ -119,7 +119,7 @@ def test_the_log_above_a_state_waits_for_the_node_that_fetches_it() -> None:
     assert source.floor > fetched.applied_through
 
 
-def test_commands_come_before_a_node_that_fetches_the_state() -> None:
+def test_a_log_short_of_space_is_compacted_despite_a_snapshot_transfer() -> None:
     """A log that is short of space is compacted despite a fetching node, so that no command has to be refused.
 
     The fetching node then starts over with a newer snapshot.
@@ -134,7 +134,7 @@ def test_commands_come_before_a_node_that_fetches_the_state() -> None:
     assert (again.position, again.applied_through >= source.floor) == (0, True)
 
 
-def test_a_state_below_the_log_keeps_nothing_of_it() -> None:
+def test_a_snapshot_older_than_the_compaction_point_retains_no_log() -> None:
     """A snapshot older than the compaction point retains no log, because no node can catch up from it."""
     source = Source()
     source.fetch()
@@ -146,7 +146,7 @@ def test_a_state_below_the_log_keeps_nothing_of_it() -> None:
     assert source.floor > before
 
 
-def test_many_that_read_old_states_don_t_pile_up() -> None:
+def test_open_snapshots_are_evicted_at_the_limit() -> None:
     """At the limit of open snapshots, the least recently used one is closed, and backups are evicted before nodes."""
     node = Drivers()[1]
     store, kept, link = MemoryStateStore(), OpenSnapshots(node.driver.replica, IDLE_S), node.meet("backup")

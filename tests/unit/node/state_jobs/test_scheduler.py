@@ -14,7 +14,7 @@ from replog.wire.client_messages import ChangeMembersRequest, FetchState, StateP
 from tests.unit.node.drivers import STEP_S, Drivers
 
 
-def test_a_full_disk_gets_room_from_whoever_reads_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_closes_open_snapshots_before_the_flush_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a full disk, the node closes its snapshots and retries the flush before it opens another.
 
     An open snapshot prevents the reuse of free pages, so reopening one before each retry would block the flush forever.
@@ -44,7 +44,7 @@ def test_a_full_disk_gets_room_from_whoever_reads_the_state(monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("is_witness", [True, False])
-def test_who_was_removed_is_given_a_state_if_it_had_one(is_witness: bool) -> None:
+def test_a_removed_witness_gets_an_empty_snapshot_and_a_full_member_the_state(is_witness: bool) -> None:
     """A removed witness gets an empty snapshot, and a removed full member gets the whole state.
 
     A witness may have no room for the state, and needs only the membership to learn of its removal. On a full member,

@@ -51,7 +51,7 @@ def unable(*_arguments: object) -> None:
     raise Crashed
 
 
-async def test_a_crash_between_state_and_floor_teaches_nobody_what_lost(tmp_path: Path) -> None:
+async def test_a_crash_during_an_install_discards_unchosen_values_in_covered_slots(tmp_path: Path) -> None:
     """P6: after a crash during an install, the node discards the unchosen values that its new snapshot covers."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = await leave_behind(cluster, client)
@@ -75,7 +75,7 @@ async def test_a_crash_between_state_and_floor_teaches_nobody_what_lost(tmp_path
         await cluster.settled()
 
 
-async def test_a_state_that_goes_over_a_damaged_slot_is_applied_to(tmp_path: Path) -> None:
+async def test_applying_resumes_after_a_snapshot_covers_a_damaged_slot(tmp_path: Path) -> None:
     """A snapshot that covers a damaged slot ends the wait for that slot's repair, so the node applies again."""
     async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         await client.submit(b"first")
@@ -97,7 +97,7 @@ async def test_a_state_that_goes_over_a_damaged_slot_is_applied_to(tmp_path: Pat
         await client.submit(b"last", timeout=DEADLINE_S)
 
 
-async def test_compaction_that_is_due_beside_an_install_ends_nobody(tmp_path: Path) -> None:
+async def test_a_compaction_concurrent_with_an_install_does_not_stop_the_node(tmp_path: Path) -> None:
     """The log writer thread reports the installed floor before any later compaction, so the node keeps running."""
     async with stage(tmp_path, node={"log_tail_slots": 2, "wait_for_commit_s_max": 0.0}) as cluster:
         async with cluster.client() as client, trio.open_nursery() as nursery:
@@ -130,7 +130,7 @@ def full(*_arguments: object) -> Any:
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-async def test_a_leader_that_applies_nothing_says_so_and_gives_way(tmp_path: Path, *, is_full: bool) -> None:
+async def test_a_leader_that_cannot_flush_reports_it_and_transfers_leadership(tmp_path: Path, *, is_full: bool) -> None:
     """A leader that cannot flush its state stops applying, hands over its leadership and reports the problem.
 
     The flush fails because the disk is full or hangs, and applying stops at the limit of unflushed keys.
@@ -154,7 +154,7 @@ async def test_a_leader_that_applies_nothing_says_so_and_gives_way(tmp_path: Pat
         await eventually(lambda: leader.node.status().problem == "")
 
 
-async def test_a_full_leader_leaves_when_a_follower_has_room_again(tmp_path: Path) -> None:
+async def test_leadership_moves_from_a_full_disk_to_a_follower_that_regains_space(tmp_path: Path) -> None:
     """If all disks are full, the first follower that has space again becomes the leader and accepts commands."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()

@@ -24,7 +24,7 @@ def taken(askers: SnapshotRequests) -> list[tuple[object, int]]:
     return found
 
 
-def test_whoever_asks_for_more_waits_behind_the_others() -> None:
+def test_a_requesters_second_request_waits_behind_other_requesters() -> None:
     askers = SnapshotRequests()
     for position in (0, 10):
         askers.add(SendPiece(saver("a"), b"s", position))
@@ -32,7 +32,7 @@ def test_whoever_asks_for_more_waits_behind_the_others() -> None:
     assert taken(askers) == [("a", 0), (PEER, 5), ("a", 10)]
 
 
-def test_an_asker_has_forgotten_what_it_asked_before() -> None:
+def test_newer_requests_replace_a_requesters_older_ones() -> None:
     askers = SnapshotRequests()
     for position in (0, 10, 10, 20):
         askers.add(SendPiece(saver("a"), b"s", position))
@@ -40,7 +40,7 @@ def test_an_asker_has_forgotten_what_it_asked_before() -> None:
     assert taken(askers) == [("a", 10), (PEER, 20), ("a", 20)]
 
 
-def test_many_savers_don_t_pile_up() -> None:
+def test_the_oldest_backup_requests_are_dropped_at_the_limit() -> None:
     askers = SnapshotRequests()
     askers.add(SendChunk(PEER, b"s", 0))
     for number in range(SAVERS_MAX + 3):
@@ -48,7 +48,7 @@ def test_many_savers_don_t_pile_up() -> None:
     assert [target for target, _ in taken(askers)] == [PEER, *(f"{number}" for number in range(3, SAVERS_MAX + 3))]
 
 
-def test_what_takes_more_than_one_turn_goes_on_behind_the_others() -> None:
+def test_an_unfinished_request_is_requeued_at_the_back() -> None:
     """An unfinished request is requeued at the back, unless its node has sent a newer request meanwhile."""
     askers = SnapshotRequests()
     askers.add(SendPiece(saver("a"), b"s", 0))
@@ -58,7 +58,7 @@ def test_what_takes_more_than_one_turn_goes_on_behind_the_others() -> None:
     assert taken(askers) == [("a", 0), (PEER, 0), ("b", 2**62)]
 
 
-def test_what_could_not_be_done_yet_comes_first() -> None:
+def test_a_returned_request_goes_first_unless_it_was_superseded() -> None:
     askers = SnapshotRequests()
     askers.add(SendPiece(saver("a"), b"", 0))
     asked = askers.take()

@@ -97,7 +97,7 @@ async def is_serving(member: Member, shown: Path) -> bool:
     return decode_payload(Kind.NODE, payload, list) == [Pong(7)]
 
 
-async def test_a_cluster_lives_over_tls(tmp_path: Path, certificates: Path) -> None:
+async def test_a_cluster_runs_over_tls(tmp_path: Path, certificates: Path) -> None:
     """Nodes connect to each other over TLS, and peers and clients are identified by their certificates."""
     async with stage(tmp_path, tls=certificates) as cluster, cluster.client() as client:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
@@ -138,7 +138,7 @@ FORGERIES: dict[str, tuple[Callable[[Path], Path | None], str]] = {
 
 
 @pytest.mark.parametrize("name", FORGERIES)
-async def test_who_proves_nothing_is_not_let_in(tmp_path: Path, certificates: Path, name: str) -> None:
+async def test_an_invalid_certificate_is_rejected_and_logged(tmp_path: Path, certificates: Path, name: str) -> None:
     """The node rejects an invalid certificate, logs a warning with the cause, and keeps serving."""
     make, sentence = FORGERIES[name]
     with capture_logs() as lines:
@@ -152,7 +152,7 @@ async def test_who_proves_nothing_is_not_let_in(tmp_path: Path, certificates: Pa
 
 
 @pytest.mark.parametrize(("shown", "says"), [("ops", 2), ("n3", 2)])
-async def test_nobody_is_a_node_that_he_does_not_prove_to_be(
+async def test_a_connection_cannot_act_as_a_node_without_that_nodes_certificate(
     tmp_path: Path, certificates: Path, shown: str, says: int
 ) -> None:
     """Neither a client's certificate nor another node's certificate lets a connection act as n2."""
@@ -167,7 +167,9 @@ async def test_nobody_is_a_node_that_he_does_not_prove_to_be(
         await cluster.settled()
 
 
-async def test_a_node_finds_out_that_another_one_answers(tmp_path: Path, certificates: Path) -> None:
+async def test_a_dialer_disconnects_from_a_server_with_another_nodes_certificate(
+    tmp_path: Path, certificates: Path
+) -> None:
     """If the server at n2's address presents n3's certificate, n1 closes the connection without sending a frame."""
     with capture_logs() as lines:
         async with stage(tmp_path, tls=certificates, starts=False) as cluster:
@@ -208,7 +210,9 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("name", GARBAGE)
-async def test_what_is_no_handshake_ends_its_link_alone(tmp_path: Path, certificates: Path, name: str) -> None:
+async def test_an_invalid_tls_handshake_closes_only_that_connection(
+    tmp_path: Path, certificates: Path, name: str
+) -> None:
     """Invalid or truncated data in place of the TLS handshake closes that connection, and the node keeps serving."""
     data, counted = GARBAGE[name]
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
@@ -233,7 +237,9 @@ AFTER = {
 
 
 @pytest.mark.parametrize("name", AFTER)
-async def test_what_is_not_protected_ends_a_link_that_is(tmp_path: Path, certificates: Path, name: str) -> None:
+async def test_invalid_tls_data_after_the_handshake_closes_the_connection(
+    tmp_path: Path, certificates: Path, name: str
+) -> None:
     """After the handshake, a forged record, a second handshake or plaintext closes the connection."""
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
         credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
@@ -247,7 +253,7 @@ async def test_what_is_not_protected_ends_a_link_that_is(tmp_path: Path, certifi
         assert await is_serving(cluster[1], certificates / "ops")
 
 
-async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
+async def test_a_node_queries_peers_with_its_already_loaded_credentials(tmp_path: Path) -> None:
     """A node queries its peers with the credentials that it has loaded, because its files may be half replaced."""
     folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=2)
     async with stage(tmp_path, count=2, tls=folder) as cluster:
@@ -257,7 +263,7 @@ async def test_a_node_asks_others_with_what_it_has_read(tmp_path: Path) -> None:
         assert set((await _ask_all(node.transport.trust, cluster.endpoints))["nodes"]) == {"n1", "n2"}
 
 
-async def test_a_program_without_tls_is_told_so(tmp_path: Path, certificates: Path) -> None:
+async def test_a_tls_mismatch_gives_a_clear_error(tmp_path: Path, certificates: Path) -> None:
     """A TLS mismatch gives a clear error, whether the client or the node lacks TLS."""
     async with stage(tmp_path, count=1, tls=certificates) as cluster:
         with pytest.raises(Refused, match="this node requires TLS: present a client certificate"):
@@ -268,7 +274,9 @@ async def test_a_program_without_tls_is_told_so(tmp_path: Path, certificates: Pa
             await dial(plain[1].address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
 
 
-async def test_a_cluster_that_refuses_whoever_asks_is_not_down(tmp_path: Path, certificates: Path) -> None:
+async def test_a_cluster_that_rejects_credentials_is_reported_refused_not_down(
+    tmp_path: Path, certificates: Path
+) -> None:
     """A missing certificate, an untrusted one or a missing role gives the verdict ``refused``.
 
     Reporting the cluster as down would lead an operator to restart healthy nodes.
@@ -285,7 +293,7 @@ async def test_a_cluster_that_refuses_whoever_asks_is_not_down(tmp_path: Path, c
             await ask_cluster(endpoints)
 
 
-async def test_five_hundred_slow_handshakes_hold_nobody_up(tmp_path: Path, certificates: Path) -> None:
+async def test_five_hundred_stalled_handshakes_do_not_block_a_valid_client(tmp_path: Path, certificates: Path) -> None:
     """Stalled handshakes stay pending until they time out, and the node serves a valid client meanwhile."""
     hello = hello_of_tls_1_2()
     async with stage(tmp_path, count=1, tls=certificates, transport={"greeting_timeout_s": 1.0}) as cluster:
@@ -300,7 +308,7 @@ async def test_five_hundred_slow_handshakes_hold_nobody_up(tmp_path: Path, certi
 
 
 @pytest.mark.parametrize("modes", [("off", "accept-both"), ("accept-both", "required")])
-async def test_a_cluster_is_switched_over_node_by_node(
+async def test_nodes_in_adjacent_tls_modes_connect_to_each_other(
     tmp_path: Path, certificates: Path, modes: tuple[str, str]
 ) -> None:
     """Nodes in adjacent TLS modes connect to each other, whichever of them dials."""
@@ -314,7 +322,9 @@ async def test_a_cluster_is_switched_over_node_by_node(
 
 
 @pytest.mark.parametrize("mode", ["off", "accept-both", "required"])
-async def test_a_question_finds_out_how_a_node_speaks(tmp_path: Path, certificates: Path, mode: str) -> None:
+async def test_each_request_detects_whether_the_node_uses_tls_in_accept_both_mode(
+    tmp_path: Path, certificates: Path, mode: str
+) -> None:
     """In the mode ``accept-both``, each request detects on its own whether the node uses TLS, even if concurrent."""
     credentials = Credentials(attrs.evolve(TlsOptions.in_folder(certificates / "ops"), mode="accept-both"))
     problems: list[str] = []
@@ -330,7 +340,7 @@ async def test_a_question_finds_out_how_a_node_speaks(tmp_path: Path, certificat
     assert problems == 6 * [""]
 
 
-async def test_who_has_not_greeted_when_the_authority_goes_does_not_stay(tmp_path: Path) -> None:
+async def test_retiring_a_ca_closes_connections_that_have_not_sent_hello(tmp_path: Path) -> None:
     """Retiring a CA also closes connections that have finished the TLS handshake but have not sent ``Hello``.
 
     Otherwise the holder of a stolen key could connect just before the CA is retired, and send ``Hello`` just after.
@@ -367,7 +377,7 @@ def problem_with(options: TlsOptions) -> str:
     return str(caught.value)
 
 
-def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path) -> None:
+def test_each_unusable_tls_file_gives_a_specific_error(tmp_path: Path, certificates: Path) -> None:
     """Each unusable TLS file gives a specific error. A private key that other users can read is rejected."""
     good = TlsOptions.in_folder(certificates / "n1")
     other = TlsOptions.in_folder(certificates / "n2")
@@ -387,7 +397,7 @@ def test_files_that_can_not_be_used_are_named(tmp_path: Path, certificates: Path
 
 
 @pytest.mark.parametrize("valid", [(-2 * DAY, -DAY), (DAY, 2 * DAY)], ids=["no more", "not yet"])
-def test_a_certificate_out_of_its_time_is_a_reason_to_start_again(
+def test_a_certificate_outside_its_validity_period_has_the_restart_exit_code(
     certificates: Path, valid: tuple[timedelta, timedelta]
 ) -> None:
     """The error has exit code 3 for a restart, because after a power cut the node may start before the clock is set."""
@@ -423,7 +433,9 @@ def secrets(certificates: Path) -> list[str]:
     return [path.read_text().splitlines()[1] for path in certificates.rglob("*.key")]
 
 
-async def test_no_secret_is_told(tmp_path: Path, certificates: Path, secrets: list[str]) -> None:
+async def test_logs_errors_and_status_contain_no_secrets(
+    tmp_path: Path, certificates: Path, secrets: list[str]
+) -> None:
     """Logs, errors and status reports never contain a private key, a session secret, a command or a query.
 
     This also holds when connections are rejected.

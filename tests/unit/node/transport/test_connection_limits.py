@@ -40,14 +40,14 @@ def guests(places: ConnectionLimiter, count: int) -> list[Link]:
     return made
 
 
-def test_the_oldest_guest_goes_for_the_newest() -> None:
+def test_the_oldest_pending_connection_is_evicted_for_the_newest() -> None:
     """The oldest pending connection is closed for the newest, so a client that handshakes promptly always gets in."""
     places = ConnectionLimiter(COUNT)
     all_guests = guests(places, 10)
     assert [link.is_closed for link in all_guests] == [True] * 7 + [False] * 3
 
 
-def test_clients_fill_their_places_and_visitors_have_others() -> None:
+def test_one_shot_connections_have_a_separate_limit_from_clients() -> None:
     """One-shot connections have their own slots, where the newest evicts the oldest. Leaving frees a slot."""
     places = ConnectionLimiter(COUNT)
     refused = []
@@ -74,7 +74,7 @@ def come(places: ConnectionLimiter, host: str, name: str = "") -> tuple[Link, st
     return link, places.seat(link, is_visitor=False)
 
 
-def test_who_has_the_most_places_gives_one_up() -> None:
+def test_the_client_with_the_most_connections_loses_one_at_the_limit() -> None:
     """At the limit, a client with another address or name evicts a connection of the client that has the most.
 
     No client is evicted once each holds a single connection.
@@ -91,7 +91,7 @@ def test_who_has_the_most_places_gives_one_up() -> None:
     assert [link.is_closed for link in (*greedy, other, named)] == [False, True, True, True, False, False]
 
 
-def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
+def test_connection_limits_per_name_and_per_address_are_enforced() -> None:
     """The optional limits per name and per address are enforced, and a closed connection frees its slot."""
     places = ConnectionLimiter(attrs.evolve(COUNT, clients=100), a_name_max=2, an_address_max=3)
     first, _ = come(places, "10.0.0.1", "shop")
@@ -106,7 +106,7 @@ def test_a_name_and_an_address_have_so_many_places_at_most() -> None:
     assert come(places, "10.0.0.1", "shop")[1] == ""
 
 
-def test_a_flood_of_greetings_costs_its_own_address_places() -> None:
+def test_a_handshake_flood_does_not_evict_another_hosts_pending_connection() -> None:
     """A flood of pending connections from one host does not evict another host's slow handshake."""
     places = ConnectionLimiter(COUNT)
     slow = cast(Link, Guest("10.0.0.2"))
@@ -116,7 +116,7 @@ def test_a_flood_of_greetings_costs_its_own_address_places() -> None:
     assert sum(not link.is_closed for link in flood) == 2
 
 
-def test_no_descriptor_left_costs_the_oldest_guest() -> None:
+def test_running_out_of_descriptors_closes_the_oldest_pending_connection() -> None:
     """When file descriptors run out, the oldest pending connection is closed, and never an established client's."""
     places = ConnectionLimiter(COUNT)
     (client,) = guests(places, 1)
@@ -129,7 +129,7 @@ def test_no_descriptor_left_costs_the_oldest_guest() -> None:
 
 
 @pytest.mark.parametrize("descriptors", [16, 64, 256, 1024, 20_000])
-def test_places_follow_the_limit_of_open_files(descriptors: int) -> None:
+def test_connection_limits_fit_within_the_file_descriptor_limit(descriptors: int) -> None:
     """The connection limits fit within the file descriptor limit, and a warning says when that limit is too low."""
     count = compute_connection_limits(2_000, 3, descriptors)
     assert count.clients >= 1
@@ -140,7 +140,7 @@ def test_places_follow_the_limit_of_open_files(descriptors: int) -> None:
     assert all("LimitNOFILE" in lack for lack in lacks)
 
 
-async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path: Path) -> None:
+async def test_peers_and_one_shot_requests_connect_when_client_slots_are_full(tmp_path: Path) -> None:
     """When all client slots are in use, a new client is refused with the reason, but a restarted peer connects.
 
     A one-shot connection gets its answer and is then closed.
@@ -167,7 +167,7 @@ async def test_peers_and_who_asks_get_in_where_clients_have_every_place(tmp_path
             link.close()
 
 
-async def test_a_flood_that_says_nothing_keeps_nobody_out(tmp_path: Path) -> None:
+async def test_a_flood_of_silent_connections_does_not_lock_out_a_client(tmp_path: Path) -> None:
     """Silent connections stay within the pending limit, and a client that sends its handshake is accepted."""
     async with stage(tmp_path, count=1) as cluster:
         places = cluster[1].node.transport.limiter

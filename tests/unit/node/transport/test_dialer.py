@@ -18,7 +18,7 @@ from replog.ports import free_ports
 N2 = NodeId(2)
 
 
-async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
+async def test_the_dialer_falls_back_to_a_members_second_address() -> None:
     """The dialer tries the second address when the first one is unreachable, and reconnects to it later."""
     reached: list[int] = []
     nobody, there = free_ports(2)
@@ -47,7 +47,7 @@ async def test_a_member_that_moved_is_found_at_its_other_address() -> None:
     assert reached == [there, there]
 
 
-async def test_a_member_that_goes_in_the_moment_its_link_ends() -> None:
+async def test_a_dial_task_exits_if_its_peer_is_removed_as_it_wakes_up() -> None:
     """If a peer is removed just as its dial task wakes up, the task exits without dialing or raising."""
     linked = {N2}
     served: list[NodeId] = []

@@ -29,7 +29,7 @@ class Notes:
         self.notes = LinkLog(self.lines, lambda: self.now_s)
 
 
-def test_a_host_is_told_once_a_minute_however_many_ports_it_has() -> None:
+def test_a_host_is_logged_once_a_minute_across_all_its_ports() -> None:
     """Suppressed events are counted, and the host's next log line reports the count, whatever its event type."""
     one = Notes()
     for port in range(10_000):
@@ -41,7 +41,7 @@ def test_a_host_is_told_once_a_minute_however_many_ports_it_has() -> None:
     assert one.notes.counts == {"greeting": 5_001, "dropped": 5_000}
 
 
-def test_many_hosts_share_one_line_and_hide_no_host_that_is_known() -> None:
+def test_the_host_table_is_bounded_and_known_hosts_are_still_logged() -> None:
     """The table of hosts is bounded, and its old entries are dropped in the next interval."""
     one = Notes()
     one.notes.of_stranger("greeting", "[fe80::1]:7", "first")
@@ -56,7 +56,7 @@ def test_many_hosts_share_one_line_and_hide_no_host_that_is_known() -> None:
     assert len(one.notes._hosts) == 2
 
 
-def test_strangers_hide_nothing_of_a_peer() -> None:
+def test_a_flood_does_not_suppress_the_log_line_for_a_refused_peer() -> None:
     """A flood does not suppress the log line for a refused peer, on an outgoing or an incoming connection."""
     one = Notes()
     for port in range(2_000):
@@ -67,7 +67,7 @@ def test_strangers_hide_nothing_of_a_peer() -> None:
     assert [line["other"] for line in one.lines.told[before:]] == ["n2", "10.0.0.2:9"]
 
 
-def test_a_peers_reasons_are_each_told_once_a_minute() -> None:
+def test_each_dial_failure_reason_is_logged_once_a_minute() -> None:
     """Each reason for a failed dial is logged once a minute, with the number of suppressed attempts."""
     one = Notes()
     for _ in range(120):
@@ -78,7 +78,7 @@ def test_a_peers_reasons_are_each_told_once_a_minute() -> None:
     assert told == [("connection refused", 0), ("timed out", 0), ("connection refused", 59), ("timed out", 59)]
 
 
-def test_nobody_has_more_to_say_than_fits_a_line() -> None:
+def test_a_long_reason_is_truncated_in_the_log_and_the_status() -> None:
     """A reason is truncated in the log and the status, because the remote end can make it as long as a frame."""
     one = Notes()
     one.notes.of_peer("refused", NodeId(2), "no" * 2**20, is_warning=True)
@@ -87,7 +87,7 @@ def test_nobody_has_more_to_say_than_fits_a_line() -> None:
     assert len(one.notes.problems[NodeId(2)]) == REASON_CHARACTERS_MAX
 
 
-def test_a_stranger_that_claims_to_be_a_member_in_ever_other_ways_is_told_once_a_minute() -> None:
+def test_varying_the_refusal_reason_does_not_bypass_the_rate_limit() -> None:
     """Varying the reason does not bypass the rate limit, because the remote end controls that text."""
     one = Notes()
     for number in range(1_000):
@@ -95,7 +95,7 @@ def test_a_stranger_that_claims_to_be_a_member_in_ever_other_ways_is_told_once_a
     assert len(one.lines.told) == 1
 
 
-def test_events_of_the_driver_pass_unless_a_client_is_behind_them() -> None:
+def test_only_client_triggered_driver_events_are_rate_limited() -> None:
     """Driver events that a client can trigger repeatedly are rate-limited, and other driver events are not."""
     one = Notes()
     for number in range(50):
@@ -105,7 +105,7 @@ def test_events_of_the_driver_pass_unless_a_client_is_behind_them() -> None:
     assert [line["event"] for line in one.lines.told].count("leader_changed") == 50
 
 
-def test_what_an_administrator_did_is_told_each_time() -> None:
+def test_audit_events_for_completed_actions_are_not_rate_limited() -> None:
     """Audit events for completed actions are never rate-limited, so earlier events from the host cannot hide them."""
     one = Notes()
     one.notes.of_stranger("greeting", "10.0.0.9:1", "closed")
@@ -114,7 +114,7 @@ def test_what_an_administrator_did_is_told_each_time() -> None:
     assert [line["event"] for line in one.lines.told] == ["link_greeting", *3 * ["audit_done"]]
 
 
-def test_nobody_hides_what_he_is_refused_by_a_trifle() -> None:
+def test_denied_requests_are_rate_limited_per_request_type() -> None:
     """Denied requests are rate-limited per request type, so a harmless request cannot hide a dangerous one."""
     one = Notes()
     for what in ("StatusRequest", *100 * ["ChangeMembersRequest"], "StatusRequest"):
@@ -122,7 +122,7 @@ def test_nobody_hides_what_he_is_refused_by_a_trifle() -> None:
     assert [line["what"] for line in one.lines.told] == ["StatusRequest", "ChangeMembersRequest"]
 
 
-def test_nobody_hides_what_another_name_is_refused() -> None:
+def test_denied_requests_are_logged_per_client_identity() -> None:
     """Denied requests are logged per client identity, even from one host and with a full table of hosts."""
     one = Notes()
     for number in range(2 * HOSTS_MAX):

@@ -49,7 +49,7 @@ def run(pauses_s: list[float], told: list[float]) -> int:
     return trio.run(_receive, pauses_s, told, clock=trio.testing.MockClock(autojump_threshold=0.02))
 
 
-def test_a_peers_frame_may_take_long_as_long_as_it_goes_on() -> None:
+def test_a_slow_peer_frame_does_not_time_out_while_it_makes_progress() -> None:
     """The timeout limits the pauses within a frame and not its total time, which can be long on a slow link.
 
     The reader reports progress while the frame arrives.
@@ -59,21 +59,21 @@ def test_a_peers_frame_may_take_long_as_long_as_it_goes_on() -> None:
     assert len(told) == 3  # every part but the first and the last
 
 
-def test_of_a_frame_that_comes_quickly_nobody_hears() -> None:
+def test_a_fast_frame_causes_no_progress_reports() -> None:
     """A frame that arrives quickly causes no progress reports, so they cost nothing on a fast network."""
     told: list[float] = []
     assert run([0.001] * 20, told) == 1
     assert told == []
 
 
-def test_a_frame_that_is_not_gone_on_with_is_given_up() -> None:
+def test_a_stalled_frame_times_out() -> None:
     """A pause within a frame that exceeds the timeout raises ``trio.TooSlowError``."""
     with pytest.raises(BaseExceptionGroup) as found:
         run([1.0, 11.0], [])
     assert found.group_contains(trio.TooSlowError)
 
 
-def test_silence_between_frames_is_not_limited() -> None:
+def test_idle_time_between_frames_is_not_limited() -> None:
     async def test() -> None:
         async with link_and_socket() as (link, far), trio.open_nursery() as nursery:
             received: list[Frames] = []

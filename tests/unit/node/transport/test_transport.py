@@ -102,7 +102,7 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("name", GARBAGE)
-async def test_what_is_no_frame_ends_its_link_alone(tmp_path: Path, name: str) -> None:
+async def test_invalid_data_closes_only_that_connection(tmp_path: Path, name: str) -> None:
     """The node closes and counts a connection that sends invalid data, and keeps serving others."""
     async with stage(tmp_path, count=1) as cluster:
         link = Link(await raw_socket(cluster[1]), ANYTHING)
@@ -128,7 +128,7 @@ STRANGE = {
 
 
 @pytest.mark.parametrize("name", STRANGE)
-async def test_strange_requests_are_answered_or_ignored(tmp_path: Path, name: str) -> None:
+async def test_a_request_with_impossible_values_does_not_close_the_connection(tmp_path: Path, name: str) -> None:
     """A well-formed frame with impossible values neither closes the connection nor harms the cluster."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()
@@ -147,7 +147,7 @@ async def test_strange_requests_are_answered_or_ignored(tmp_path: Path, name: st
 @pytest.mark.parametrize(
     "beginning", [b"", encode_frame(Kind.HELLO, Hello(b"", 0, b""))[:7]], ids=["silent", "half a hello"]
 )
-async def test_who_does_not_greet_is_dropped(tmp_path: Path, beginning: bytes) -> None:
+async def test_a_connection_without_a_handshake_times_out(tmp_path: Path, beginning: bytes) -> None:
     """The node closes a connection that does not complete its handshake within ``greeting_timeout_s``."""
     async with stage(tmp_path, count=1, transport={"greeting_timeout_s": 0.1}) as cluster:
         link = Link(await raw_socket(cluster[1]), ANYTHING)
@@ -156,7 +156,7 @@ async def test_who_does_not_greet_is_dropped(tmp_path: Path, beginning: bytes) -
         assert await is_serving(cluster[1])
 
 
-async def test_a_frame_that_is_never_finished_is_dropped(tmp_path: Path) -> None:
+async def test_an_incomplete_frame_times_out(tmp_path: Path) -> None:
     """An incomplete frame times out, also after a complete one. A connection may stay idle between frames."""
     whole = encode_frame(Kind.CLIENT, [Ping(1)])
     async with stage(tmp_path, count=1, transport={"frame_timeout_s": 0.1}) as cluster:
@@ -173,7 +173,7 @@ async def test_a_frame_that_is_never_finished_is_dropped(tmp_path: Path) -> None
         idle.close()
 
 
-async def test_a_frame_that_trickles_is_waited_for(tmp_path: Path) -> None:
+async def test_a_slowly_arriving_frame_does_not_time_out(tmp_path: Path) -> None:
     """``frame_timeout_s`` limits stalls and not the total time, which can be long on a slow link."""
     frame = encode_frame(Kind.CLIENT, [Ping(1)])
     async with stage(tmp_path, count=1, transport={"frame_timeout_s": 0.5}) as cluster:
@@ -187,7 +187,7 @@ async def test_a_frame_that_trickles_is_waited_for(tmp_path: Path) -> None:
         link.close()
 
 
-async def test_a_link_knows_what_has_arrived_at_the_other_end() -> None:
+async def test_sent_bytes_count_as_waiting_until_they_reach_the_other_end() -> None:
     """Bytes that the socket has accepted count as waiting until they reach the other end."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         ours = Link(socket.create_connection(server.getsockname()), ANYTHING)
@@ -207,7 +207,7 @@ async def test_a_link_knows_what_has_arrived_at_the_other_end() -> None:
     assert ours.flow.waiting == 0
 
 
-async def test_too_many_connections_are_not_taken(tmp_path: Path) -> None:
+async def test_connections_beyond_connections_max_are_refused(tmp_path: Path) -> None:
     """The node refuses connections beyond ``connections_max``, and serves new clients once the flood has ended."""
     async with stage(tmp_path, count=1, transport={"connections_max": 20}) as cluster:
         links = [Link(await raw_socket(cluster[1]), ANYTHING) for _ in range(60)]
@@ -220,7 +220,7 @@ async def test_too_many_connections_are_not_taken(tmp_path: Path) -> None:
         assert await is_serving(cluster[1])
 
 
-async def test_five_hundred_idle_connections_cost_nothing_but_their_place(tmp_path: Path) -> None:
+async def test_a_client_is_served_alongside_five_hundred_idle_connections(tmp_path: Path) -> None:
     """The node serves a client alongside 500 idle connections, and releases them all when they close."""
     async with stage(tmp_path) as cluster, AsyncExitStack() as stack:
         leader = await cluster.leader()
@@ -237,7 +237,7 @@ async def test_five_hundred_idle_connections_cost_nothing_but_their_place(tmp_pa
         await eventually(lambda: not list(leader.node.driver.clients.links))
 
 
-async def test_a_client_that_says_nothing_for_long_is_let_go(tmp_path: Path) -> None:
+async def test_an_idle_client_connection_is_closed(tmp_path: Path) -> None:
     """The node closes an idle connection, whose client may be dead. A live client reconnects for its next request."""
     async with stage(tmp_path, count=1, node={"idle_timeout_s": 0.2}) as cluster, cluster.client() as client:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
@@ -247,7 +247,7 @@ async def test_a_client_that_says_nothing_for_long_is_let_go(tmp_path: Path) -> 
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
 
 
-async def test_a_client_that_vanishes_leaves_its_command(tmp_path: Path) -> None:
+async def test_the_command_of_a_disconnected_client_is_applied_once(tmp_path: Path) -> None:
     """The command of a client that disconnects is applied once, and the node keeps no record of the connection."""
     async with stage(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -264,7 +264,7 @@ async def test_a_client_that_vanishes_leaves_its_command(tmp_path: Path) -> None
         assert not leader.node.driver.clients._routes
 
 
-async def test_who_does_not_take_its_answers_is_dropped(tmp_path: Path) -> None:
+async def test_a_client_with_too_many_unread_replies_is_disconnected(tmp_path: Path) -> None:
     """The node disconnects a client whose unread replies exceed ``client_buffer_bytes_max``."""
     async with stage(tmp_path, transport={"client_buffer_bytes_max": 2_000_000}) as cluster:
         leader = await cluster.leader()
@@ -279,7 +279,7 @@ async def test_who_does_not_take_its_answers_is_dropped(tmp_path: Path) -> None:
         assert await is_serving(leader)
 
 
-async def test_a_reader_that_does_not_read_costs_nobody_else_anything(tmp_path: Path) -> None:
+async def test_backpressure_bounds_the_reply_buffer_of_a_client_that_does_not_read(tmp_path: Path) -> None:
     """The node applies backpressure to a client that does not read its replies, so the reply buffer stays bounded."""
     limits = {"client_buffer_bytes_max": 2_000_000}
     async with stage(tmp_path, transport=limits) as cluster:
@@ -294,7 +294,7 @@ async def test_a_reader_that_does_not_read_costs_nobody_else_anything(tmp_path: 
         lazy.close()
 
 
-async def test_a_frame_that_has_come_waits_for_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_received_frame_is_deferred_under_backpressure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Under backpressure, the node defers a frame that it has already received, and sends ``Pong(0)`` meanwhile."""
     async with stage(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
@@ -343,7 +343,9 @@ def hello_of(member: Member, **changes: object) -> Hello:
         ({"lineage": Lineage(founders=(NodeId(2),))}, "n2 was founded alone, and n1 with n1, n2, n3: initialise"),
     ],
 )
-async def test_a_stranger_is_refused_with_the_reason(tmp_path: Path, changes: dict[str, object], reason: str) -> None:
+async def test_a_refused_handshake_returns_and_logs_the_reason(
+    tmp_path: Path, changes: dict[str, object], reason: str
+) -> None:
     """The connecting side gets the reason in the ``Welcome``, and the refusing node logs it."""
     async with stage(tmp_path) as cluster:
         await cluster.linked()  # each node records the first incarnation that it sees of a peer
@@ -358,7 +360,7 @@ async def test_a_stranger_is_refused_with_the_reason(tmp_path: Path, changes: di
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-async def test_a_member_that_was_formatted_anew_is_refused(tmp_path: Path, number: int) -> None:
+async def test_a_reformatted_member_is_refused(tmp_path: Path, number: int) -> None:
     """P9: a reformatted node has lost its promises, so every peer refuses it.
 
     The reformatted node records the refusal too.
@@ -386,7 +388,7 @@ async def test_a_member_that_was_formatted_anew_is_refused(tmp_path: Path, numbe
         assert not any(wiped.number in member.node.transport.peers_connected for member in others)
 
 
-async def test_a_newer_link_replaces_an_older_one(tmp_path: Path) -> None:
+async def test_a_new_peer_connection_replaces_the_old_one(tmp_path: Path) -> None:
     """A peer can reconnect before the node has detected that its old connection is dead."""
     async with stage(tmp_path, starts=False) as cluster:
         await cluster[1].start()
@@ -398,7 +400,7 @@ async def test_a_newer_link_replaces_an_older_one(tmp_path: Path) -> None:
         await eventually(lambda: not cluster[1].node.transport.peers_connected)
 
 
-async def test_who_looks_for_another_node_harms_no_link(tmp_path: Path) -> None:
+async def test_a_misdirected_dial_is_refused_and_the_existing_connection_stays(tmp_path: Path) -> None:
     """A peer that dials the wrong address is refused, and its existing connection to this node stays open."""
     async with stage(tmp_path, starts=False) as cluster:
         await cluster[1].start()
@@ -410,7 +412,7 @@ async def test_who_looks_for_another_node_harms_no_link(tmp_path: Path) -> None:
         await eventually(lambda: not cluster[1].node.transport.peers_connected)
 
 
-async def test_a_node_at_another_nodes_address_is_noticed(tmp_path: Path) -> None:
+async def test_a_node_logs_which_peer_answers_at_a_swapped_address(tmp_path: Path) -> None:
     """A node with swapped peer addresses logs which node answers at the wrong address."""
     async with stage(tmp_path, starts=False) as cluster:
         swapped = {NodeId(1): cluster[1].address, NodeId(2): cluster[3].address, NodeId(3): cluster[2].address}
@@ -425,7 +427,7 @@ async def test_a_node_at_another_nodes_address_is_noticed(tmp_path: Path) -> Non
 # --- connection status ---
 
 
-async def test_a_node_says_whom_it_hears(tmp_path: Path) -> None:
+async def test_status_reports_which_peers_are_reachable(tmp_path: Path) -> None:
     """The status has an empty string for each peer that answers heartbeats, and a reason for each unreachable one."""
     async with stage(tmp_path) as cluster:
         one = cluster[1]
@@ -437,7 +439,7 @@ async def test_a_node_says_whom_it_hears(tmp_path: Path) -> None:
         await eventually(lambda: all(not any(member.node.status().links.values()) for member in cluster.members))
 
 
-async def test_both_ends_say_why_a_link_was_refused(tmp_path: Path) -> None:
+async def test_both_ends_report_the_same_reason_for_a_refused_connection(tmp_path: Path) -> None:
     """The reformatted node and its peers report the same reason, whichever of them dials."""
     async with stage(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
@@ -453,7 +455,7 @@ async def test_both_ends_say_why_a_link_was_refused(tmp_path: Path) -> None:
         )
 
 
-async def test_a_stranger_says_nothing_about_a_link_that_is_there(tmp_path: Path) -> None:
+async def test_refusing_an_impostor_does_not_change_the_real_members_status(tmp_path: Path) -> None:
     """Refusing an impostor does not change the status of the real member's connection."""
     async with stage(tmp_path) as cluster:
         await eventually(lambda: not any(cluster[1].node.status().links.values()))
@@ -464,7 +466,7 @@ async def test_a_stranger_says_nothing_about_a_link_that_is_there(tmp_path: Path
         assert cluster[1].node.transport._link_log.problems[NodeId(2)] == "the link was lost"
 
 
-async def test_who_says_that_a_node_has_forgotten_something_is_asked_at_home(tmp_path: Path) -> None:
+async def test_a_peers_claim_of_a_disk_rollback_is_verified(tmp_path: Path) -> None:
     """P9: a node verifies a rollback claim at the peer's known address.
 
     Without TLS, anybody can send a handshake in a member's name, and a false claim would stop the node permanently.

@@ -17,12 +17,12 @@ def chain(history: str, *, trusted: int = 99, base: bytes = b"a", first: int = 1
     return DigestChain(base, Slot(trusted), Slot(0), digests)
 
 
-def test_the_newest_slot_that_a_quorum_shares_is_chosen() -> None:
+def test_agreement_is_at_the_newest_slot_where_a_quorums_digests_match() -> None:
     chains = {N1: chain("aaaa"), N2: chain("aa"), N3: chain("aaab")}
     assert agreed(BASE, chains, VOTERS, 2) == Agreement(Point(Slot(3), b"aaa"), [N1, N3])
 
 
-def test_a_later_digest_vouches_for_earlier_slots() -> None:
+def test_a_matching_later_digest_confirms_earlier_slots() -> None:
     chains = {N1: chain("aaaa", trusted=2), N2: chain("aaaa", trusted=1, first=4)}
     assert agreed(BASE, chains, VOTERS, 2) == Agreement(Point(Slot(2), b"aa"), [N1, N2])
 
@@ -43,13 +43,13 @@ def test_a_quorum_that_contradicts_the_last_certificate_certifies_nothing() -> N
     assert agreed(BASE, chains, VOTERS, 2) is best_trusted(BASE, chains, ()) is None
 
 
-def test_a_learner_lends_trust_but_no_vote() -> None:
+def test_a_learner_counts_as_a_trusted_node_but_not_towards_the_quorum() -> None:
     chains = {N1: chain("aa", trusted=1), N4: chain("aa")}
     assert agreed(BASE, chains, VOTERS, 2) is None
     assert agreed(BASE, {**chains, N2: chain("aa", trusted=1)}, VOTERS, 2).point == Point(Slot(2), b"aa")
 
 
-def test_the_code_in_force_breaks_a_tie() -> None:
+def test_a_node_that_runs_the_active_code_wins_a_tie() -> None:
     chains = {N1: chain("ab"), N2: chain("aa")}
     assert best_trusted(BASE, chains, [N2]).nodes == [N2]
     assert best_trusted(BASE, chains, []).nodes == [N1]

@@ -8,7 +8,7 @@ from replog.paxos.ballot import NodeId, Slot
 from tests.verification.scenarios.stage import Stage
 
 
-def test_a_snapshot_that_is_outdated_itself_is_replaced_by_another() -> None:
+def test_an_outdated_installed_snapshot_is_replaced_by_another() -> None:
     """The end of the first installation must not cancel the request for the second."""
     stage = Stage()
     for command in ("leading n1 of 3 verified=1", "shutdown n3", "deploy n3 strict", "until guarded n1,n2,n3"):

@@ -19,7 +19,7 @@ from tests.unit.paxos.replication.test_learner import Learning
 SLOW = PaxosOptions(resend_interval_s=1.0)
 
 
-def test_what_is_missing_is_asked_of_one_peer_that_has_it() -> None:
+def test_missing_slots_are_requested_from_one_peer_at_a_time() -> None:
     """The node asks one peer that has the slots, waits for the resend interval, and then asks another."""
     role = Learning(options=SLOW)
     role.say(N2, 8, 0)
@@ -29,7 +29,7 @@ def test_what_is_missing_is_asked_of_one_peer_that_has_it() -> None:
     assert {outbound.target for outbound in role.turn.sends} == {N2, N3}
 
 
-def test_a_newcomer_replays_a_short_log_and_fetches_the_state_of_a_long_one() -> None:
+def test_a_new_node_replays_a_short_log_and_fetches_a_snapshot_of_a_long_one() -> None:
     """An empty node that is far behind fetches a snapshot, even if a peer has the whole log.
 
     A snapshot's size depends on the state, while the log grows with the cluster's age.
@@ -43,7 +43,7 @@ def test_a_newcomer_replays_a_short_log_and_fetches_the_state_of_a_long_one() ->
     assert long.catch_up.fetched_bytes == 0
 
 
-def test_a_slot_accepted_at_the_followed_ballot_is_asked_for_only_after_a_while() -> None:
+def test_a_slot_accepted_at_the_leaders_ballot_is_requested_after_a_delay() -> None:
     """In the normal case the leader's next message says that it is chosen."""
     role = Learning(options=SLOW)
     role.say(N2, 1, 0)
@@ -51,7 +51,7 @@ def test_a_slot_accepted_at_the_followed_ballot_is_asked_for_only_after_a_while(
     assert role.ask(1.0, holds_next=True) == [LearnRequest(Slot(1), Slot(1))]
 
 
-def test_an_empty_lesson_sends_the_question_elsewhere_and_then_pauses() -> None:
+def test_an_empty_learn_reply_switches_peers_and_then_backs_off() -> None:
     """After an empty Learn the node pauses, so a peer that cannot read its log is not asked in a tight loop."""
     role = Learning(options=SLOW)
     role.say(N2, 8, 0)
@@ -61,7 +61,7 @@ def test_an_empty_lesson_sends_the_question_elsewhere_and_then_pauses() -> None:
     assert len(role.turn.sends) == 1
 
 
-def test_memory_for_lessons_is_bounded() -> None:
+def test_memory_for_unwritten_learned_slots_is_bounded() -> None:
     """The node requests no more slots while a full piece of learned slots is waiting to be written."""
     role = Learning(options=PaxosOptions(piece_slots_max=2))
     role.say(N2, 8, 0)
@@ -74,7 +74,7 @@ def test_memory_for_lessons_is_bounded() -> None:
     assert role.ask(0.0) == [LearnRequest(Slot(3), Slot(8))]
 
 
-def test_damage_in_the_chosen_part_is_repaired_from_a_peer() -> None:
+def test_a_corrupt_chosen_slot_is_repaired_from_a_peer() -> None:
     """P10: the node requests a corrupt chosen slot from a peer that has not compacted it, and stores it again."""
     role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)))
     role.local_state.on_applied(Slot(9))
@@ -87,7 +87,7 @@ def test_damage_in_the_chosen_part_is_repaired_from_a_peer() -> None:
     assert role.turn.records == [record(4, ballot(1))]
 
 
-def test_damaged_slots_that_are_close_are_repaired_by_one_question() -> None:
+def test_nearby_corrupt_slots_are_repaired_with_one_request() -> None:
     """One bad disk block can corrupt hundreds of slots. Repairing two slots a second would take minutes."""
     damaged = tuple(Slot(slot) for slot in (*range(2, 400, 2), 1_500))
     role = Learning(recovered(chosen_through=2_000, damaged_chosen=damaged), SLOW)
@@ -100,7 +100,7 @@ def test_damaged_slots_that_are_close_are_repaired_by_one_question() -> None:
     assert role.ask(2.0)[1:] == [LearnRequest(Slot(1_500), Slot(1_500))]
 
 
-def test_what_nobody_has_is_looked_for_now_and_then() -> None:
+def test_the_search_for_a_repairable_slot_runs_only_periodically() -> None:
     """The node searches for a repairable slot only periodically, because the whole log may be corrupt."""
     role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(9))
@@ -111,7 +111,7 @@ def test_what_nobody_has_is_looked_for_now_and_then() -> None:
     assert role.ask(2.0) == [LearnRequest(Slot(4), Slot(4))]
 
 
-def test_a_repair_does_not_keep_a_node_from_catching_up() -> None:
+def test_an_unanswered_repair_does_not_block_catch_up() -> None:
     """Only one request is in flight. While a repair gets no answer, every second request is for new slots."""
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(7))
@@ -121,7 +121,7 @@ def test_a_repair_does_not_keep_a_node_from_catching_up() -> None:
     assert [message.from_slot for message in asked if isinstance(message, LearnRequest)] == [4, 8, 4, 8]
 
 
-def test_damage_that_no_log_can_repair_is_replaced_by_a_state() -> None:
+def test_a_corrupt_slot_that_no_peer_has_is_replaced_by_a_snapshot() -> None:
     """If no peer can supply a corrupt slot, the node installs a snapshot that covers that slot."""
     role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.say(N2, 7, 0)
@@ -138,7 +138,7 @@ def test_damage_that_no_log_can_repair_is_replaced_by_a_state() -> None:
     assert (own.damaged, own.chosen_through, own.compacted_through) == (set(), 7, 6)
 
 
-def test_a_damaged_slot_that_is_applied_here_is_no_reason_for_a_state() -> None:
+def test_an_already_applied_corrupt_slot_triggers_no_snapshot_fetch() -> None:
     """The node fetches no snapshot for a corrupt slot that it has already applied.
 
     It keeps asking a peer that stays silent, but not a peer that has answered without the slot.
@@ -155,7 +155,7 @@ def test_a_damaged_slot_that_is_applied_here_is_no_reason_for_a_state() -> None:
     assert [outbound.target for outbound in role.turn.sends].count(N3) > 3
 
 
-def test_below_every_floor_a_state_is_fetched_piece_by_piece() -> None:
+def test_a_node_behind_all_compaction_points_fetches_a_snapshot_in_chunks() -> None:
     """The core tracks the byte position, and requests the next chunk after the previous one is stored."""
     role = Learning()
     role.say(N2, 60, 40)
@@ -169,7 +169,7 @@ def test_below_every_floor_a_state_is_fetched_piece_by_piece() -> None:
     assert (role.local_state.chosen_through, role.local_state.compacted_through) == (50, 50)
 
 
-def test_a_sender_that_lost_the_image_begins_another() -> None:
+def test_a_new_snapshot_from_position_zero_replaces_a_partial_one() -> None:
     """Another snapshot from position 0 replaces the half-received one; any other position is ignored."""
     role = Learning()
     role.say(N2, 60, 40)
@@ -180,7 +180,7 @@ def test_a_sender_that_lost_the_image_begins_another() -> None:
     assert role.take_piece(N2, 0, snapshot=b"j", slot=55) == [(b"i", 0), (b"j", 0)]
 
 
-def test_a_state_that_leads_backwards_is_not_taken() -> None:
+def test_a_snapshot_below_chosen_through_is_rejected() -> None:
     """The node rejects a snapshot whose slot is below its own ``chosen_through``."""
     role = Learning(recovered(chosen_through=45))
     role.say(N2, 60, 50)
@@ -188,7 +188,7 @@ def test_a_state_that_leads_backwards_is_not_taken() -> None:
     assert role.take_piece(N2, 0, slot=44) == []
 
 
-def test_a_floor_met_while_asking_leads_to_the_state() -> None:
+def test_a_below_floor_reply_leads_to_a_snapshot_request() -> None:
     """``BelowFloor`` updates the peer's known compaction point, so the next request is for a snapshot."""
     role = Learning()
     role.say(N2, 60, 0)
@@ -197,7 +197,7 @@ def test_a_floor_met_while_asking_leads_to_the_state() -> None:
     assert role.ask(10.0) == [LearnRequest(Slot(1), Slot(60)), FetchSnapshot(b"", 0)]
 
 
-def test_a_transfer_that_gets_no_answer_moves_to_another_peer() -> None:
+def test_a_snapshot_transfer_switches_peers_after_repeated_timeouts() -> None:
     """After repeated timeouts, the node requests the snapshot from another peer."""
     role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=2))
     role.say(N2, 60, 40)
@@ -207,7 +207,7 @@ def test_a_transfer_that_gets_no_answer_moves_to_another_peer() -> None:
     assert {outbound.target for outbound in role.turn.sends} == {N2, N3}
 
 
-def test_a_piece_that_takes_long_is_waited_for_longer_each_time() -> None:
+def test_the_chunk_timeout_grows_after_each_retry() -> None:
     """The timeout for a chunk grows after each retry, and then follows the measured response time.
 
     On a slow connection, every retry puts another copy of the chunk in flight.
@@ -229,7 +229,7 @@ def test_a_piece_that_takes_long_is_waited_for_longer_each_time() -> None:
     assert role.ask(19.1)[4:] == [FetchSnapshot(b"i", 8), *[FetchSnapshot(b"i", 12)] * 2]
 
 
-def test_a_late_answer_does_not_begin_the_state_anew() -> None:
+def test_a_late_reply_does_not_restart_the_snapshot_transfer() -> None:
     """A late answer to a repeated first request does not restart the transfer, although it is of a newer snapshot.
 
     A further first chunk cannot be such an answer, so it does restart the transfer.
@@ -244,7 +244,7 @@ def test_a_late_answer_does_not_begin_the_state_anew() -> None:
     assert role.take_piece(N2, 0, snapshot=b"k") == [(b"i", 0), (b"k", 0)]
 
 
-def test_an_answer_that_was_dropped_is_not_waited_for_because_something_else_arrives() -> None:
+def test_a_dropped_request_is_resent_while_other_data_arrives() -> None:
     """While data arrives from the peer, the node repeats a request only once it is known to be dropped.
 
     A leader sends values in every round. Only its heartbeat replies show that an earlier request was lost.
@@ -261,7 +261,7 @@ def test_an_answer_that_was_dropped_is_not_waited_for_because_something_else_arr
     assert role.ask(10.0) == [FetchSnapshot(b"", 0)] * 2
 
 
-def test_the_state_is_fetched_of_who_applies() -> None:
+def test_a_snapshot_is_requested_from_the_peer_that_has_applied_more() -> None:
     """Of two peers with the same ``chosen_through``, the node asks the one that has applied more.
 
     The other may have a full disk, which would also keep it from serving a snapshot.
@@ -274,7 +274,7 @@ def test_the_state_is_fetched_of_who_applies() -> None:
     assert [outbound.target for outbound in role.turn.sends] == [N2]
 
 
-def test_a_transfer_that_was_given_up_goes_on_where_it_was() -> None:
+def test_a_timed_out_transfer_resumes_at_its_position_with_the_same_peer() -> None:
     """A timed-out transfer resumes at its position if the same peer is asked again.
 
     Another peer starts at position 0, and gets the timeout that the first peer had reached.
@@ -296,7 +296,7 @@ def test_a_transfer_that_was_given_up_goes_on_where_it_was() -> None:
     ]
 
 
-def test_a_witness_asks_often_where_it_may_go_on() -> None:
+def test_a_witness_retry_interval_stays_bounded() -> None:
     """A witness's retry interval stays bounded, because it counts as down until it gets an answer.
 
     A peer does not answer until it knows a slot at which the witness may resume (W1).
@@ -312,7 +312,7 @@ def test_a_witness_asks_often_where_it_may_go_on() -> None:
     assert max(after - before for before, after in pairwise(asked_at)) <= 5
 
 
-def test_a_dead_peer_with_the_slots_does_not_keep_a_node_from_fetching_the_state() -> None:
+def test_an_unresponsive_peer_with_the_slots_does_not_block_a_snapshot_fetch() -> None:
     """The only peer that has the slots does not answer. After one timeout, the node asks another for a snapshot."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 0)
@@ -325,7 +325,7 @@ def test_a_dead_peer_with_the_slots_does_not_keep_a_node_from_fetching_the_state
     ]
 
 
-def test_a_peer_whose_link_is_closed_is_not_asked() -> None:
+def test_a_disconnected_peer_gets_no_request() -> None:
     """The node ignores a disconnected peer's reported position until the peer reconnects."""
     role = Learning()
     role.say(N2, 60, 0)
@@ -335,7 +335,7 @@ def test_a_peer_whose_link_is_closed_is_not_asked() -> None:
     assert role.ask(0.0) == [LearnRequest(Slot(1), Slot(60))]
 
 
-def test_a_question_ends_with_the_link_it_was_asked_over() -> None:
+def test_a_request_moves_to_another_peer_when_its_connection_closes() -> None:
     """When the asked peer's connection closes, the next request goes to another peer."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 0)
@@ -347,7 +347,7 @@ def test_a_question_ends_with_the_link_it_was_asked_over() -> None:
     assert [outbound.target for outbound in role.turn.sends] == [N2, N3]
 
 
-def test_a_transfer_is_asked_for_again_when_its_link_has_closed() -> None:
+def test_a_snapshot_is_requested_again_when_the_senders_connection_closes() -> None:
     """When the sender's connection closes, the node requests a snapshot again without waiting for a timeout.
 
     With ``election_rounds=1``, the request goes to another peer. Another peer's closed connection has no effect.
@@ -367,7 +367,7 @@ def test_a_transfer_is_asked_for_again_when_its_link_has_closed() -> None:
     assert [(outbound.target, outbound.message) for outbound in role.turn.sends[2:]] == [(N3, FetchSnapshot(b"", 0))]
 
 
-def test_a_sender_that_dies_while_its_piece_is_stored_is_not_waited_for_as_long_as_that_took() -> None:
+def test_a_disconnected_senders_slowness_does_not_extend_the_timeout() -> None:
     """A request over a closed connection gets no answer, so the sender's past slowness does not extend the wait."""
     role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
@@ -382,7 +382,7 @@ def test_a_sender_that_dies_while_its_piece_is_stored_is_not_waited_for_as_long_
     assert [outbound.target for outbound in role.turn.sends] == [N2, N2, N3]
 
 
-def test_a_piece_that_was_damaged_on_its_way_is_not_stored() -> None:
+def test_a_chunk_with_a_wrong_checksum_is_requested_again() -> None:
     """P10: a chunk with a wrong checksum is counted and requested again from the same position."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 40)
@@ -395,7 +395,7 @@ def test_a_piece_that_was_damaged_on_its_way_is_not_stored() -> None:
     assert role.take_piece(N2, 0) == [(b"i", 0)]
 
 
-def test_a_piece_stored_after_its_transfer_has_ended_asks_for_nothing() -> None:
+def test_a_chunk_stored_after_its_transfer_ended_triggers_no_request() -> None:
     """A chunk's write can finish late, when another transfer is running or none is."""
     role = Learning()
     role.say(N2, 60, 40)
@@ -408,7 +408,7 @@ def test_a_piece_stored_after_its_transfer_has_ended_asks_for_nothing() -> None:
     assert sent(role.turn) == [FetchSnapshot(b"", 0)]
 
 
-def test_a_peer_that_answers_another_question_is_asked_last() -> None:
+def test_a_peer_that_sends_the_wrong_slots_is_skipped_in_the_next_request() -> None:
     """A peer that sends other slots than the missing ones is passed over in the next request."""
     role = Learning(options=SLOW)
     role.say(N2, 60, 0)
@@ -419,7 +419,7 @@ def test_a_peer_that_answers_another_question_is_asked_last() -> None:
     assert [outbound.target for outbound in role.turn.sends] == [N2, N3]
 
 
-def test_a_state_below_the_log_is_fetched_from_a_peer() -> None:
+def test_a_state_behind_the_local_compaction_point_needs_a_snapshot() -> None:
     """A node whose state is behind its own compaction point needs a snapshot.
 
     The slots in between are compacted here. Learning them from a peer would fill the log but not advance the state.
@@ -446,7 +446,7 @@ def listening() -> Learning:
     return role
 
 
-def test_who_has_no_vote_waits_for_the_next_slot_at_a_follower() -> None:
+def test_a_non_voter_long_polls_a_follower_for_the_next_slot() -> None:
     """M14: a non-voter sends one long poll for the next slot, to a follower and not to the leader.
 
     If the poll does not deliver a chosen slot, the node sends an ordinary request after the resend interval.
@@ -461,7 +461,7 @@ def test_who_has_no_vote_waits_for_the_next_slot_at_a_follower() -> None:
     assert role.ask(1.0) == [LearnRequest(Slot(1), Slot(1))]
 
 
-def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
+def test_a_long_poll_is_answered_as_soon_as_a_slot_is_chosen() -> None:
     """M14: a long poll is answered from memory, with at most one piece and only with the requested slots."""
     local_state, peers = members(Membership(2, (N1,), (N2, N3)))
     turn, records = Outbox(N1), [record(slot, ballot(1)) for slot in range(1, 6)]
@@ -481,7 +481,7 @@ def test_who_waits_is_told_as_soon_as_a_slot_is_chosen() -> None:
     assert len(turn.sends) == 1
 
 
-def test_who_waits_for_its_disk_listens_to_nothing_more() -> None:
+def test_a_non_voter_stops_polling_while_its_write_buffer_is_full() -> None:
     """A non-voter stops polling while a full piece awaits its write. Otherwise a slow disk would fill its memory."""
     role = listening()
     role.local_state.on_received(Slot(role.catch_up._options.piece_slots_max))

@@ -27,13 +27,13 @@ def transfer() -> Transfer:
     return transfer
 
 
-def test_the_late_answer_to_a_repeated_question_begins_nothing_anew(transfer: Transfer) -> None:
+def test_a_late_reply_to_a_repeated_request_does_not_restart_the_transfer(transfer: Transfer) -> None:
     """The sender may open another snapshot for a repeated request. Accepting that would restart the transfer."""
     assert not transfer.is_next(chunk(b"other", 0))
     assert transfer.is_next(chunk(b"first", 4))
 
 
-def test_after_a_silence_a_state_that_was_begun_anew_is_taken(transfer: Transfer) -> None:
+def test_a_new_snapshot_is_accepted_after_a_timeout(transfer: Transfer) -> None:
     """After a timeout, the sender may have closed the old snapshot. Waiting for that one would never end."""
     transfer.on_no_answer()
     assert transfer.is_next(chunk(b"other", 0))

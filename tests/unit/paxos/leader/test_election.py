@@ -66,7 +66,7 @@ def wants_to_take_over(role: Election, accepted: int = 0) -> bool:
     return role.take_over_at_s is not None
 
 
-def test_a_round_asks_every_other_member() -> None:
+def test_a_heartbeat_round_goes_to_every_other_member() -> None:
     """A heartbeat goes to voters and learners, not to oneself."""
     turn = Outbox(N1)
     role = Election(PaxosOptions(), turn, *members(Membership(1, (N1, N2), (N3,))), random.Random(1), 0.0)
@@ -75,7 +75,7 @@ def test_a_round_asks_every_other_member() -> None:
     assert sent(turn)[0] == Heartbeat(1, ballot(3), Slot(9))
 
 
-def test_silence_is_waited_out_before_taking_over() -> None:
+def test_a_node_campaigns_only_after_the_election_timeout() -> None:
     """A node that reaches a quorum campaigns only after ``election_rounds`` rounds without a live leader."""
     role = election()
     for _ in range(2):
@@ -85,7 +85,7 @@ def test_silence_is_waited_out_before_taking_over() -> None:
     assert wants_to_take_over(role)
 
 
-def test_without_a_quorum_nobody_takes_over() -> None:
+def test_a_node_that_reaches_no_quorum_never_campaigns() -> None:
     """Pitfall 21: a node that reaches no quorum never campaigns, however long the leader is silent."""
     role = election(FIVE)
     for _ in range(9):
@@ -93,7 +93,7 @@ def test_without_a_quorum_nobody_takes_over() -> None:
     assert not wants_to_take_over(role)
 
 
-def test_a_happy_neighbour_keeps_a_node_from_taking_over() -> None:
+def test_a_node_does_not_campaign_while_a_neighbour_has_a_live_leader() -> None:
     """In a chain, a node that cannot reach the leader does not campaign while a neighbour has a live leader."""
     role = election()
     for _ in range(9):
@@ -102,7 +102,7 @@ def test_a_happy_neighbour_keeps_a_node_from_taking_over() -> None:
     assert not wants_to_take_over(role)
 
 
-def test_a_new_leader_is_not_judged_by_what_was_said_before_it() -> None:
+def test_replies_from_before_its_election_do_not_count_against_a_new_leader() -> None:
     """Replies from before a node became leader do not count against it.
 
     Otherwise its followers would count one more round without a live leader, and one of them might campaign.
@@ -117,7 +117,7 @@ def test_a_new_leader_is_not_judged_by_what_was_said_before_it() -> None:
     assert not role.is_happy
 
 
-def test_a_leader_that_says_it_is_unhappy_is_replaced() -> None:
+def test_a_leader_that_reports_quorum_loss_is_replaced() -> None:
     """Quorum loss: the old leader still answers, but it reaches no quorum itself."""
     role = election(FIVE)
     others = {N3: {"promise": ballot(4, 2)}, N4: {}, N5: {}}
@@ -142,7 +142,7 @@ def test_a_leader_needs_a_quorum_that_follows_it() -> None:
     assert role.should_step_down(3)
 
 
-def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
+def test_a_leader_raises_its_ballot_over_one_voters_higher_promise() -> None:
     """Pitfall 23: a leader that sees one voter's higher promise for two rounds raises its ballot and keeps leading."""
     role = election()
     mine = ballot(6)
@@ -153,7 +153,7 @@ def test_a_stray_voter_makes_the_leader_rise_not_fall() -> None:
     assert role.highest_seen == ballot(99, 3)
 
 
-def test_a_leader_does_not_rise_against_one_it_does_not_hear() -> None:
+def test_a_leader_does_not_outbid_a_voter_that_follows_a_higher_leader() -> None:
     """Pitfall 21: a leader does not raise its ballot over a voter that hears a leader at a higher ballot.
 
     Otherwise the two leaders would keep outbidding each other.
@@ -165,7 +165,7 @@ def test_a_leader_does_not_rise_against_one_it_does_not_hear() -> None:
     assert not role.should_raise_ballot()
 
 
-def test_a_node_says_that_it_is_led_while_it_hears_the_leader_it_promised() -> None:
+def test_is_led_holds_while_the_promised_leader_was_recently_heard() -> None:
     """``is_led`` holds in the round in which the leader was heard and in the next. Promising another ballot ends it."""
     role = election()
     assert not role.is_led
@@ -181,7 +181,7 @@ def test_a_node_says_that_it_is_led_while_it_hears_the_leader_it_promised() -> N
     assert not role.is_led
 
 
-def test_a_closed_link_to_the_leader_starts_a_round_at_once() -> None:
+def test_losing_the_leader_connection_starts_a_heartbeat_round_immediately() -> None:
     """A closed connection to the leader starts a round immediately, which ends once the other peers have replied."""
     role = election()
     round_with(role, {N2: {"leading": True, "happy": True, "promise": ballot(1, 2)}, N3: {}})
@@ -196,7 +196,7 @@ def test_a_closed_link_to_the_leader_starts_a_round_at_once() -> None:
     assert wants_to_take_over(role, accepted=3)
 
 
-def test_a_closed_link_to_a_follower_means_nothing() -> None:
+def test_losing_a_follower_connection_does_not_make_the_leader_suspect() -> None:
     """Only a closed connection to the leader makes a node suspect the leader."""
     role = election()
     round_with(role, {N2: {"leading": True, "happy": True, "promise": ballot(1, 2)}, N3: {}})
@@ -205,7 +205,7 @@ def test_a_closed_link_to_a_follower_means_nothing() -> None:
     assert role.round_at_s < 5.0
 
 
-def test_the_longest_log_goes_first() -> None:
+def test_the_candidate_with_the_longest_log_campaigns_first() -> None:
     """Of two candidates that see each other the one with more accepted does not wait; the other does."""
     first, second = election(), election()
     for _ in range(3):
@@ -218,7 +218,7 @@ def test_the_longest_log_goes_first() -> None:
     assert 0.0 < second.take_over_at_s <= PaxosOptions().patience_max_s
 
 
-def test_a_clock_that_is_astray_goes_last() -> None:
+def test_a_candidate_with_a_skewed_clock_defers_to_one_with_a_correct_clock() -> None:
     """A node with a skewed clock defers to a candidate with a correct clock, even if its own log is longer."""
     role = election()
     role.astray = frozenset({N1})
@@ -233,7 +233,7 @@ def test_a_clock_that_is_astray_goes_last() -> None:
     assert role.take_over_at_s == 0.0
 
 
-def test_a_slow_disk_keeps_nobody_from_taking_over_but_where_only_a_fast_one_would_help() -> None:
+def test_a_slow_disk_voter_can_be_successor_unless_a_fast_disk_is_required() -> None:
     """A voter with a slow disk can be the successor, unless the caller asks for a fast one.
 
     A full leader transfers to any voter with free space. A leader with a stalled disk needs a voter with a fast one.
@@ -244,7 +244,7 @@ def test_a_slow_disk_keeps_nobody_from_taking_over_but_where_only_a_fast_one_wou
     assert (role.best_successor(), role.best_successor(is_fast=True)) == (N3, N2)
 
 
-def test_the_successor_is_one_whose_clock_is_right() -> None:
+def test_a_successor_with_a_correct_clock_is_preferred() -> None:
     """The leader prefers a successor with a correct clock. If there is none, it picks the longest log."""
     role = election()
     round_with(role, {N2: {"accepted": 3}, N3: {"accepted": 9}}, leading=ballot(1, 1))
@@ -255,7 +255,7 @@ def test_the_successor_is_one_whose_clock_is_right() -> None:
     assert role.best_successor() == N3
 
 
-def test_a_node_far_behind_learns_first() -> None:
+def test_a_node_that_is_far_behind_does_not_campaign() -> None:
     """P4: a node that is far behind does not campaign, because it could not lead until it had caught up."""
     role = election()
     for _ in range(3):
@@ -263,7 +263,7 @@ def test_a_node_far_behind_learns_first() -> None:
     assert not wants_to_take_over(role)
 
 
-def test_a_promise_to_another_gives_it_time() -> None:
+def test_a_node_does_not_campaign_right_after_promising_another_candidate() -> None:
     """A node that has just promised another candidate's ballot does not campaign against it."""
     role = election()
     for _ in range(3):
@@ -273,7 +273,7 @@ def test_a_promise_to_another_gives_it_time() -> None:
     assert role.highest_seen == ballot(5, 3)
 
 
-def test_the_successor_is_the_longest_log_that_can_lead() -> None:
+def test_the_successor_is_the_eligible_voter_with_the_longest_log() -> None:
     """A leadership transfer skips nodes that do not vote, have a full disk or are disconnected."""
     role = election(FIVE)
     round_with(
@@ -291,7 +291,7 @@ def test_the_successor_is_the_longest_log_that_can_lead() -> None:
     assert role.best_successor() == N5
 
 
-def test_an_answer_counts_in_the_round_in_which_it_comes() -> None:
+def test_a_heartbeat_reply_counts_in_the_round_in_which_it_arrives() -> None:
     """A round trip may be longer than a round. The leader counts as live as long as replies keep arriving."""
     leader, follower = election(), election()
     mine, late = ballot(6), 2
@@ -308,7 +308,7 @@ def test_an_answer_counts_in_the_round_in_which_it_comes() -> None:
         assert leader.best_successor() == N2
 
 
-def test_an_answer_to_an_old_question_does_not_count() -> None:
+def test_a_stale_heartbeat_reply_is_ignored() -> None:
     """A reply is ignored if its heartbeat is older than an election timeout or was never sent.
 
     It is also ignored if it is not newer than the last reply, or if the connection has closed.
@@ -328,7 +328,7 @@ def test_an_answer_to_an_old_question_does_not_count() -> None:
     assert not role.on_reply(peer, answers[5])
 
 
-def test_under_suspicion_only_answers_to_later_questions_count() -> None:
+def test_replies_to_heartbeats_from_before_a_leader_disconnect_are_ignored() -> None:
     """A reply to a heartbeat from before the leader's connection closed is ignored, because its view is outdated."""
     role = election()
     round_with(role, {N2: {"leading": True, "happy": True, "promise": ballot(1, 2)}})
@@ -341,7 +341,7 @@ def test_under_suspicion_only_answers_to_later_questions_count() -> None:
     assert role.can_end_round_early
 
 
-def test_a_node_that_leads_names_no_leader() -> None:
+def test_becoming_leader_clears_the_leader_hint() -> None:
     """Otherwise the node would redirect clients to itself after it has stepped down."""
     role = election()
     role.on_leader_heard(N2)
@@ -351,7 +351,7 @@ def test_a_node_that_leads_names_no_leader() -> None:
         role.on_leader_heard(N1)
 
 
-def test_who_was_held_up_reads_before_it_judges() -> None:
+def test_a_paused_node_extends_its_round_once_to_read_pending_replies() -> None:
     """A node that was paused extends its round briefly, once, to read the replies waiting in its sockets."""
     role = election()
     role.begin_round(BALLOT_ZERO, Slot(0), 0.0)
@@ -371,7 +371,7 @@ def told_silent(role: Election) -> list[tuple[NodeId, int]]:
     return [(notice.facts["peer"], notice.facts["rounds"]) for notice in role._outbox.notices]
 
 
-def test_who_neither_asks_nor_answers_for_a_whole_round_is_told_silent() -> None:
+def test_a_peer_not_heard_for_a_whole_round_is_reported_silent() -> None:
     """Silent rounds are counted per peer. The round in which the peer was last heard does not count."""
     role = election()
     assert told_silent(role) == []
@@ -381,7 +381,7 @@ def test_who_neither_asks_nor_answers_for_a_whole_round_is_told_silent() -> None
     assert told_silent(role) == [(N2, 1), (N3, 3)]
 
 
-def test_any_answer_ends_a_silence_even_one_that_counts_no_more() -> None:
+def test_even_a_stale_reply_resets_the_silence_counter() -> None:
     """A reply that is too late for the election still proves that the connection works."""
     role = election()
     for _ in range(5):
@@ -392,7 +392,7 @@ def test_any_answer_ends_a_silence_even_one_that_counts_no_more() -> None:
     assert told_silent(role) == [(N3, 5)]
 
 
-def test_the_quick_rounds_of_suspicion_count_for_a_quarter() -> None:
+def test_short_rounds_after_a_leader_disconnect_count_a_quarter_as_silence() -> None:
     """Otherwise the short rounds after a leader's death would make the other connections time out too early."""
     role = election()
     role.leader = N2
@@ -402,7 +402,7 @@ def test_the_quick_rounds_of_suspicion_count_for_a_quarter() -> None:
     assert counted[-1] == [(N3, 2)]
 
 
-def test_of_a_closed_link_no_silence_is_told_and_a_new_one_begins_anew() -> None:
+def test_closing_a_connection_resets_the_silence_counter() -> None:
     """Closing a connection resets the peer's silence counter, and the peer is not reported as silent."""
     role = election()
     for _ in range(5):

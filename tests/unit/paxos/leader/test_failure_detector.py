@@ -43,7 +43,7 @@ def pass_rounds(role: Election, rounds: int, *, promise: Ballot = LED, accepts: 
     return not role.should_step_down(3)
 
 
-def test_a_leader_in_the_middle_of_a_long_message_is_not_silent() -> None:
+def test_a_leader_stays_live_while_its_large_message_arrives() -> None:
     """The leader's heartbeats queue behind a large message, and TCP may pause. So a follower waits about a second."""
     role = follower()
     role.failure_detector.on_arriving(N2)
@@ -53,14 +53,14 @@ def test_a_leader_in_the_middle_of_a_long_message_is_not_silent() -> None:
     assert not role.is_happy
 
 
-def test_a_leader_whose_values_keep_coming_is_not_silent() -> None:
+def test_a_stream_of_accepts_keeps_the_leader_live() -> None:
     """A stream of small Accepts keeps the leader live, because its heartbeat replies may be queued behind them."""
     role = follower()
     assert pass_rounds(role, 50, accepts=True)
     assert not pass_rounds(role, 4)
 
 
-def test_bytes_alone_are_no_leader_for_ever() -> None:
+def test_an_incomplete_message_keeps_a_leader_live_for_a_bounded_time() -> None:
     """Arriving bytes without a complete message keep a leader live for only 600 rounds, which is a minute."""
     role = follower()
     calm = 0
@@ -72,7 +72,7 @@ def test_bytes_alone_are_no_leader_for_ever() -> None:
     assert 600 <= calm < 610
 
 
-def test_a_leader_whose_answers_are_late_is_believed_by_its_questions() -> None:
+def test_a_leaders_heartbeats_keep_it_live_when_its_replies_are_late() -> None:
     """A leader's heartbeats name its ballot while a quorum follows it, and that keeps it live without replies.
 
     This node's own heartbeats may be queued behind client traffic at the leader.
@@ -89,7 +89,7 @@ def test_a_leader_whose_answers_are_late_is_believed_by_its_questions() -> None:
     assert not role.failure_detector.has_supported_leader(LED, role.round)
 
 
-def test_a_candidate_waits_longer_each_time_for_slow_disks() -> None:
+def test_the_wait_for_promises_doubles_after_each_failed_ballot() -> None:
     """The wait for promises doubles after each failed ballot, because a new ballot costs every voter a write.
 
     The factor is at most 16, and a quorum of promises resets it.
@@ -104,7 +104,7 @@ def test_a_candidate_waits_longer_each_time_for_slow_disks() -> None:
     assert role.failure_detector.promise_backoff == 1
 
 
-def test_a_follower_says_whom_it_hears() -> None:
+def test_a_followers_heartbeats_name_the_ballot_of_its_live_leader() -> None:
     """A follower's heartbeats name the ballot of its leader, until that leader is silent.
 
     The leader needs this when its own heartbeats are queued behind its values.
@@ -117,7 +117,7 @@ def test_a_follower_says_whom_it_hears() -> None:
     assert role._outbox.sends[-1].message.follows == BALLOT_ZERO  # type: ignore[union-attr]
 
 
-def test_a_leader_is_followed_by_those_that_say_so_when_they_ask() -> None:
+def test_a_heartbeat_that_names_the_leaders_ballot_counts_as_a_reply() -> None:
     """A heartbeat that names the leader's ballot counts like a reply, but only for that round."""
     role = Election(PaxosOptions(), Outbox(N1), *members(THREE), random.Random(1), 0.0)
     mine = ballot(4)
@@ -131,7 +131,7 @@ def test_a_leader_is_followed_by_those_that_say_so_when_they_ask() -> None:
     assert not role.is_happy
 
 
-def test_whom_a_long_message_hides_is_shown_as_heard() -> None:
+def test_a_peer_counts_as_heard_while_a_large_message_delays_its_replies() -> None:
     """A peer counts as heard if its heartbeat or part of a large message arrives, even without a reply.
 
     Otherwise ``replog status`` would report a lost quorum or connection while a large command or a snapshot delays this
@@ -149,7 +149,7 @@ def test_whom_a_long_message_hides_is_shown_as_heard() -> None:
     assert not peer.is_heard(since=0)
 
 
-def test_a_candidate_waits_for_a_quorum_that_is_answering() -> None:
+def test_a_candidate_waits_while_a_quorum_of_promises_is_arriving() -> None:
     """Promises carry values and can be slow. A candidate waits only if complete and arriving ones make a quorum."""
     role, peers = failure_detector()
     mine = ballot(5)
@@ -162,7 +162,7 @@ def test_a_candidate_waits_for_a_quorum_that_is_answering() -> None:
     assert not role.is_awaited(mine, BEFORE_LOG, 1, is_candidate=True)
 
 
-def test_a_candidate_waits_for_the_disks_of_those_that_answer() -> None:
+def test_a_candidate_waits_a_bounded_time_for_the_fsyncs_of_live_voters() -> None:
     """A candidate keeps waiting, for a bounded time, while a quorum answers heartbeats and could still promise.
 
     The fsyncs may take longer than an election timeout, and a new ballot would add a write on every voter. The wait is
@@ -181,7 +181,7 @@ def test_a_candidate_waits_for_the_disks_of_those_that_answer() -> None:
     assert not role.is_awaited(mine, BEFORE_LOG, 3, is_candidate=True)  # the replies from round 1 are stale now
 
 
-def test_what_was_sent_is_dropped_only_after_a_later_question_and_a_while() -> None:
+def test_a_message_counts_as_dropped_only_after_two_later_heartbeat_replies() -> None:
     """A message counts as dropped only after replies to two later heartbeats, a resend interval apart.
 
     A connection is ordered, so the first reply proves that the message arrived. The vote may still wait for an fsync.
@@ -198,7 +198,7 @@ def test_what_was_sent_is_dropped_only_after_a_later_question_and_a_while() -> N
     assert peer.taken_before == 11
 
 
-def test_inside_a_long_message_silence_counts_for_a_quarter() -> None:
+def test_silence_counts_a_quarter_during_a_large_message() -> None:
     """Silence counts a quarter as much during a large message, because reconnecting would restart the message."""
     role, peers = failure_detector()
     role.on_arriving(N2)

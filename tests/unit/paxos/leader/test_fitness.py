@@ -29,7 +29,7 @@ class Bench:
             self.role.end_round()
 
 
-def test_a_node_that_applies_nothing_for_long_says_so_and_is_not_able() -> None:
+def test_an_apply_stall_is_reported_once_and_makes_the_node_unfit() -> None:
     """A node is unfit after ``apply_stall_rounds`` rounds without applying a waiting slot.
 
     It reports the stall once, and is fit again when it makes progress.
@@ -46,7 +46,7 @@ def test_a_node_that_applies_nothing_for_long_says_so_and_is_not_able() -> None:
     assert bench.role.problem == ""
 
 
-def test_slow_is_not_stalled() -> None:
+def test_a_node_that_applies_slowly_stays_fit() -> None:
     """A node that applies one slot every two rounds stays fit, however far behind it is."""
     bench = Bench()
     for number in range(20):
@@ -55,7 +55,7 @@ def test_slow_is_not_stalled() -> None:
         assert bench.role.is_able
 
 
-def test_a_node_that_has_nothing_to_apply_is_able() -> None:
+def test_an_idle_node_stays_fit() -> None:
     """An idle node stays fit. So does a node whose driver has never reported an applied position."""
     bench = Bench()
     bench.end_rounds(9, chosen_through=5)
@@ -65,7 +65,7 @@ def test_a_node_that_has_nothing_to_apply_is_able() -> None:
     assert bench.role.is_able
 
 
-def test_a_hanging_disk_is_a_problem_until_it_moves() -> None:
+def test_a_node_is_fit_again_once_no_disk_write_is_overdue() -> None:
     """The disk check is level-triggered: the node is fit again as soon as no write is overdue."""
     role = Bench().role
     role.watch_disk(5.0)
@@ -75,7 +75,7 @@ def test_a_hanging_disk_is_a_problem_until_it_moves() -> None:
     assert role.is_able
 
 
-def test_a_disk_is_judged_by_its_last_write() -> None:
+def test_disk_slowness_depends_only_on_the_last_writes_duration() -> None:
     """``disk_slowness`` depends only on the last write's duration, not on its age. A slow disk leaves the node fit."""
     bench = Bench()
     for took_s, slowness in [(2.0, 5), (0.6, 2), (0.01, 1)]:
@@ -87,7 +87,7 @@ def test_a_disk_is_judged_by_its_last_write() -> None:
         assert bench.role.disk_slowness == slowness
 
 
-def test_a_disk_hangs_when_the_others_could_say_whether_theirs_do() -> None:
+def test_a_stalled_disk_counts_as_hanging_after_two_rounds_and_later_stuck() -> None:
     role = Bench().role
     role.watch_disk(5.0)
     role.end_round()
@@ -100,7 +100,7 @@ def test_a_disk_hangs_when_the_others_could_say_whether_theirs_do() -> None:
     assert role.is_disk_stuck
 
 
-def test_only_a_leader_that_waits_for_its_disk_is_served_by_a_faster_one_alone() -> None:
+def test_a_leader_with_a_full_disk_does_not_require_a_faster_successor() -> None:
     """A leader whose disk is also full does not require a successor with a faster disk."""
     role = Bench().role
     role.watch_disk(5.0)

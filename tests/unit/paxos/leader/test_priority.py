@@ -45,13 +45,13 @@ def test_leadership_moves_to_the_preferred_node_once_it_is_stable_and_stays_ther
     assert (cluster.last.is_leading, cluster.transfers) == (True, transfers)
 
 
-def test_equal_priorities_move_nothing() -> None:
+def test_equal_priorities_cause_no_leadership_transfer() -> None:
     cluster = Prioritized(5, 5, 5)
     cluster.wait(2 * WAIT_S)
     assert cluster.transfers == 0
 
 
-def test_a_preferred_node_that_comes_and_goes_never_gets_leadership() -> None:
+def test_a_flapping_preferred_node_never_gets_leadership() -> None:
     cluster = Prioritized(0, 0, 1)
     for _ in range(4):
         cluster.last.is_alone = False

@@ -63,7 +63,7 @@ def led() -> tuple[Among, Replica]:
 # --- ballots and values ---
 
 
-def test_ballots_of_a_later_era_are_above_all_before() -> None:
+def test_ballots_are_ordered_by_epoch_first() -> None:
     """M3: ballots are ordered by epoch first. A ballot of the first epoch is printed without a version prefix."""
     assert ballot(7, 2) < floor_of_era(1) < second_era(1, 1) < floor_of_era(2)
     assert (str(ballot(7, 2)), str(second_era(17, 1)), second_era(3, 1).era) == ("7.n2", "v2/17.n1", 1)
@@ -75,21 +75,21 @@ def test_ballots_of_a_later_era_are_above_all_before() -> None:
             parse_ballot(wrong)
 
 
-def test_a_membership_before_the_first_change_has_the_bytes_it_always_had() -> None:
+def test_the_initial_membership_has_a_fixed_encoding() -> None:
     """The initial membership has a fixed encoding, so every release can read a log without membership changes."""
     assert encode_value(THREE) == b"\x94\x02\x01\x93\x01\x02\x03\x90"
     assert decode_value(encode_value(THREE)) == THREE
     assert decode_value(encode_value(NEXT)) == NEXT
 
 
-def test_an_id_is_never_used_again() -> None:
+def test_the_lowest_unused_id_must_be_above_every_members_id() -> None:
     """M8: the lowest unused id must be above every member's id."""
     assert (THREE.unused_from, NEXT.unused_from) == (N4, N5)
     with pytest.raises(ValueError, match="must be above the highest member"):
         Membership(2, (N1, N5), (), N4)
 
 
-def test_the_newer_of_two_is_in_force() -> None:
+def test_memberships_are_ordered_by_version() -> None:
     assert (newest(THREE, None), newest(THREE, NEXT), newest(NEXT, THREE)) == (THREE, NEXT, NEXT)
     assert (NEXT.follows(THREE), THREE.follows(THREE), Membership(3, (N1,)).follows(THREE)) == (True, False, False)
 
@@ -97,7 +97,7 @@ def test_the_newer_of_two_is_in_force() -> None:
 # --- the acceptor ---
 
 
-def test_an_era_that_is_over_is_refused_also_without_a_vote() -> None:
+def test_a_removed_node_nacks_a_ballot_of_a_past_epoch() -> None:
     """M6: a removed node answers a past epoch's ballot with Nack, and does not vote in the current epoch."""
     turn = Outbox(N1)
     one = acceptor(turn, recovered(membership=NEXT))
@@ -108,7 +108,7 @@ def test_an_era_that_is_over_is_refused_also_without_a_vote() -> None:
     assert (len(turn.sends), turn.after_write) == (3, [])
 
 
-def test_an_era_that_is_not_learned_gets_no_vote() -> None:
+def test_an_acceptor_ignores_a_ballot_of_an_unknown_epoch() -> None:
     """M6: an acceptor ignores a ballot of an epoch that it has not learned, because it does not know the voters."""
     turn = Outbox(N1)
     one = acceptor(turn)
@@ -118,7 +118,7 @@ def test_an_era_that_is_not_learned_gets_no_vote() -> None:
     assert (sent(turn), turn.after_write, turn.records, one.promise) == ([], [], [], ballot(0, 0))
 
 
-def test_a_restart_knows_the_floor_of_its_era() -> None:
+def test_a_restart_derives_the_epochs_lowest_promise_from_the_membership() -> None:
     """M3: a restart derives the epoch's lowest promise from the membership, so that promise needs no write."""
     assert alone(recovered(membership=NEXT)).promise == floor_of_era(1)
 
@@ -133,14 +133,14 @@ def reported(*records: tuple[int, Ballot, bytes]) -> Promises:
     return promises
 
 
-def test_nothing_is_adopted_above_a_change_that_stands() -> None:
+def test_no_value_is_adopted_above_an_adopted_membership_change() -> None:
     """M4: no value above a change that stands can have been chosen."""
     change = encode_value(NEXT)
     plan = reported((1, ballot(1), b"old"), (2, ballot(3), change), (3, ballot(2), b"above")).plan(THREE, above=Slot(0))
     assert ([one and one.value for one in plan.values], plan.has_stop) == ([b"old", change], True)
 
 
-def test_a_change_below_a_value_of_a_higher_ballot_is_void() -> None:
+def test_a_change_below_a_value_of_a_higher_ballot_is_dropped() -> None:
     """M4: if the change had been chosen, the higher ballot would have proposed nothing above it.
 
     The higher ballot's value may be chosen, so the candidate keeps it and drops the change.
@@ -150,7 +150,7 @@ def test_a_change_below_a_value_of_a_higher_ballot_is_void() -> None:
     assert ([one and one.value for one in plan.values], plan.has_stop) == ([None, b"may be chosen"], False)
 
 
-def test_a_membership_that_would_have_no_effect_stops_nothing() -> None:
+def test_a_membership_with_the_current_version_does_not_end_the_epoch() -> None:
     """CAS: a barrier, or a change that lost a race, has the current version and does not end the epoch."""
     plan = reported((1, ballot(1), encode_value(THREE)), (2, ballot(1), b"x")).plan(THREE, above=Slot(0))
     assert (len(plan.values), plan.has_stop) == (2, False)
@@ -161,7 +161,7 @@ def test_a_membership_that_would_have_no_effect_stops_nothing() -> None:
 # --- what is refused ---
 
 
-def test_each_refusal_has_its_sentence() -> None:
+def test_each_invalid_change_is_refused_with_a_specific_reason() -> None:
     """M10: the leader refuses an invalid change with a specific reason before it proposes anything."""
     trio, leader = led()
     follower = next(replica for replica in trio.replicas.values() if replica is not leader)
@@ -189,7 +189,7 @@ def test_each_refusal_has_its_sentence() -> None:
     assert "has not caught up" in reason((*voters, N5))
 
 
-def test_a_change_tells_where_members_are_and_which_directory_counts() -> None:
+def test_a_change_records_addresses_and_incarnations() -> None:
     """A membership change records addresses and incarnations. An address can change, but an incarnation cannot (M7)."""
     trio, leader = led()
     assert leader.change_members(THREE.voters, (N4,), None, [Member(N1, "a:1"), Member(N4, "b:2", b"first")]) is None
@@ -229,7 +229,7 @@ def test_a_learner_that_abstains_is_not_promoted() -> None:
     assert leader.change_members(THREE.voters) is None
 
 
-def test_a_learner_that_needs_a_state_first_is_not_promoted() -> None:
+def test_a_learner_that_needs_a_snapshot_is_not_promoted() -> None:
     """M8: a learner that is behind the leader's compaction point is not promoted, even if it lags by few slots.
 
     It would need a snapshot before it could learn the change.
@@ -250,7 +250,7 @@ def test_a_learner_that_needs_a_state_first_is_not_promoted() -> None:
     assert leader.change_members(THREE.voters) is None
 
 
-def test_new_voters_that_are_not_reached_are_no_quorum() -> None:
+def test_a_change_needs_a_reachable_quorum_of_the_new_voters() -> None:
     """M10: the leader refuses a change unless heartbeat replies show a reachable quorum of the new voters."""
     trio, leader = led()
     first, _second = trio.others(leader.node)
@@ -262,7 +262,7 @@ def test_new_voters_that_are_not_reached_are_no_quorum() -> None:
     assert "a quorum needs" in refusal.reason
 
 
-def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
+def test_a_voter_that_is_far_behind_does_not_count_towards_the_new_quorum() -> None:
     """M10: a voter that is far behind accepts nothing until it catches up, so the new voters could choose nothing."""
     trio, leader = led()
     first, _second = trio.others(leader.node)
@@ -278,7 +278,7 @@ def test_a_voter_that_is_far_behind_is_no_part_of_a_quorum() -> None:
 # --- the stop sign ---
 
 
-def test_nothing_is_proposed_above_an_open_change_and_what_waits_is_kept() -> None:
+def test_submissions_queue_during_a_change_and_are_proposed_after_it() -> None:
     """M1, M5: submissions queue while a change is open. The leader proposes them in the new epoch's first ballot."""
     trio, leader = led()
     first, second = trio.others(leader.node)
@@ -301,7 +301,7 @@ def test_nothing_is_proposed_above_an_open_change_and_what_waits_is_kept() -> No
     assert not trio.replicas[first].is_voting
 
 
-def test_a_batch_that_is_held_at_the_stop_calls_for_no_turn() -> None:
+def test_a_held_batch_sets_no_expired_deadline_during_a_change() -> None:
     """A held batch sets no expired deadline during a change.
 
     Otherwise the leader would busy-loop until it is re-elected.
@@ -330,7 +330,7 @@ def stopped(*, stays: bool) -> tuple[Among, Replica, list[NodeId]]:
     return trio, leader, [first, second]
 
 
-def test_reads_are_refused_before_the_stop_is_told() -> None:
+def test_the_leader_refuses_reads_once_its_change_is_chosen() -> None:
     """M5, M13: the leader refuses all reads once its change is chosen, because the new voters may continue."""
     _trio, leader, others = stopped(stays=True)
     assert (leader.is_leading, leader.read(8)) == (True, Refusal.NOT_LEADER)
@@ -340,7 +340,7 @@ def test_reads_are_refused_before_the_stop_is_told() -> None:
     assert (effects.reads, effects.reads_refused) == ([], [7])
 
 
-def test_a_leader_that_found_a_change_has_no_read_confirmed() -> None:
+def test_a_leader_that_adopted_a_change_confirms_no_reads() -> None:
     """M13: the new voters may already have continued without the old voters knowing."""
     replica = alone(recovered(promise=ballot(1, 2), accepted=(record(1, ballot(1, 2), encode_value(NEXT)),)))
     replica.on_message(N2, TransferLeadership(replica.promise))
@@ -354,7 +354,7 @@ def test_a_leader_that_found_a_change_has_no_read_confirmed() -> None:
     assert replica.take_effects().reads_refused == [1]
 
 
-def test_a_leader_that_hears_of_another_change_was_deposed() -> None:
+def test_a_leader_that_learns_another_leaders_change_steps_down() -> None:
     """M2: a leader that learns another leader's change steps down and does not campaign."""
     _trio, leader = led()
     first, second = (node for node in THREE.voters if node != leader.node)
@@ -372,7 +372,7 @@ def test_a_leader_that_hears_of_another_change_was_deposed() -> None:
     assert NoticeKind.BECAME_CANDIDATE not in kinds
 
 
-def test_a_question_that_comes_before_its_era_is_answered_when_that_begins() -> None:
+def test_an_early_prepare_is_answered_once_its_epoch_is_learned() -> None:
     """M6: a node answers an early Prepare as soon as it learns that epoch, and promises nothing before.
 
     The candidate would give up before it resent the Prepare.
@@ -396,7 +396,7 @@ def test_a_question_that_comes_before_its_era_is_answered_when_that_begins() -> 
 # --- non-members ---
 
 
-def test_a_stranger_of_a_later_era_is_asked_for_what_was_missed() -> None:
+def test_a_node_catches_up_from_a_non_member_of_a_later_epoch() -> None:
     """M6: a node catches up from a non-member of a later epoch, so it can return after all its peers were replaced."""
     replica = alone(recovered())
     replica.on_message(N5, Heartbeat(1, second_era(1, 5), Slot(1)))
@@ -407,14 +407,14 @@ def test_a_stranger_of_a_later_era_is_asked_for_what_was_missed() -> None:
     replica.check_invariants()
 
 
-def test_a_candidate_that_is_a_stranger_is_asked_too() -> None:
+def test_a_node_requests_missing_slots_from_a_non_member_candidate() -> None:
     """M6: the candidate may need this node for its quorum, and so cannot lead until this node has caught up."""
     replica = alone(recovered())
     replica.on_message(N5, Prepare(second_era(1, 5), Slot(2)))
     assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
 
 
-def test_a_stranger_of_the_same_era_is_not_heard() -> None:
+def test_a_non_member_of_the_same_epoch_is_ignored() -> None:
     """Before the first membership change, a node ignores a non-member of the same epoch."""
     replica = alone(recovered())
     replica.take_effects()
@@ -429,7 +429,7 @@ def test_a_stranger_of_the_same_era_is_not_heard() -> None:
     assert (effects.send, effects.write, effects.slot_reads, replica.goal) == ([], None, [], 0)
 
 
-def test_whoever_was_removed_is_taught_and_has_no_voice() -> None:
+def test_a_removed_node_gets_heartbeat_replies_but_its_ballots_are_nacked() -> None:
     """M6, M7: a removed node gets heartbeat replies, which carry the log position. Its ballots get a Nack."""
     replica = alone(recovered(membership=Membership(2, (N1, N3, N4), (), N5)))
     replica.take_effects()
@@ -447,7 +447,7 @@ def told_to_end(trio: Among, leader: Replica, node: NodeId) -> bool:
     return Removed() in [outbound.message for outbound in leader.take_effects().send if outbound.target == node]
 
 
-def test_a_removed_node_may_end_once_the_new_voters_have_voted() -> None:
+def test_removed_is_sent_only_after_a_quorum_has_voted_in_the_new_epoch() -> None:
     """M9: the leader sends ``Removed`` only after a quorum has voted in the new epoch.
 
     Such a vote proves that the voter has stored the change. Until then, the removed node may be the only one that knows
@@ -467,7 +467,7 @@ def test_a_removed_node_may_end_once_the_new_voters_have_voted() -> None:
     assert not told_to_end(trio, leader, N5)
 
 
-def test_a_node_ends_when_its_own_log_says_that_it_was_removed() -> None:
+def test_a_node_stops_only_when_its_own_log_confirms_its_removal() -> None:
     """M7: a ``Removed`` message alone, which may be a mistake, does not stop a member."""
     for membership, is_ending in ((THREE, False), (Membership(2, (N2, N3), (), N4), True)):
         replica = alone(recovered(membership=membership))

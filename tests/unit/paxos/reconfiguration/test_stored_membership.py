@@ -26,7 +26,7 @@ def with_the_stores_checksums(write: LogWrite) -> LogWrite:
     return replace(write, slots=tuple(replace(one, crc=crc32c(one.value)) for one in write.slots))
 
 
-def test_a_chosen_membership_outlives_a_restart_of_the_whole_cluster() -> None:
+def test_a_chosen_membership_survives_a_restart_of_the_whole_cluster() -> None:
     """The leader adopts an accepted change and gets it chosen. After a restart, all have it and n3 is a learner."""
     found = recovered(promise=ballot(1), accepted=(record(1, ballot(1), encode_value(LATER)),))
     trio = Trio(dict.fromkeys(THREE.voters, found))
@@ -41,7 +41,7 @@ def test_a_chosen_membership_outlives_a_restart_of_the_whole_cluster() -> None:
     assert [replica.is_voting for replica in restarted.replicas.values()] == [True, True, False]
 
 
-def test_it_is_written_at_once() -> None:
+def test_a_chosen_membership_is_written_immediately() -> None:
     """A chosen membership gets its own write, because the log may compact the slot before another write happens."""
     replica = alone(recovered())
     replica.on_message(N2, accept(1, ballot(1, 2), encode_value(LATER)))
@@ -52,7 +52,7 @@ def test_it_is_written_at_once() -> None:
     assert replica.take_effects().write is None
 
 
-def test_a_taught_membership_is_in_the_write_that_says_it_is_chosen() -> None:
+def test_a_learned_membership_is_written_together_with_chosen_through() -> None:
     """The newest learned membership is written with ``chosen_through``, because a crash may follow that write."""
     replica = alone(recovered())
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(3)))
@@ -67,7 +67,7 @@ def test_a_taught_membership_is_in_the_write_that_says_it_is_chosen() -> None:
     assert (replica.membership, effects.write) == (NEWEST, None)
 
 
-def test_the_membership_in_force_is_not_written_again() -> None:
+def test_the_current_membership_is_not_written_again() -> None:
     """A barrier repeats the current membership, which the node already read at startup, so it is not stored again."""
     trio = Trio()
     trio.run(1.0)

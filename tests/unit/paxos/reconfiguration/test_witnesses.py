@@ -46,26 +46,26 @@ def asked(local_state: LocalState, peers: Peers, *, barrier: int) -> Preflight:
     return Preflight(options, local_state, peers, proposer, None)  # type: ignore[arg-type]  # the election is not asked
 
 
-def test_a_witness_keeps_what_a_state_lacks() -> None:
+def test_a_witness_keeps_the_slots_that_any_full_voter_lacks() -> None:
     """W1: a witness keeps the slots that any full voter lacks. It keeps all slots if it has not heard from one."""
     assert spared_through(*known(N3, own=90, n1=95, n2=40)) == 40
     assert spared_through(*known(N3, own=90, n1=95)) == 0
     assert spared_through(*known(N3, own=90, n1=95, n2=94)) == 90
 
 
-def test_a_log_keeps_what_neither_all_states_nor_all_witnesses_have() -> None:
+def test_compaction_waits_for_all_full_voters_or_all_witnesses() -> None:
     """W2: a full replica may compact a slot once all full voters have it, or all witnesses do."""
     assert spared_through(*known(N1, own=90, n2=40, n3=60)) == 60
     assert spared_through(*known(N1, own=90, n2=70, n3=60)) == 70
     assert spared_through(*known(N1, own=90, n2=40)) == 40
 
 
-def test_without_witnesses_a_state_takes_the_place_of_the_log() -> None:
+def test_without_witnesses_no_peer_holds_back_compaction() -> None:
     """Without witnesses, no peer holds back compaction, because a lagging node can fetch a snapshot."""
     assert spared_through(*known(N1, own=90, membership=Membership(1, (N1, N2, N3)))) == 90
 
 
-def test_a_log_is_kept_for_a_witness_before_it_votes() -> None:
+def test_a_non_voting_witness_also_holds_back_compaction() -> None:
     """W2 covers a non-voting witness too.
 
     Otherwise it could be promoted while behind the compaction point, and skip slots that n2 lacks in order to resume.
@@ -74,7 +74,7 @@ def test_a_log_is_kept_for_a_witness_before_it_votes() -> None:
     assert spared_through(*known(N1, own=90, membership=LEARNING, n2=90, n3=70)) == 90
 
 
-def test_a_witness_votes_once_it_has_come_to_where_logs_are_kept_for_it() -> None:
+def test_a_witness_is_promoted_only_after_it_reaches_the_leaders_barrier() -> None:
     """A witness is promoted only after it reaches the leader's barrier.
 
     The barrier follows the change that added the witness, so the witness is then past the slots compacted before it
@@ -89,7 +89,7 @@ def test_a_witness_votes_once_it_has_come_to_where_logs_are_kept_for_it() -> Non
     assert asked(begun, peers, barrier=85)._check_retention(frozenset({N1, N2, N3}), LEARNING.described) is None
 
 
-def test_a_witness_goes_on_at_a_floor_that_all_states_have_passed() -> None:
+def test_a_witness_resumes_at_a_compaction_point_all_full_voters_have_passed() -> None:
     """By W2, a node's own compaction proves that all full voters have the slots. A snapshot install does not."""
     assert floor_for(*known(N1, own=90, floor=50, n3=20), N3, Slot(0)) == 50
     assert floor_for(*known(N1, own=90, floor=50, n3=20), N3, Slot(50)) == 0
@@ -98,17 +98,17 @@ def test_a_witness_goes_on_at_a_floor_that_all_states_have_passed() -> None:
     assert floor_for(*known(N1, own=90, floor=50), N3, Slot(0)) == 0, "nobody knows what it has"
 
 
-def test_a_witness_without_a_vote_begins_anywhere() -> None:
+def test_a_non_voting_witness_may_skip_to_the_newest_slot() -> None:
     assert floor_for(*known(N1, own=90, membership=LEARNING), N3, Slot(0)) == 90
 
 
-def test_whoever_is_no_member_lets_go_of_nothing() -> None:
+def test_a_removed_witness_stops_compacting() -> None:
     """M9: a removed witness stops compacting, because a lagging full voter may still need its log."""
     replaced = Membership(2, (N1, N2, N4), (), N5, (Member(N4, is_witness=True),))
     assert spared_through(*known(N3, own=90, membership=replaced, n1=90, n2=40, n4=90)) == 0
 
 
-def test_a_witness_that_begins_above_what_a_state_lacks_does_not_vote() -> None:
+def test_a_witness_without_slots_that_a_full_voter_lacks_is_not_promoted() -> None:
     """n2 is down. If n4 replaced the witness n3, the slots that n2 lacks would survive only in n1's state."""
     described = (Member(N3, is_witness=True), Member(N4, is_witness=True))
     learning = Membership(2, (N1, N2, N3), (N4,), N5, described)
@@ -133,13 +133,13 @@ def refusal(trio: Among, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...
     return found
 
 
-def test_who_keeps_a_state_is_no_witness() -> None:
+def test_a_full_replica_cannot_become_a_witness() -> None:
     """A full replica cannot become a witness, because other nodes may rely on its copy of the state."""
     trio, leader = led()
     assert refusal(trio, leader.membership.voters, (N4,), N2).code is NoChangeCode.KEEPS_STATE
 
 
-def test_more_than_half_of_the_voters_keep_the_state() -> None:
+def test_a_majority_of_the_voters_must_be_full_replicas() -> None:
     """Otherwise a quorum could have only one copy of the state."""
     trio, leader = led()
     voters = leader.membership.voters
@@ -153,7 +153,7 @@ def test_more_than_half_of_the_voters_keep_the_state() -> None:
     assert refusal(trio, (N1, N2, N4), ()).code is NoChangeCode.BEHIND
 
 
-def test_a_witness_stays_one() -> None:
+def test_a_witness_stays_a_witness_after_an_address_change() -> None:
     """A later change of a witness's address does not make it a full replica."""
     trio, leader = led()
     voters = leader.membership.voters
@@ -165,13 +165,13 @@ def test_a_witness_stays_one() -> None:
     assert trio.replicas[trio.leader()].membership.described_as(N4) == Member(N4, "b:1", b"", True)
 
 
-def test_a_membership_has_a_voter_with_a_state() -> None:
+def test_a_membership_whose_voters_are_all_witnesses_is_invalid() -> None:
     """A membership whose voters are all witnesses is invalid, because no node could lead."""
     with pytest.raises(ValueError, match="keeps the state"):
         Membership(1, (N1,), described=(Member(N1, is_witness=True),))
 
 
-def test_a_member_of_an_older_log_is_no_witness() -> None:
+def test_a_member_record_without_is_witness_decodes_as_a_full_replica() -> None:
     """A member record without the ``is_witness`` field decodes as a full replica."""
     stored = msgspec.msgpack.encode([1, "a:1", b"x"])
     assert msgspec.msgpack.decode(stored, type=Member) == Member(N1, "a:1", b"x")
@@ -180,7 +180,7 @@ def test_a_member_of_an_older_log_is_no_witness() -> None:
 # --- leadership and removal ---
 
 
-def test_whoever_was_removed_is_needed_until_every_state_has_followed() -> None:
+def test_a_removed_node_is_needed_until_every_full_voter_stores_the_change() -> None:
     """M9: with a witness, a removed node is needed until every full voter has stored the membership.
 
     A quorum of the leader and the witness is not enough, because the removed node may hold slots that n2 lacks.
@@ -197,7 +197,7 @@ def test_whoever_was_removed_is_needed_until_every_state_has_followed() -> None:
     assert leader.floor_for(N4, Slot(0)) == leader.local_state.chosen_through
 
 
-def test_who_may_be_wiped_may_be_wiped_under_the_next_leader() -> None:
+def test_a_settled_membership_stays_settled_under_the_next_leader() -> None:
     """Once all full voters have stored a change, the next leader knows that too, even if one of them is down."""
     trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.run(1.0)

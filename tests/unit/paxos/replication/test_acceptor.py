@@ -36,7 +36,7 @@ def test_a_promise_is_written_and_answered_only_after_the_write(turn: Outbox) ->
     assert [type(message) for message in sent_after_write(turn)] == [Promise]
 
 
-def test_a_lower_ballot_is_refused_with_the_promise(turn: Outbox) -> None:
+def test_a_ballot_below_the_promise_is_refused(turn: Outbox) -> None:
     """P2, pitfall 1: below the promise neither Prepare, Accept nor Confirm is granted."""
     role = acceptor(turn, recovered(promise=ballot(5)))
     role.on_prepare(N2, Prepare(ballot(4, 2), Slot(1)))
@@ -48,7 +48,7 @@ def test_a_lower_ballot_is_refused_with_the_promise(turn: Outbox) -> None:
     assert role.accepted == {}
 
 
-def test_an_accept_needs_no_prepare_seen_and_raises_the_promise(turn: Outbox) -> None:
+def test_an_accept_without_a_prepare_is_accepted_and_raises_the_promise(turn: Outbox) -> None:
     """P2, SEED 4: an acceptor that missed the Prepare accepts, and promises what it accepted."""
     role = acceptor(turn, recovered(promise=ballot(1)))
     role.on_accept(N3, accept(7, ballot(2, 3)))
@@ -58,7 +58,7 @@ def test_an_accept_needs_no_prepare_seen_and_raises_the_promise(turn: Outbox) ->
     assert sent(turn) == [Nack(ballot(1), ballot(2, 3))]
 
 
-def test_accepted_leaves_only_after_the_write_as_runs(turn: Outbox) -> None:
+def test_accepted_is_sent_after_the_write_once_per_slot_range(turn: Outbox) -> None:
     """P1: the acceptor sends one Accepted for each range of consecutive slots, after the write."""
     role = acceptor(turn)
     for slot in (3, 4, 5, 9):
@@ -81,7 +81,7 @@ def test_a_repeated_accept_is_answered_again_and_written_once(turn: Outbox) -> N
     assert sent_after_write(turn) == [Accepted(ballot(1, 2), Slot(1), Slot(1))]
 
 
-def test_a_slot_of_a_state_that_is_being_installed_is_left_alone(turn: Outbox) -> None:
+def test_an_accept_for_a_slot_covered_by_an_installing_snapshot_is_ignored(turn: Outbox) -> None:
     """P7: the acceptor ignores an Accept for a slot that the snapshot being installed covers.
 
     Storing the value would write below the compaction point. Without a write, there is no reply either (P1).
@@ -117,7 +117,7 @@ def test_everything_accepted_is_reported_in_bounded_pieces(turn: Outbox) -> None
     assert {(piece.chosen_through, piece.compacted_through) for piece in pieces} == {(2, 1)}
 
 
-def test_a_candidate_that_knows_more_is_told_only_the_rest(turn: Outbox) -> None:
+def test_a_promise_omits_the_slots_that_the_candidate_already_knows(turn: Outbox) -> None:
     """Phase 1 covers the slots from the candidate's first unknown one on (P3)."""
     tail = tuple(record(slot, ballot(1)) for slot in (3, 4, 5))
     role = acceptor(turn, recovered(promise=ballot(1), chosen_through=2, accepted=tail))
@@ -127,7 +127,7 @@ def test_a_candidate_that_knows_more_is_told_only_the_rest(turn: Outbox) -> None
     assert promise.accepted == (tail[2],)
 
 
-def test_a_value_damaged_on_the_way_is_not_accepted(turn: Outbox) -> None:
+def test_a_value_with_a_wrong_checksum_is_not_accepted(turn: Outbox) -> None:
     """P10: a receiver checks the leader's checksum before it stores anything."""
     role = acceptor(turn)
     good = accept(1, ballot(1, 2), b"good")
@@ -136,7 +136,7 @@ def test_a_value_damaged_on_the_way_is_not_accepted(turn: Outbox) -> None:
     assert (role.damaged_received_count, turn.records, sent_after_write(turn)) == (1, [], [])
 
 
-def test_slots_far_ahead_are_not_taken_into_memory(turn: Outbox) -> None:
+def test_an_accept_too_far_above_chosen_through_is_ignored(turn: Outbox) -> None:
     """What an acceptor holds above its chosen_through is bounded."""
     role = acceptor(turn, options=PaxosOptions(window_slots=4, accept_ahead_slots_max=4))
     role.on_accept(N2, accept(5, ballot(1, 2)))
@@ -164,7 +164,7 @@ def test_confirmed_means_nothing_higher_was_promised(turn: Outbox) -> None:
     assert not turn.needs_write
 
 
-def test_two_values_at_one_slot_and_ballot_are_our_own_mistake(turn: Outbox) -> None:
+def test_two_values_for_one_slot_and_ballot_fail_an_assertion(turn: Outbox) -> None:
     """P5: an assertion fails if a proposer sends two values for one slot and ballot.
 
     A node that continued with either value might apply one that was never chosen.

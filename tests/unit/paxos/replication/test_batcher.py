@@ -26,7 +26,7 @@ def add(role: Batcher, count: int) -> None:
         assert role.submit(b"x") is None
 
 
-def test_a_small_batch_waits_until_it_is_as_large_as_the_last_ones_or_for_a_moment() -> None:
+def test_a_small_batch_is_held_until_it_nears_recent_sizes_or_times_out() -> None:
     role = waiting(10)
     add(role, 3)
     assert not role.is_batch_ready(5.0)
@@ -46,14 +46,14 @@ def test_a_small_batch_waits_until_it_is_as_large_as_the_last_ones_or_for_a_mome
 
 
 @pytest.mark.parametrize("sizes", [(), (1, 1, 1), (2, 1, 2)])
-def test_where_few_submissions_come_none_waits(sizes: tuple[int, ...]) -> None:
+def test_no_batch_is_held_under_light_load(sizes: tuple[int, ...]) -> None:
     role = waiting(*sizes)
     add(role, 1)
     assert role.is_batch_ready(5.0)
     assert role.batches_held == 0
 
 
-def test_one_client_that_remains_after_many_waits_once() -> None:
+def test_a_single_client_is_delayed_only_once_after_the_load_drops() -> None:
     role = waiting(16, 16)
     add(role, 1)
     assert not role.is_batch_ready(5.0)
@@ -63,7 +63,7 @@ def test_one_client_that_remains_after_many_waits_once() -> None:
     assert role.is_batch_ready(6.0)
 
 
-def test_when_fewer_clients_are_left_batches_wait_less_and_less() -> None:
+def test_batches_are_held_only_temporarily_after_the_load_drops() -> None:
     role = waiting(100)
     held = 0
     for _ in range(40):
@@ -73,7 +73,7 @@ def test_when_fewer_clients_are_left_batches_wait_less_and_less() -> None:
     assert 0 < held < 30
 
 
-def test_a_batch_of_many_bytes_does_not_wait() -> None:
+def test_a_batch_of_many_bytes_is_not_held() -> None:
     role = waiting(100)
     assert role.submit(b"x" * 1024) is None
     assert not role.is_batch_ready(5.0)
@@ -81,13 +81,13 @@ def test_a_batch_of_many_bytes_does_not_wait() -> None:
     assert role.is_batch_ready(5.0)
 
 
-def test_it_can_be_switched_off() -> None:
+def test_a_hold_time_of_zero_disables_holding() -> None:
     role = waiting(100, hold_s=0.0)
     add(role, 1)
     assert role.is_batch_ready(5.0)
 
 
-def test_a_new_ballot_begins_without_memory_of_the_last_one() -> None:
+def test_a_new_ballot_resets_the_batch_size_history() -> None:
     role = waiting(100)
     add(role, 1)
     assert not role.is_batch_ready(5.0)
@@ -98,7 +98,7 @@ def test_a_new_ballot_begins_without_memory_of_the_last_one() -> None:
     assert role.is_batch_ready(5.0)
 
 
-def test_the_core_asks_to_be_called_when_a_held_batch_has_waited_long_enough() -> None:
+def test_the_core_sets_a_deadline_for_a_held_batch() -> None:
     trio = Trio(options=PaxosOptions(hold_s=HOLD_S))
     trio.run(2.0)
     leader = trio.leader()
@@ -119,7 +119,7 @@ def test_the_core_asks_to_be_called_when_a_held_batch_has_waited_long_enough() -
     assert replica.statistics().batches_held == 1
 
 
-def test_a_delayed_batch_waits_whatever_its_size_until_it_is_urgent_or_its_time_has_come() -> None:
+def test_a_delayed_batch_waits_until_its_deadline_unless_it_is_urgent() -> None:
     role = waiting(1)
     role.not_before_s = 5.005
     add(role, 10)

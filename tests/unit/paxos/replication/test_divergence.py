@@ -53,7 +53,7 @@ class Bench:
         return {node for node, role in self.roles.items() if role.contradiction is not None}
 
 
-def test_the_odd_one_of_three_is_told_and_nobody_else() -> None:
+def test_only_the_outvoted_node_of_three_reports_divergence() -> None:
     """Only the node whose digest differs from a quorum's reports that it has diverged."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
@@ -62,7 +62,7 @@ def test_the_odd_one_of_three_is_told_and_nobody_else() -> None:
     assert bench.roles[N1].contradiction is None
 
 
-def test_three_different_states_are_told_by_all_three() -> None:
+def test_three_different_digests_make_all_three_report_a_contradiction() -> None:
     """No digest has a quorum, so no node exits. Each reports a contradiction that names the differing peers."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
@@ -73,7 +73,7 @@ def test_three_different_states_are_told_by_all_three() -> None:
     assert bench.contradicted == {N1, N2, N3}
 
 
-def test_who_differs_later_is_named_with_his_slot() -> None:
+def test_the_notice_names_the_slot_of_a_peer_that_differs_later() -> None:
     """The notice gives a peer's slot if that peer's digest is for another slot than the first contradiction."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b"})
@@ -83,7 +83,7 @@ def test_who_differs_later_is_named_with_his_slot() -> None:
     assert (notice.facts["slot"], notice.facts["against"]) == (16, ["n2 62", "n3 65 at slot 32"])
 
 
-def test_a_contradiction_stays_and_is_told_once() -> None:
+def test_a_lasting_contradiction_is_reported_once() -> None:
     """A contradiction that lasts for a hundred checkpoints is reported only once."""
     bench = Bench()
     for slot in range(16, 1600, 16):
@@ -92,7 +92,7 @@ def test_a_contradiction_stays_and_is_told_once() -> None:
     assert bench.contradicted == {N1, N2, N3}
 
 
-def test_two_that_differ_while_the_third_is_down() -> None:
+def test_two_differing_nodes_report_a_contradiction_until_the_third_returns() -> None:
     """Both nodes report a contradiction until the third returns. Then only the outvoted node has diverged."""
     bench = Bench()
     bench.checkpoint(16, dict.fromkeys((N1, N2, N3), b"a"))
@@ -104,21 +104,21 @@ def test_two_that_differ_while_the_third_is_down() -> None:
     assert bench.contradicted == {N2}
 
 
-def test_two_of_two_go_on_and_tell() -> None:
+def test_two_voters_that_differ_report_it_and_keep_running() -> None:
     """With two voters, neither exits. That would cause an outage, and might stop the correct node."""
     bench = Bench(Membership(1, (N1, N2)))
     bench.checkpoint(16, {N1: b"a", N2: b"b"})
     assert bench.told() == {N1: [CONTRADICTED], N2: [CONTRADICTED]}
 
 
-def test_five_in_three_camps_all_tell() -> None:
+def test_five_nodes_without_a_majority_digest_all_report_a_contradiction() -> None:
     """The digests split 2, 2 and 1, so none has a majority and every node reports a contradiction."""
     bench = Bench(FIVE)
     bench.checkpoint(16, {N1: b"a", N2: b"a", N3: b"b", N4: b"b", N5: b"c"})
     assert bench.told() == {node: [CONTRADICTED] for node in (N1, N2, N3, N4, N5)}
 
 
-def test_two_of_five_that_agree_with_each_other_are_odd() -> None:
+def test_two_agreeing_nodes_of_five_have_diverged_if_a_quorum_differs() -> None:
     """Two nodes that agree with each other have still diverged if a quorum has another digest."""
     bench = Bench(FIVE)
     bench.checkpoint(16, {N1: b"a", N2: b"a", N3: b"a", N4: b"b", N5: b"b"})
@@ -126,7 +126,7 @@ def test_two_of_five_that_agree_with_each_other_are_odd() -> None:
     assert not bench.contradicted & {N1, N2, N3}
 
 
-def test_a_learner_that_differs_is_odd_and_troubles_no_voter() -> None:
+def test_a_diverged_learners_digest_does_not_count_against_a_voter() -> None:
     """A learner's digest does not count against a voter, even before the voters have compared with each other."""
     bench = Bench(Membership(1, (N1, N2, N3), (N4,)))
     bench.checkpoint(16, {N1: b"a", N4: b"b"})
@@ -135,7 +135,7 @@ def test_a_learner_that_differs_is_odd_and_troubles_no_voter() -> None:
     assert {node for node, kinds in bench.told().items() if DIVERGED in kinds} == {N4}
 
 
-def test_a_restarted_node_finds_out_again() -> None:
+def test_a_restarted_node_detects_its_divergence_again() -> None:
     """A restarted node detects its divergence again, because its digest is stored and peers send theirs every round."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
@@ -145,7 +145,7 @@ def test_a_restarted_node_finds_out_again() -> None:
     assert DIVERGED in bench.told()[N2]
 
 
-def test_a_new_contradiction_is_told_though_an_old_one_was() -> None:
+def test_a_contradiction_is_reported_again_when_another_peer_joins_it() -> None:
     """The contradiction is reported again when another peer joins it, because that is news to the operator."""
     bench = Bench(FIVE)
     bench.checkpoint(16, {N1: b"a", N2: b"b"})
@@ -155,7 +155,7 @@ def test_a_new_contradiction_is_told_though_an_old_one_was() -> None:
     assert [said.split()[0] for said in notice.facts["against"]] == ["n2", "n3"]
 
 
-def test_a_state_that_is_replaced_ends_the_contradiction() -> None:
+def test_a_contradiction_ends_when_digests_agree_at_a_later_slot() -> None:
     """The contradiction ends when the digests agree at a later slot, as they do after a snapshot install."""
     bench = Bench()
     bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
@@ -164,7 +164,7 @@ def test_a_state_that_is_replaced_ends_the_contradiction() -> None:
     assert (bench.told(), bench.contradicted) == ({}, set())
 
 
-def test_a_peer_that_is_ahead_is_compared_when_this_node_arrives() -> None:
+def test_a_lagging_node_compares_peer_digests_when_it_reaches_their_slot() -> None:
     """A lagging node keeps its peers' digests and compares them later. By then the peers have forgotten that slot."""
     role = divergence(N1, THREE)
     for peer in (N2, N3):
@@ -173,7 +173,7 @@ def test_a_peer_that_is_ahead_is_compared_when_this_node_arrives() -> None:
     assert [notice.kind for notice in role._outbox.notices] == [DIVERGED]
 
 
-def test_an_agreement_from_before_a_contradiction_backs_nobody() -> None:
+def test_an_earlier_agreement_does_not_resolve_a_later_contradiction() -> None:
     """Agreement with n3 at slot 16 does not resolve a contradiction at slot 32, but agreement at slot 48 does."""
     role = divergence(N1, THREE)
     for slot in (16, 32, 48):
@@ -185,7 +185,7 @@ def test_an_agreement_from_before_a_contradiction_backs_nobody() -> None:
     assert role.contradiction is None
 
 
-def test_memory_is_bounded() -> None:
+def test_the_number_of_stored_digests_is_bounded() -> None:
     """A node keeps at most 1,024 digests of its own and 1,024 of peers, whichever slots the peers report."""
     role = divergence(N1, THREE)
     for slot in range(16, 160_000, 16):
@@ -194,7 +194,7 @@ def test_memory_is_bounded() -> None:
     assert (len(role._own), len(role._heard)) == (1024, 1024)
 
 
-def test_what_a_node_was_before_its_state_was_replaced_is_held_against_nobody() -> None:
+def test_a_node_forgets_earlier_digests_when_its_state_is_replaced() -> None:
     """A node forgets earlier digests when its state is replaced.
 
     Otherwise a restarted peer's old checkpoint and another peer's earlier report could form a quorum against it.

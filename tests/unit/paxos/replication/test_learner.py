@@ -59,7 +59,7 @@ class Learning:
         self.catch_up.end_transfer()
 
 
-def test_the_leaders_word_counts_only_for_what_was_accepted_at_its_ballot() -> None:
+def test_the_leaders_chosen_through_covers_only_values_of_its_ballot() -> None:
     """P6, pitfall 13: an older acceptance at or below chosen_through is not taken for the chosen value."""
     role = Learning()
     role.learner.on_durable([record(1, ballot(1)), record(2, ballot(2, 2)), record(3, ballot(2, 2))])
@@ -69,7 +69,7 @@ def test_the_leaders_word_counts_only_for_what_was_accepted_at_its_ballot() -> N
     assert role.advance() == [1, 2, 3]
 
 
-def test_the_word_of_an_older_leader_is_forgotten() -> None:
+def test_only_the_highest_ballots_chosen_through_is_kept() -> None:
     """P6: only the highest ballot's chosen_through is kept."""
     role = Learning()
     role.learner.on_hint(ballot(3, 3), Slot(0))
@@ -78,7 +78,7 @@ def test_the_word_of_an_older_leader_is_forgotten() -> None:
     assert role.advance() == []
 
 
-def test_nothing_is_released_before_it_is_durable_here() -> None:
+def test_a_chosen_slot_is_released_only_once_it_is_locally_durable() -> None:
     """A slot known chosen waits for this node's own disk."""
     role = Learning()
     role.learner.on_hint(ballot(1), Slot(2))
@@ -89,7 +89,7 @@ def test_nothing_is_released_before_it_is_durable_here() -> None:
     assert (role.local_state.chosen_through, role.turn.chosen_through) == (2, 2)
 
 
-def test_taught_values_are_taken_in_order_only() -> None:
+def test_learned_values_are_stored_only_in_slot_order() -> None:
     """P7, P8, pitfall 14: a Learn that leaves a gap is discarded. Consecutive slots are stored, then released."""
     role = Learning()
     role.learn(N2, record(2, ballot(1)), chosen_through=9)
@@ -101,7 +101,7 @@ def test_taught_values_are_taken_in_order_only() -> None:
     assert role.turn.chosen_through == 2
 
 
-def test_a_taught_value_replaces_an_unchosen_one() -> None:
+def test_a_learned_value_replaces_an_unchosen_one() -> None:
     """P8 and P5: a learned value replaces a value that this node accepted at a ballot that lost."""
     role = Learning(recovered(promise=ballot(5), accepted=(record(1, ballot(1), b"lost"),)))
     role.learn(N2, record(1, ballot(2), b"chosen"), chosen_through=1)
@@ -111,7 +111,7 @@ def test_a_taught_value_replaces_an_unchosen_one() -> None:
     assert [one.value for one in role.turn.release] == [b"chosen"]
 
 
-def test_a_damaged_lesson_is_not_learned() -> None:
+def test_a_learned_value_with_a_wrong_checksum_is_dropped() -> None:
     """P10: a learned value with a wrong checksum is dropped."""
     role = Learning()
     good = record(1, ballot(1))

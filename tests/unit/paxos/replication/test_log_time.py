@@ -62,7 +62,7 @@ class Bench:
 
 @pytest.mark.parametrize("wrong_ms", [-YEARS_MS, -HOUR_MS, HOUR_MS, YEARS_MS])
 @pytest.mark.parametrize("wrong", [N1, N2, N3])
-def test_one_wrong_clock_of_three_moves_nothing(wrong: NodeId, wrong_ms: int) -> None:
+def test_one_wrong_clock_of_three_does_not_move_log_time(wrong: NodeId, wrong_ms: int) -> None:
     """One wrong clock of three does not move log time, whether it is the leader's or a follower's, ahead or behind."""
     bench = Bench(offsets={wrong: wrong_ms})
     for _ in range(5):
@@ -72,20 +72,20 @@ def test_one_wrong_clock_of_three_moves_nothing(wrong: NodeId, wrong_ms: int) ->
 
 @pytest.mark.parametrize("wrong", list(itertools.combinations((N1, N2, N3, N4, N5), 2)))
 @pytest.mark.parametrize("signs", [(1, 1), (1, -1), (-1, -1)])
-def test_two_wrong_clocks_of_five_move_nothing(wrong: tuple[NodeId, NodeId], signs: tuple[int, int]) -> None:
+def test_two_wrong_clocks_of_five_do_not_move_log_time(wrong: tuple[NodeId, NodeId], signs: tuple[int, int]) -> None:
     """No pair of wrong clocks among five moves log time."""
     bench = Bench(FIVE, {node: sign * YEARS_MS for node, sign in zip(wrong, signs, strict=True)})
     assert bench.ahead_ms() == 0
 
 
 @pytest.mark.parametrize("wrong_ms", [-HOUR_MS, HOUR_MS])
-def test_of_two_clocks_the_earlier_one_counts(wrong_ms: int) -> None:
+def test_a_quorum_of_two_clocks_gives_the_earlier_time(wrong_ms: int) -> None:
     """A quorum of two clocks gives the earlier time, because only one of them has reached the later time."""
     bench = Bench(Membership(1, (N1, N2)), {N2: wrong_ms})
     assert bench.ahead_ms() == min(0, wrong_ms)
 
 
-def test_a_clock_that_jumps_while_its_node_leads_is_not_followed() -> None:
+def test_log_time_ignores_a_jump_of_the_leaders_clock() -> None:
     """The leader's clock jumps ten years ahead for a second. Following it would expire sessions and deadlines."""
     bench = Bench()
     assert bench.ahead_ms() == 0
@@ -97,7 +97,7 @@ def test_a_clock_that_jumps_while_its_node_leads_is_not_followed() -> None:
     assert bench.ahead_ms() == 0
 
 
-def test_what_a_quorum_agrees_on_is_believed_at_once() -> None:
+def test_log_time_follows_a_jump_of_a_quorums_clocks_immediately() -> None:
     """Log time jumps with a quorum's clocks, as needed after a long shutdown or after the clocks are corrected."""
     bench = Bench(offsets=dict.fromkeys((N1, N2, N3), -YEARS_MS))
     assert bench.ahead_ms() == -YEARS_MS
@@ -106,7 +106,7 @@ def test_what_a_quorum_agrees_on_is_believed_at_once() -> None:
     assert bench.ahead_ms() == 0
 
 
-def test_clocks_go_on_while_nobody_is_heard() -> None:
+def test_log_time_advances_with_the_monotonic_clock_without_replies() -> None:
     """Without replies, log time advances with the monotonic clock. Old clock readings are not trusted."""
     bench = Bench(offsets={N1: YEARS_MS})
     bench.role.next_stamp_ms()
@@ -114,7 +114,7 @@ def test_clocks_go_on_while_nobody_is_heard() -> None:
     assert bench.ahead_ms() == 0
 
 
-def test_stamps_never_fall() -> None:
+def test_timestamps_never_decrease() -> None:
     """Timestamps never decrease, even if all clocks jump back and forth by years."""
     bench = Bench()
     stamps = []
@@ -125,7 +125,7 @@ def test_stamps_never_fall() -> None:
     assert stamps == sorted(stamps)
 
 
-def test_a_log_that_is_years_ahead_goes_on_a_tenth_slower() -> None:
+def test_log_time_that_is_ahead_advances_at_ninety_percent_speed() -> None:
     """Log time that is ahead of the clocks advances at 90% speed, so it never goes back and timeouts still expire."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() + YEARS_MS)
@@ -138,7 +138,7 @@ def test_a_log_that_is_years_ahead_goes_on_a_tenth_slower() -> None:
     assert 1300 < last - first - 0.9 * HOUR_MS < 1360
 
 
-def test_log_time_arrives_where_the_clocks_are() -> None:
+def test_log_time_that_is_ahead_converges_to_the_clocks() -> None:
     """At 90% speed, log time loses a lead of ten seconds in a hundred seconds."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() + 10_000)
@@ -148,7 +148,7 @@ def test_log_time_arrives_where_the_clocks_are() -> None:
     assert bench.ahead_ms() == 0
 
 
-def test_a_lone_clock_that_jumps_is_followed_slowly() -> None:
+def test_a_single_voter_follows_a_large_clock_jump_slowly() -> None:
     """A single voter follows a small clock step immediately, but a large jump only at six minutes an hour.
 
     No other clock can confirm the jump.
@@ -164,14 +164,14 @@ def test_a_lone_clock_that_jumps_is_followed_slowly() -> None:
     assert bench.told() == [NoticeKind.CLOCK_ASTRAY]
 
 
-def test_a_lone_clock_is_believed_when_its_node_starts() -> None:
+def test_a_single_voter_trusts_its_clock_at_startup() -> None:
     """A single voter trusts its clock at startup, because it may have been off for years and has no other clock."""
     bench = Bench(ONE)
     bench.role.on_stamp(bench.true_ms() - YEARS_MS)
     assert bench.ahead_ms() == 0
 
 
-def test_an_older_release_that_tells_no_clock_counts_as_agreeing() -> None:
+def test_an_older_peer_that_reports_no_clock_counts_as_agreeing() -> None:
     """A peer of an older release reports no clock. During a rolling upgrade, it counts as agreeing with the leader."""
     bench = Bench(offsets={N1: HOUR_MS})
     for node in (N2, N3):
@@ -180,7 +180,7 @@ def test_an_older_release_that_tells_no_clock_counts_as_agreeing() -> None:
 
 
 @pytest.mark.parametrize("wrong_ms", [-YEARS_MS, YEARS_MS])
-def test_who_is_left_as_the_only_voter_goes_on_from_the_quorums_clock(wrong_ms: int) -> None:
+def test_a_node_that_becomes_the_only_voter_continues_from_the_quorum_clock(wrong_ms: int) -> None:
     """A node that becomes the only voter does not use its startup clock, which was wrong and has been corrected."""
     bench = Bench(offsets={N1: wrong_ms})
     bench.offsets[N1] = 0
@@ -190,7 +190,7 @@ def test_who_is_left_as_the_only_voter_goes_on_from_the_quorums_clock(wrong_ms: 
     assert bench.ahead_ms() == 0
 
 
-def test_a_promise_that_was_long_on_its_way_tells_no_clock() -> None:
+def test_the_clock_reading_of_a_delayed_promise_is_ignored() -> None:
     """A delayed Promise carries an old clock reading, which would make a correct clock look skewed."""
     bench = Bench()
     bench.pass_time(10.0, is_heard=False)
@@ -203,7 +203,7 @@ def test_a_promise_that_was_long_on_its_way_tells_no_clock() -> None:
     assert bench.role.offset_ms == 0
 
 
-def test_an_answer_that_waited_while_the_process_hung_tells_no_clock() -> None:
+def test_the_clock_reading_of_a_reply_read_after_a_process_pause_is_ignored() -> None:
     """A reply that arrived in time but was read only after a process pause carries an old clock reading."""
     bench = Bench()
     late, peer = bench.true_ms(), bench.peers[N2]
@@ -216,7 +216,7 @@ def test_an_answer_that_waited_while_the_process_hung_tells_no_clock() -> None:
     assert bench.role.offset_ms == 0
 
 
-def test_a_slow_answer_that_counts_tells_a_clock_and_how_slow_it_is() -> None:
+def test_the_clock_reading_of_a_slow_but_valid_reply_is_used() -> None:
     """A reply may be almost one round older than an election timeout and still count, so its clock is used too."""
     options = PaxosOptions()
     bench, took_s = Bench(), options.election_timeout_s + 0.9 * options.heartbeat_interval_s
@@ -228,7 +228,7 @@ def test_a_slow_answer_that_counts_tells_a_clock_and_how_slow_it_is() -> None:
     assert bench.role.is_known(peer)
 
 
-def test_too_few_clocks_say_nothing() -> None:
+def test_the_last_quorum_clock_is_extrapolated_without_enough_readings() -> None:
     """Without a quorum of recent readings, the node extrapolates the last quorum clock, however old the log is."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() - YEARS_MS)
@@ -237,7 +237,7 @@ def test_too_few_clocks_say_nothing() -> None:
     assert (bench.role.offset_ms, bench.ahead_ms()) == (None, 0)
 
 
-def test_a_clock_that_is_astray_is_named_and_told_once() -> None:
+def test_a_skewed_clock_is_detected_and_reported_once() -> None:
     """Every node tracks which clocks are skewed. It reports once that its own is, and once that it agrees again."""
     bench = Bench(offsets={N1: 6_000})
     assert bench.told() == [NoticeKind.CLOCK_ASTRAY]
@@ -248,7 +248,7 @@ def test_a_clock_that_is_astray_is_named_and_told_once() -> None:
     assert bench.role.astray == {N2}
 
 
-def test_clocks_that_are_set_together_are_not_astray() -> None:
+def test_clocks_that_are_set_together_are_not_reported_as_skewed() -> None:
     """When all clocks are set together, a node sees its own change a round before the others'. It reports no skew."""
     bench = Bench()
     bench.offsets = dict.fromkeys((N1, N2, N3), HOUR_MS)
@@ -259,7 +259,7 @@ def test_clocks_that_are_set_together_are_not_astray() -> None:
     assert (bench.turn.notices, bench.role.astray) == ([], frozenset())
 
 
-def test_a_log_time_that_is_ahead_is_told_until_the_clocks_arrive() -> None:
+def test_is_ahead_stays_true_until_the_clocks_catch_up_with_log_time() -> None:
     """``is_ahead`` stays true for the status until the clocks catch up. The notice is emitted once."""
     bench = Bench()
     bench.role.on_stamp(bench.true_ms() + HOUR_MS)
@@ -268,14 +268,14 @@ def test_a_log_time_that_is_ahead_is_told_until_the_clocks_arrive() -> None:
     assert (bench.told(), bench.role.is_ahead) == ([], False)
 
 
-def test_a_stamp_is_read_off_the_first_bytes() -> None:
+def test_stamp_of_reads_a_batchs_timestamp_at_every_integer_width() -> None:
     """``stamp_of`` reads a batch's timestamp at every integer width, and returns 0 for any other value."""
     for time_ms in (0, 1, 127, 128, 255, 256, 65_535, 65_536, 2**32 - 1, 2**32, NOW_MS, 2**63):
         assert stamp_of(encode_value(Batch(time_ms, [b"x" * 300]))) == time_ms
     assert (stamp_of(NO_OP), stamp_of(encode_value(THREE)), stamp_of(b"")) == (0, 0, 0)
 
 
-def test_asking_how_far_log_time_is_ahead_changes_no_stamp() -> None:
+def test_querying_how_far_log_time_is_ahead_does_not_change_timestamps() -> None:
     """A status request can come at any time and is not an input event, so it must not change later timestamps."""
     asked, left_alone = Bench(), Bench()
     for bench in (asked, left_alone):

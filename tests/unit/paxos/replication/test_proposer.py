@@ -66,7 +66,7 @@ def have_dropped(role: Proposer) -> None:
         peer.dropped_before = peer.asked_round + 1
 
 
-def test_a_prepare_rests_on_the_own_promise() -> None:
+def test_a_prepare_is_sent_only_after_the_local_promise_is_durable() -> None:
     """P1, pitfall 8: no Prepare leaves before the own acceptor's promise of that ballot is durable."""
     role, turn = proposer()
     role.begin(ballot(1), Slot(4), 0.0)
@@ -97,7 +97,7 @@ def test_gaps_are_filled_with_no_ops() -> None:
     assert [accept.value for accept in proposed(turn)] == [NO_OP, NO_OP, b"x", encode_value(THREE)]
 
 
-def test_a_candidate_behind_learns_before_it_leads() -> None:
+def test_a_lagging_candidate_learns_chosen_slots_before_it_leads() -> None:
     """P4, pitfall 12: slots an acceptor knows chosen are not proposed; they are learned first."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
@@ -111,7 +111,7 @@ def test_a_candidate_behind_learns_before_it_leads() -> None:
     assert [(accept.slot, accept.value) for accept in proposed(turn)] == [(6, b"six"), (7, encode_value(THREE))]
 
 
-def test_half_a_promise_is_none() -> None:
+def test_a_promise_counts_only_when_all_its_pieces_have_arrived() -> None:
     """P3: an acceptor counts only when all its pieces have come, in any order and any number of times."""
     role, _ = proposer()
     role.begin(ballot(1), Slot(1), 0.0)
@@ -123,7 +123,7 @@ def test_half_a_promise_is_none() -> None:
     assert role.role is Role.CATCHING_UP
 
 
-def test_pieces_of_two_answers_are_not_joined() -> None:
+def test_pieces_of_two_promise_replies_are_not_combined() -> None:
     """P3: pieces of two replies are not combined, because the second omits slots that were chosen in between."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
@@ -141,7 +141,7 @@ def test_pieces_of_two_answers_are_not_joined() -> None:
     assert [(one.slot, one.value) for one in proposed(turn)][:-1] == [(2, b"2"), (3, b"3")]
 
 
-def test_a_promise_with_a_damaged_value_is_asked_for_again() -> None:
+def test_a_promise_with_a_corrupt_value_is_requested_again() -> None:
     """P10: the piece counts as lost, so nothing damaged is adopted and the candidate doesn't wait for ever."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
@@ -183,7 +183,7 @@ def test_each_vote_counts_once() -> None:
     assert role.inflight.chosen_through == 2
 
 
-def test_votes_of_another_ballot_or_a_stranger_do_not_count() -> None:
+def test_votes_for_another_ballot_or_from_a_non_voter_do_not_count() -> None:
     """P5, pitfall 4: an Accepted counts only if it is from a voter and for the leader's ballot."""
     role, _ = leading()
     role.on_accepted(N2, Accepted(ballot(7, 2), Slot(1), Slot(1)))
@@ -191,7 +191,7 @@ def test_votes_of_another_ballot_or_a_stranger_do_not_count() -> None:
     assert role.inflight.chosen_through == 0
 
 
-def test_chosen_slots_count_in_order_only() -> None:
+def test_chosen_through_does_not_advance_past_a_gap() -> None:
     """P7: a later slot's quorum does not carry chosen_through past a gap."""
     role, _ = leading(PaxosOptions(undurable_slots_max=8))
     for payload in (b"a", b"b"):
@@ -205,7 +205,7 @@ def test_chosen_slots_count_in_order_only() -> None:
     assert role.inflight.chosen_through == 3
 
 
-def test_the_next_batch_grows_while_the_own_write_is_under_way() -> None:
+def test_submissions_during_the_leaders_write_form_the_next_batch() -> None:
     """The leader proposes one slot per write. Submissions that arrive during the write form the next batch."""
     role, turn = leading()
     role._waiting.submit(b"a")
@@ -262,7 +262,7 @@ def test_refusals_name_their_reason() -> None:
     assert role._waiting.submit(b"x", frees_space=True) is None
 
 
-def test_a_slow_peer_has_bounded_bytes_under_way() -> None:
+def test_bytes_in_flight_to_a_slow_peer_are_bounded() -> None:
     """The leader stops sending to a peer at ``peer_in_flight_bytes_max``, and continues with the other voters."""
     options = PaxosOptions(peer_in_flight_bytes_max=64, undurable_slots_max=99)
     role, turn = leading(options)
@@ -276,7 +276,7 @@ def test_a_slow_peer_has_bounded_bytes_under_way() -> None:
     assert (len(to_quick), len(to_slow)) == (6, 1)
 
 
-def test_a_slow_peer_is_sent_what_it_missed_with_each_answer() -> None:
+def test_each_accepted_lets_the_leader_send_a_slow_peer_more_slots() -> None:
     """Each Accepted lets the leader send a slow peer more slots, within its byte limit and none twice.
 
     The leader skips slots that were chosen in the meantime. The peer learns those through catch-up.
@@ -304,7 +304,7 @@ def test_a_slow_peer_is_sent_what_it_missed_with_each_answer() -> None:
     assert slots_sent_to_the_slow_one() == []
 
 
-def test_a_report_that_is_not_whole_yet_decides_no_value() -> None:
+def test_values_of_an_incomplete_promise_are_not_adopted() -> None:
     """P4: a voter with an incomplete promise is not part of the quorum, so its values are not adopted."""
     role, turn = proposer()
     role.begin(ballot(9), Slot(1), 0.0)
@@ -316,7 +316,7 @@ def test_a_report_that_is_not_whole_yet_decides_no_value() -> None:
     assert [accept.value for accept in proposed(turn)] == [b"whole", encode_value(THREE)]
 
 
-def test_a_candidate_asks_again_over_a_new_link_who_has_not_promised() -> None:
+def test_prepare_is_resent_on_reconnect_only_to_voters_without_a_promise() -> None:
     """A Prepare may be lost with its connection. The candidate resends it only to voters that have not promised."""
     role, turn = proposer(membership=Membership(1, (N1, N2, N3), (N4,)))
     role.begin(ballot(1), Slot(1), 0.0)
@@ -328,7 +328,7 @@ def test_a_candidate_asks_again_over_a_new_link_who_has_not_promised() -> None:
     assert asked == [N3]
 
 
-def test_unanswered_accepts_are_sent_again_to_who_has_not_voted() -> None:
+def test_an_accept_is_resent_only_once_it_is_known_to_be_dropped() -> None:
     """An Accept is resent only once it is known to be dropped, because a copy would queue behind the original."""
     role, turn = leading()
     role._waiting.submit(b"x")
@@ -344,7 +344,7 @@ def test_unanswered_accepts_are_sent_again_to_who_has_not_voted() -> None:
     }  # fmt: skip
 
 
-def test_no_more_is_under_way_to_a_peer_than_its_bound_however_long_it_takes() -> None:
+def test_dropped_accepts_free_the_peers_in_flight_window_for_open_slots() -> None:
     """Dropped Accepts free the peer's window for open slots. Slots that were chosen without the peer are not resent."""
     role, turn = leading(PaxosOptions(accept_ahead_slots_max=3, window_slots=3, undurable_slots_max=9))
     for _ in range(2):
@@ -364,7 +364,7 @@ def test_no_more_is_under_way_to_a_peer_than_its_bound_however_long_it_takes() -
     assert {(o.target, o.message.slot) for o in turn.sends if isinstance(o.message, Accept)} == {(N3, 4), (N3, 5)}
 
 
-def test_one_refusal_does_not_unseat_a_leader() -> None:
+def test_one_nack_does_not_depose_a_leader() -> None:
     """Pitfall 23: one voter's Nack with a very high promise does not depose the leader. Nacks from two of three do."""
     role, _ = leading()
     role.on_nack(N3, Nack(ballot(1), ballot(99, 3)))

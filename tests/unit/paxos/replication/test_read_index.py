@@ -51,7 +51,7 @@ def test_a_read_that_came_later_needs_a_later_round() -> None:
     assert turn.reads[1:] == [ReadReady(Slot(9), (2,))]
 
 
-def test_a_later_ballot_may_wait_for_a_lower_slot() -> None:
+def test_a_later_ballots_read_index_can_be_lower() -> None:
     """A later ballot's read index can be lower, because the earlier ballot's proposals may have reached no voter."""
     role, turn = reads()
     role.read(1)
@@ -65,7 +65,7 @@ def test_a_later_ballot_may_wait_for_a_lower_slot() -> None:
     assert turn.reads == [ReadReady(Slot(3), (2,))]
 
 
-def test_answers_of_one_node_or_a_stranger_confirm_nothing() -> None:
+def test_duplicate_or_non_voter_confirmations_do_not_confirm_a_read() -> None:
     """P5 applies to reads: only voters' confirmations count, and each counts once."""
     role, turn = reads()
     role.read(1)
@@ -86,7 +86,7 @@ def test_lost_leadership_refuses_every_read() -> None:
     assert not role.is_waiting
 
 
-def test_reads_waiting_are_bounded() -> None:
+def test_the_number_of_waiting_reads_is_limited() -> None:
     """Past the limit a read is refused as overload."""
     role, _ = reads(PaxosOptions(reads_waiting_max=1))
     assert role.read(1) is None

@@ -18,7 +18,7 @@ CORE = Path(replog.paxos.__file__).parent
 
 
 @pytest.mark.parametrize("name", ["on_chosen", "on_received", "on_applied"])
-def test_no_position_is_set_back(name: str) -> None:
+def test_moving_a_log_position_backwards_fails_an_assertion(name: str) -> None:
     """P7: a slot that is known chosen is never open again."""
     own = local_state(recovered(chosen_through=9, compacted_through=4))
     own.on_applied(Slot(9))
@@ -32,7 +32,7 @@ def test_the_compaction_point_ignores_an_older_report() -> None:
     assert own.compacted_through == 4
 
 
-def test_what_is_chosen_is_taught() -> None:
+def test_received_through_never_lags_chosen_through() -> None:
     """P8: ``received_through`` never lags ``chosen_through``, so the node requests no slot that it knows is chosen."""
     own = local_state()
     own.on_chosen(Slot(3))
@@ -42,7 +42,7 @@ def test_what_is_chosen_is_taught() -> None:
     own.check_invariants()
 
 
-def test_a_node_votes_as_long_as_it_is_a_voter_that_can_trust_its_memory() -> None:
+def test_a_node_votes_only_if_it_is_a_voter_and_does_not_abstain() -> None:
     """P9: a membership change can give a node its vote back, but not a node that abstains."""
     own, damaged = local_state(), local_state(recovered(damaged_reason="the promise record is damaged"))
     assert (own.is_voting, damaged.is_voting) == (True, False)
@@ -54,7 +54,7 @@ def test_a_node_votes_as_long_as_it_is_a_voter_that_can_trust_its_memory() -> No
 
 
 @pytest.mark.parametrize("slot", [3, 12])
-def test_only_slots_that_are_here_can_be_damaged(slot: int) -> None:
+def test_compacted_and_unknown_slots_are_not_marked_for_repair(slot: int) -> None:
     """Compacted and unknown slots are not marked for repair."""
     own = local_state(recovered(chosen_through=9, compacted_through=5))
     own.on_damaged(Slot(slot))
@@ -78,14 +78,14 @@ def _writes(tree: ast.Module) -> list[str]:
 
 
 @pytest.mark.parametrize("path", sorted(CORE.rglob("*.py")), ids=lambda path: path.stem)
-def test_only_the_replica_writes_it(path: Path) -> None:
+def test_only_the_replica_module_modifies_the_local_state(path: Path) -> None:
     """A role that advanced a position by itself would get ahead of the other roles."""
     writes = _writes(ast.parse(path.read_text()))
     assert bool(writes) == (path.name == "replica.py")
     assert [write for write in writes if write.endswith("_through")] == [], "an assignment bypasses the assertions"
 
 
-def test_a_directory_that_the_members_do_not_know_has_no_vote() -> None:
+def test_a_node_abstains_if_the_membership_records_another_incarnation() -> None:
     """M7: a node abstains if the membership records another incarnation for it. If none is recorded, it votes."""
     known = Membership(2, THREE.voters, (), N4, (Member(N1, "a:1", b"first"),))
     for incarnation, is_voting in ((b"first", True), (b"second", False), (b"", True)):

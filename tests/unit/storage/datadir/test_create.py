@@ -16,7 +16,7 @@ from replog.storage.datadir.layout import open_directory, read_identity
 MEMBERS = ("n1", "n2", "n3")
 
 
-def test_a_directory_is_formatted_by_names_or_by_values(tmp_path: Path) -> None:
+def test_format_directory_accepts_strings_or_typed_values(tmp_path: Path) -> None:
     """Paths and node ids may be strings or typed values, and both forms give the same cluster id and membership."""
     replog.format_directory(str(tmp_path / "one"), node="n1", members=MEMBERS, cluster="counters")
     members = [replog.NodeId(3), replog.NodeId(1), replog.NodeId(2)]
@@ -35,21 +35,23 @@ def test_a_directory_is_formatted_by_names_or_by_values(tmp_path: Path) -> None:
         ("n1", ["n1", ""], "'' is not a node id"),
     ],
 )
-def test_a_wrong_name_formats_nothing(tmp_path: Path, node: str, members: list[str], words: str) -> None:
+def test_an_invalid_node_id_is_rejected_before_the_directory_is_created(
+    tmp_path: Path, node: str, members: list[str], words: str
+) -> None:
     """``format_directory`` reports an invalid node id before it creates the directory."""
     with pytest.raises(replog.ConfigError, match=words):
         replog.format_directory(tmp_path / "one", node=node, members=members, cluster="counters")
     assert not (tmp_path / "one").exists()
 
 
-def test_a_directory_that_holds_something_is_refused(tmp_path: Path) -> None:
+def test_a_directory_cannot_be_formatted_twice(tmp_path: Path) -> None:
     """A data directory can be formatted only once."""
     replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
     with pytest.raises(replog.Refused, match="already formatted for node n1"):
         replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
 
 
-def test_settings_made_in_a_program_take_text_for_paths_and_nodes(tmp_path: Path) -> None:
+def test_replica_config_accepts_strings_for_paths_and_node_ids(tmp_path: Path) -> None:
     """``ReplicaConfig`` accepts strings for paths and node ids, as a configuration file does."""
     config = replog.ReplicaConfig(data_dir=str(tmp_path), members={"n1": "127.0.0.1:7101"})
     assert (config.data_dir, config.members) == (tmp_path, {replog.NodeId(1): "127.0.0.1:7101"})
@@ -57,7 +59,7 @@ def test_settings_made_in_a_program_take_text_for_paths_and_nodes(tmp_path: Path
         replog.ReplicaConfig(data_dir=tmp_path, members={"one": "127.0.0.1:7101"})
 
 
-def test_an_interrupted_formatting_is_told_from_a_folder_of_somebody_else(tmp_path: Path) -> None:
+def test_an_interrupted_format_is_distinguished_from_a_foreign_directory(tmp_path: Path) -> None:
     """The error identifies an interrupted formatting, because it needs different advice than a foreign directory."""
     replog.format_directory(tmp_path / "one", node="n1", members=MEMBERS, cluster="counters")
     (tmp_path / "one" / "identity").unlink()

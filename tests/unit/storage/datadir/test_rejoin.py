@@ -76,7 +76,7 @@ def dying_at(step: int, monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
     return lambda: steps
 
 
-def test_it_has_the_state_and_none_of_the_promises(directory: Path) -> None:
+def test_rejoin_keeps_the_state_and_discards_promises_and_acceptances(directory: Path) -> None:
     """A rejoin discards the promises and acceptances of the old id, and keeps the applied state (P9)."""
     become(directory)
     found = open_directory(directory)
@@ -92,7 +92,7 @@ def test_it_has_the_state_and_none_of_the_promises(directory: Path) -> None:
     found.close()
 
 
-def test_killed_at_every_step_and_run_again(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejoin_can_be_rerun_after_a_crash_at_any_step(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each crash, the directory is still n3's, is refused until the rejoin is rerun, or is already n4's."""
     seen = set()
     for step in range(1, 30):
@@ -121,7 +121,7 @@ def test_killed_at_every_step_and_run_again(directory: Path, monkeypatch: pytest
     assert not (directory / "rejoin").exists()
 
 
-def test_a_copy_may_rejoin_and_may_not_start(directory: Path) -> None:
+def test_a_copied_directory_can_rejoin_but_cannot_start(directory: Path) -> None:
     """A copied directory may lack later promises, so it must not start.
 
     Under a new id, the node has made no promises.
@@ -137,7 +137,7 @@ def test_a_copy_may_rejoin_and_may_not_start(directory: Path) -> None:
     found.close()
 
 
-def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
+def test_rejoin_refuses_a_locked_missing_or_unidentifiable_directory(directory: Path, tmp_path: Path) -> None:
     """A rejoin refuses a directory that is in use, is absent, or has a corrupt or missing identity file.
 
     Each case has its own message, and the state is kept.
@@ -158,7 +158,7 @@ def test_what_can_not_become_anybodys(directory: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_witness", [False, True])
-def test_a_witness_brings_no_state(directory: Path, is_witness: bool) -> None:
+def test_a_witness_keeps_its_state_only_if_it_rejoins_as_a_witness(directory: Path, is_witness: bool) -> None:
     """A witness's state has no rows, so a node that rejoins as a full member must fetch a snapshot.
 
     Otherwise it could lead or answer from an empty state. A node that rejoins as a witness keeps the state.

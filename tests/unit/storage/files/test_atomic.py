@@ -7,7 +7,7 @@ from pathlib import Path
 from replog.storage.files.atomic import write_durably
 
 
-def test_nobody_reads_a_key_through_a_file_that_was_there_before(tmp_path: Path) -> None:
+def test_a_leftover_partial_file_does_not_leak_the_key(tmp_path: Path) -> None:
     """A leftover ``.partial`` file leaks the key neither through its permissions nor through an open descriptor."""
     partial = tmp_path / "tls.key.partial"
     partial.touch()
@@ -18,7 +18,7 @@ def test_nobody_reads_a_key_through_a_file_that_was_there_before(tmp_path: Path)
     assert (tmp_path / "tls.key").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_link_leads_no_key_elsewhere(tmp_path: Path) -> None:
+def test_write_durably_does_not_follow_a_symlink_at_the_partial_path(tmp_path: Path) -> None:
     """``write_durably`` does not follow a symlink at the ``.partial`` path, so the link's target is unchanged."""
     elsewhere = tmp_path / "elsewhere"
     elsewhere.write_bytes(b"mine")

@@ -46,7 +46,7 @@ def test_the_root_of_a_fresh_volume_counts_as_empty(tmp_path: Path) -> None:
     assert (tmp_path / "lost+found").is_dir()
 
 
-def test_the_innermost_and_latest_mount_decides(tmp_path: Path) -> None:
+def test_the_file_system_type_comes_from_the_innermost_latest_mount(tmp_path: Path) -> None:
     mounts = [("/", "ext4"), (r"/a\040b", "xfs"), (r"/a\040b", "nfs4"), ("/a", "btrfs")]
     lines = [f"1 1 0:1 / {point} rw - {kind} source rw\n" for point, kind in mounts]
     (tmp_path / "mountinfo").write_text("".join(lines))
@@ -55,13 +55,15 @@ def test_the_innermost_and_latest_mount_decides(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["ext4", "xfs", "", "btrfs", "nfs4", "tmpfs", "overlay", "fuse.s3fs", "vfat"])
-def test_other_file_systems_get_a_warning(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_systems_other_than_ext4_and_xfs_get_a_warning(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(file_systems, "file_system_of", lambda _path: kind)
     warning = file_systems.file_system_warning(tmp_path)
     assert warning == "" if kind in ("ext4", "xfs", "") else f"{tmp_path} is on {kind}" in warning
 
 
-def test_a_disk_that_fills_during_a_write_is_no_disk_failure(tmp_path: Path) -> None:
+def test_enospc_during_a_write_is_not_reported_as_a_disk_failure(tmp_path: Path) -> None:
     failure = Failure()
     error = failure.of(tmp_path, lmdb.DiskError(f"mdb_txn_commit: {os.strerror(errno.ENOSPC)}"))
     assert (type(error), error.exit_code) == (Lacking, 3)
@@ -81,7 +83,7 @@ def test_a_file_grows_without_fallocate(tmp_path: Path, monkeypatch: pytest.Monk
     assert (tmp_path / "file").read_bytes() == b"data\0\0"
 
 
-def test_only_a_directory_may_go_without_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_fsync_is_tolerated_only_for_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refuse(monkeypatch, os, "fsync", errno.EINVAL)
     fsync_directory(tmp_path)
     with pytest.raises(OSError, match=r"in fsync.*file\.partial"):
@@ -91,7 +93,7 @@ def test_only_a_directory_may_go_without_fsync(tmp_path: Path, monkeypatch: pyte
         fsync_directory(tmp_path)
 
 
-def test_a_data_directory_needs_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_required_directory_lock_fails_without_flock_support(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refuse(monkeypatch, fcntl, "flock", errno.ENOLCK)
     with pytest.raises(OSError, match=r"in flock.*lock"):
         DirectoryLock(tmp_path)
@@ -109,7 +111,7 @@ def test_a_port_is_reserved_without_abstract_sockets(tmp_path: Path, monkeypatch
     assert ports.is_free(port)
 
 
-def test_a_backup_is_started_on_a_share_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_can_start_on_a_file_system_without_flock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refuse(monkeypatch, fcntl, "flock", errno.ENOLCK)
     partial = tmp_path / "a.backup.partial"
     partial.write_bytes(b"left by an interrupted backup")

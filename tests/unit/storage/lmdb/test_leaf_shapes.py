@@ -74,7 +74,7 @@ def verdicts_of_flips(file: bytearray) -> list[PageReport | str]:
     return found
 
 
-def test_every_flipped_bit_has_the_same_verdict_without_shapes(
+def test_the_shape_fast_path_gives_the_same_verdict_for_every_bit_flip(
     file: bytearray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The test flips each bit of the headers and keys in leaves of equal shape, and in their branch page."""
@@ -84,9 +84,7 @@ def test_every_flipped_bit_has_the_same_verdict_without_shapes(
     assert sum("keys out of order" in str(one) for one in by_shapes) > 500
 
 
-def test_leaves_that_are_alike_are_looked_at_once_and_read_together(
-    file: bytearray, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_equal_leaves_share_one_shape_and_are_read_in_batches(file: bytearray, monkeypatch: pytest.MonkeyPatch) -> None:
     """The checker learns one shape for equal leaves, and reads several pages per call.
 
     Without the fast path, the previous test would compare the slow path with itself, and a full log would take three

@@ -181,7 +181,7 @@ def test_every_flipped_bit_is_detected_or_harmless(directory: Path, part: int) -
 
 
 @pytest.mark.parametrize("part", EACH_PART)
-def test_flipped_bits_of_root_pages_and_a_sample_of_the_others_are_found_on_opening(directory: Path, part: int) -> None:
+def test_sampled_bit_flips_are_detected_on_open_or_harmless(directory: Path, part: int) -> None:
     """After a bit flip, the store refuses to open, reports the corruption, or returns unchanged contents."""
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
     pages = sorted(pages_in_use(flipped))

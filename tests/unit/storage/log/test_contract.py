@@ -207,7 +207,7 @@ def read(store: LogStore, first: int, last: int, *, slots_max: int = 1000, bytes
 # --- a new store, and what survives a restart ---
 
 
-def test_a_new_store_remembers_nothing_but_its_founders(disk: Disk) -> None:
+def test_a_new_store_contains_only_the_founding_membership(disk: Disk) -> None:
     """Formatting gives ballot zero, no slots, and the membership the cluster was founded with."""
     store, recovered = opened(disk)
     assert recovered == Recovered(BALLOT_ZERO, Slot(0), Slot(0), (), (), "", FOUNDERS)
@@ -215,14 +215,14 @@ def test_a_new_store_remembers_nothing_but_its_founders(disk: Disk) -> None:
     assert len(store.identity.incarnation) == 16
 
 
-def test_a_promise_is_remembered(disk: Disk) -> None:
+def test_recovery_returns_the_last_promise(disk: Disk) -> None:
     """Recovery returns the last promise that was written."""
     store, _recovered = opened(disk)
     store.write([LogWrite(Ballot(3, NodeId(1)), (), None), LogWrite(BALLOT, (), None)])
     assert again(disk).promise == BALLOT
 
 
-def test_acceptances_above_the_chosen_ones_are_recovered_whole(disk: Disk) -> None:
+def test_recovery_returns_unchosen_acceptances_in_slot_order(disk: Disk) -> None:
     """Recovery returns the acceptances above ``chosen_through`` in slot order, with ballot, checksum and value."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=2)])
@@ -231,7 +231,7 @@ def test_acceptances_above_the_chosen_ones_are_recovered_whole(disk: Disk) -> No
     assert recovered.chosen_through == 2
 
 
-def test_several_writes_become_durable_in_their_order(disk: Disk) -> None:
+def test_writes_in_one_transaction_are_applied_in_order(disk: Disk) -> None:
     """A later acceptance of a slot replaces an earlier one of the same transaction."""
     store, _recovered = opened(disk)
     newer = Ballot(6, NodeId(3))
@@ -251,7 +251,7 @@ def test_a_later_transaction_replaces_an_acceptance(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 2003, 2004, 2005, 4024, 4025, 1_000_000])
-def test_a_value_of_any_size_comes_back(disk: Disk, size: int) -> None:
+def test_values_of_any_size_round_trip(disk: Disk, size: int) -> None:
     """A value of any size can be read, recovered and compacted without affecting its small neighbours."""
     store, _recovered = opened(disk)
     large = sized(2, size)
@@ -265,7 +265,7 @@ def test_a_value_of_any_size_comes_back(disk: Disk, size: int) -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(9_000, 3_000), (3_000, 9_000), (9_000, 10)])
-def test_a_replaced_acceptance_leaves_nothing_of_the_one_before(disk: Disk, before: int, after: int) -> None:
+def test_a_new_acceptance_fully_replaces_a_larger_or_smaller_one(disk: Disk, before: int, after: int) -> None:
     """The new value fully replaces the old one, whether it is larger or smaller."""
     store, _recovered = opened(disk)
     newer = Ballot(6, NodeId(3))
@@ -276,21 +276,21 @@ def test_a_replaced_acceptance_leaves_nothing_of_the_one_before(disk: Disk, befo
     assert again(disk).damaged_reason == ""
 
 
-def test_the_chosen_position_never_goes_back(disk: Disk) -> None:
+def test_chosen_through_never_decreases(disk: Disk) -> None:
     """The store ignores a ``chosen_through`` that is lower than the stored one."""
     store, _recovered = opened(disk)
     store.write([accept(1, 2, 3, chosen_through=3), LogWrite(BALLOT, (), Slot(1))])
     assert again(disk).chosen_through == 3
 
 
-def test_gaps_above_what_is_chosen_stay_gaps(disk: Disk) -> None:
+def test_recovery_returns_no_record_for_a_slot_that_was_never_accepted(disk: Disk) -> None:
     """Recovery returns no record for a slot that was never accepted."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(2), record(7)), None)])
     assert [item.slot for item in again(disk).accepted] == [2, 7]
 
 
-def test_a_chosen_membership_is_remembered_with_what_says_that_it_is_chosen(disk: Disk) -> None:
+def test_recovery_returns_the_chosen_membership(disk: Disk) -> None:
     """Recovery returns the chosen membership instead of the founding one, also after writes without a membership."""
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (record(1),), Slot(1), LATER), accept(2)])
@@ -299,7 +299,7 @@ def test_a_chosen_membership_is_remembered_with_what_says_that_it_is_chosen(disk
     assert (recovered.membership, recovered.chosen_through) == (LATER, 2)
 
 
-def test_an_older_membership_replaces_no_newer_one(disk: Disk) -> None:
+def test_an_older_membership_does_not_replace_a_newer_one(disk: Disk) -> None:
     """Neither ``write`` nor ``install_floor`` replaces the stored membership with an older one.
 
     The caller of ``install_floor`` may not know the newest membership. A value learned from a peer is also written
@@ -314,7 +314,7 @@ def test_an_older_membership_replaces_no_newer_one(disk: Disk) -> None:
     assert again(disk).membership == LATER
 
 
-def test_recover_may_be_asked_again(disk: Disk) -> None:
+def test_recover_on_an_open_store_returns_what_a_restart_would_find(disk: Disk) -> None:
     """Calling ``recover`` on an open store after writes returns what a restart would find."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(1), record(2)), Slot(1))])
@@ -348,7 +348,7 @@ def test_reading_stops_before_a_slot_that_is_absent(disk: Disk) -> None:
     assert read(store, 5, 10) == []
 
 
-def test_a_damaged_record_is_an_error_where_a_read_begins_and_an_end_where_it_arrives(disk: Disk) -> None:
+def test_a_read_raises_at_a_corrupt_first_slot_and_stops_before_a_later_one(disk: Disk) -> None:
     """A read that starts at a corrupt slot raises ``Damaged``. A read that starts earlier stops before that slot."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=4)])
@@ -362,7 +362,7 @@ def test_a_damaged_record_is_an_error_where_a_read_begins_and_an_end_where_it_ar
 # --- damage found by recovery ---
 
 
-def test_a_damaged_chosen_slot_is_reported_and_repaired_by_writing_it(disk: Disk) -> None:
+def test_a_corrupt_chosen_slot_is_reported_and_repaired_by_rewriting_it(disk: Disk) -> None:
     """A corrupt chosen slot does not make the node abstain, and rewriting the slot repairs it."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=3)])
@@ -374,7 +374,7 @@ def test_a_damaged_chosen_slot_is_reported_and_repaired_by_writing_it(disk: Disk
     assert again(disk).damaged_chosen == ()
 
 
-def test_a_damaged_acceptance_costs_the_vote_for_good(disk: Disk) -> None:
+def test_a_corrupt_acceptance_makes_the_node_abstain_permanently(disk: Disk) -> None:
     """An unchosen record may have been a vote: the node abstains, also after the slot was written again."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, chosen_through=1)])
@@ -386,7 +386,7 @@ def test_a_damaged_acceptance_costs_the_vote_for_good(disk: Disk) -> None:
     assert "slot 3" in again(disk).damaged_reason
 
 
-def test_a_damaged_promise_is_forgotten_and_costs_the_vote_for_good(disk: Disk) -> None:
+def test_a_corrupt_promise_makes_the_node_abstain_permanently(disk: Disk) -> None:
     """Recovery uses the highest accepted ballot in place of the corrupt promise.
 
     The node keeps abstaining after later writes.
@@ -406,7 +406,7 @@ def test_a_damaged_promise_is_forgotten_and_costs_the_vote_for_good(disk: Disk) 
     assert (recovered.promise, recovered.chosen_through, recovered.accepted) == (BALLOT, 3, ())
 
 
-def test_a_damaged_promise_above_no_acceptance_is_none_at_all(disk: Disk) -> None:
+def test_a_corrupt_promise_without_acceptances_recovers_as_ballot_zero(disk: Disk) -> None:
     """With a corrupt promise and no acceptances, recovery returns ballot zero."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None)])
@@ -416,7 +416,7 @@ def test_a_damaged_promise_above_no_acceptance_is_none_at_all(disk: Disk) -> Non
     assert recovered.promise == BALLOT_ZERO
 
 
-def test_the_first_damage_found_is_the_reason(disk: Disk) -> None:
+def test_damaged_reason_names_the_lowest_corrupt_acceptance(disk: Disk) -> None:
     """``damaged_reason`` names the lowest corrupt acceptance, and recovery omits every corrupt acceptance.
 
     The node still abstains when the promise is corrupted too.
@@ -435,7 +435,7 @@ def test_the_first_damage_found_is_the_reason(disk: Disk) -> None:
     assert recovered.accepted == (record(2),)
 
 
-def test_an_acceptance_above_the_promise_costs_the_vote(disk: Disk) -> None:
+def test_an_acceptance_above_the_promise_makes_the_node_abstain(disk: Disk) -> None:
     """A correct node never stores an acceptance above its promise, so the promise must have been rolled back.
 
     Recovery raises the promise to the accepted ballot.
@@ -447,7 +447,7 @@ def test_an_acceptance_above_the_promise_costs_the_vote(disk: Disk) -> None:
     assert (recovered.promise, recovered.accepted) == (BALLOT, (record(1),))
 
 
-def test_a_chosen_slot_without_a_record_is_damaged(disk: Disk) -> None:
+def test_a_missing_chosen_slot_is_reported_as_corrupt(disk: Disk) -> None:
     """Recovery reports a missing chosen slot as corrupt, and a read that starts at it raises ``Damaged``.
 
     A read that starts earlier stops before the slot. A read that starts later succeeds.
@@ -463,7 +463,7 @@ def test_a_chosen_slot_without_a_record_is_damaged(disk: Disk) -> None:
     assert read(store, 4, 5) == [4, 5]
 
 
-def test_the_neighbours_of_a_damaged_acceptance_are_read(disk: Disk) -> None:
+def test_slots_next_to_a_corrupt_acceptance_stay_readable(disk: Disk) -> None:
     """Above ``chosen_through`` too, only a read that starts at the corrupt slot raises ``Damaged``."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=1)])
@@ -476,7 +476,7 @@ def test_the_neighbours_of_a_damaged_acceptance_are_read(disk: Disk) -> None:
     assert read(store, 4, 4) == [4]
 
 
-def test_damage_that_is_dropped_is_none(disk: Disk) -> None:
+def test_a_corrupt_slot_is_not_reported_after_it_is_deleted(disk: Disk) -> None:
     """Recovery does not report a corrupt slot that compaction or ``install_floor`` has deleted."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 9), chosen_through=8)])
@@ -494,7 +494,7 @@ def test_damage_that_is_dropped_is_none(disk: Disk) -> None:
 # --- compaction ---
 
 
-def test_compaction_drops_a_bounded_number_from_below(disk: Disk) -> None:
+def test_compaction_deletes_at_most_slots_max_slots_per_call(disk: Disk) -> None:
     """Each call deletes at most ``slots_max`` slots. The compaction point is durable and never moves back."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 11), chosen_through=10)])
@@ -507,7 +507,7 @@ def test_compaction_drops_a_bounded_number_from_below(disk: Disk) -> None:
     assert recovered.damaged_chosen == ()
 
 
-def test_what_is_written_at_or_below_the_floor_is_passed_over(disk: Disk) -> None:
+def test_a_write_to_a_compacted_slot_is_ignored(disk: Disk) -> None:
     """The store ignores a late acceptance for a compacted slot."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, chosen_through=3)])
@@ -518,7 +518,7 @@ def test_what_is_written_at_or_below_the_floor_is_passed_over(disk: Disk) -> Non
     assert read(opened(disk)[0], 1, 3) == []
 
 
-def test_an_installed_state_leaves_its_floor_and_what_is_above_it(disk: Disk) -> None:
+def test_install_floor_deletes_covered_slots_and_keeps_later_ones(disk: Disk) -> None:
     """``install_floor`` deletes the slots up to the snapshot, keeps later ones, and stores the given membership."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 5, 9, 12, chosen_through=2)])
@@ -531,7 +531,7 @@ def test_an_installed_state_leaves_its_floor_and_what_is_above_it(disk: Disk) ->
     assert recovered.damaged_reason == ""
 
 
-def test_a_floor_below_the_own_one_drops_nothing(disk: Disk) -> None:
+def test_install_floor_never_lowers_the_compaction_point(disk: Disk) -> None:
     """Installing a snapshot from below the compaction point does not lower the compaction point."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 9), chosen_through=8)])
@@ -545,7 +545,7 @@ def test_a_floor_below_the_own_one_drops_nothing(disk: Disk) -> None:
 # --- scrub and size ---
 
 
-def test_the_scrub_goes_round_in_bounded_steps_and_finds_what_is_damaged(disk: Disk) -> None:
+def test_the_scrub_finds_corrupt_slots_in_bounded_steps_and_wraps_around(disk: Disk) -> None:
     """The scrub checks only chosen slots above the compaction point, and starts over after the last one."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 10), chosen_through=8)])
@@ -558,7 +558,7 @@ def test_the_scrub_goes_round_in_bounded_steps_and_finds_what_is_damaged(disk: D
     assert store.scrub(Slot(9), slots_max=4) == (1, [])
 
 
-def test_a_small_log_is_not_full_and_says_how_large_it_is(disk: Disk) -> None:
+def test_a_small_log_is_not_full_and_reports_its_size(disk: Disk) -> None:
     """The node uses these values to refuse new commands and to report its status."""
     store, _recovered = opened(disk)
     store.write([accept(1)])

@@ -101,7 +101,7 @@ def flip(key: bytes) -> Tamper:
     return change
 
 
-def test_tampering_with_nothing_changes_nothing(directory: Path) -> None:
+def test_the_tamper_helper_alone_causes_no_corruption(directory: Path) -> None:
     """``tamper`` itself causes no corruption, so the other tests detect only their own changes."""
     before = recover(directory)
     tamper(directory, lambda _transaction, _slots: None)
@@ -110,7 +110,7 @@ def test_tampering_with_nothing_changes_nothing(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(("key", "word"), [(PROMISE_KEY, "promise"), (MEMBERSHIP_KEY, "membership")])
-def test_a_damaged_promise_or_membership_costs_the_vote(directory: Path, key: bytes, word: str) -> None:
+def test_a_corrupt_promise_or_membership_makes_the_node_abstain(directory: Path, key: bytes, word: str) -> None:
     """The node abstains, gives the reason, and still recovers its acceptances."""
     tamper(directory, flip(key))
     recovered = recover(directory)
@@ -118,7 +118,7 @@ def test_a_damaged_promise_or_membership_costs_the_vote(directory: Path, key: by
     assert [record.slot for record in recovered.accepted] == [9, 10, 11, 12]
 
 
-def test_a_damaged_identity_in_the_log_costs_the_vote_and_with_the_file_the_start(directory: Path) -> None:
+def test_a_corrupt_identity_record_is_fatal_only_if_the_file_is_corrupt_too(directory: Path) -> None:
     """One intact copy of the identity is enough to start.
 
     With both copies corrupt, the directory's owner is unknown.
@@ -131,13 +131,13 @@ def test_a_damaged_identity_in_the_log_costs_the_vote_and_with_the_file_the_star
         recover(directory)
 
 
-def test_an_acceptance_that_vanished_costs_the_vote(directory: Path) -> None:
+def test_a_missing_acceptance_makes_the_node_abstain(directory: Path) -> None:
     """A missing record has no checksum that could fail, so the unchosen count and sum must reveal it."""
     tamper(directory, lambda transaction, slots: transaction.delete(slot_key(11), db=slots))
     assert "the 3 accepted values above slot 8 are not the 4" in recover(directory).damaged_reason
 
 
-def test_an_older_acceptance_that_came_back_costs_the_vote(directory: Path) -> None:
+def test_a_rolled_back_acceptance_makes_the_node_abstain(directory: Path) -> None:
     """The older record has a valid checksum, but it does not match the unchosen sum."""
     newer = record_of(11)
     older = AcceptedSlot(newer.slot, Ballot(1, NodeId(2)), newer.crc, newer.value)
@@ -146,7 +146,7 @@ def test_an_older_acceptance_that_came_back_costs_the_vote(directory: Path) -> N
     assert "are not the 4 that were stored last" in recover(directory).damaged_reason
 
 
-def test_a_promise_below_an_acceptance_costs_the_vote(directory: Path) -> None:
+def test_a_rolled_back_promise_makes_the_node_abstain(directory: Path) -> None:
     """A rolled-back promise has a valid checksum, but it is lower than the ballots that were accepted since."""
     stale = encode_promise(Promised(Ballot(1, NodeId(1))))
     tamper(directory, lambda transaction, _slots: transaction.put(PROMISE_KEY, stale))
@@ -155,7 +155,7 @@ def test_a_promise_below_an_acceptance_costs_the_vote(directory: Path) -> None:
     assert recovered.promise == max(record.ballot for record in recovered.accepted)
 
 
-def test_a_chosen_slot_that_vanished_costs_nothing_but_a_question_to_the_peers(directory: Path) -> None:
+def test_a_missing_chosen_slot_is_reported_without_abstaining(directory: Path) -> None:
     """Recovery reports a missing chosen slot as corrupt, so that the node fetches it from a peer and keeps its vote."""
     tamper(directory, lambda transaction, slots: transaction.delete(slot_key(4), db=slots))
     recovered = recover(directory)
@@ -163,7 +163,9 @@ def test_a_chosen_slot_that_vanished_costs_nothing_but_a_question_to_the_peers(d
     assert recovered.damaged_reason == ""
 
 
-def test_a_start_goes_over_what_is_chosen_once(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_recovery_does_not_recheck_intact_chosen_slots(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A repeated ``recover`` does not verify the chosen slots that it has already found intact.
 
     A starting node calls ``recover`` again after it replays the journal and after it reconciles the log with the state.
@@ -179,7 +181,9 @@ def test_a_start_goes_over_what_is_chosen_once(directory: Path, monkeypatch: pyt
     assert sorted(verified) == [4, 9, 10, 11, 12]
 
 
-def test_a_gap_costs_no_reading_of_what_stands_behind_it(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recovery_reports_a_missing_slot_without_reading_the_next_record(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Recovery reports a missing slot without reading the record after it.
 
     Otherwise, a start with thousands of missing slots before a large one would take minutes.
@@ -193,7 +197,7 @@ def test_a_gap_costs_no_reading_of_what_stands_behind_it(directory: Path, monkey
 
 @pytest.mark.parametrize("piece", range(5))
 @pytest.mark.parametrize("slot", [4, 11])
-def test_a_piece_that_vanished_or_stands_elsewhere_damages_its_slot(directory: Path, slot: int, piece: int) -> None:
+def test_a_missing_or_misplaced_piece_of_a_large_record_is_corruption(directory: Path, slot: int, piece: int) -> None:
     """A large record is stored in pieces, and its checksum goes over all of them, in order."""
     value = bytes(range(256)) * 40
     _checksums, pieces = seal_slots([AcceptedSlot(Slot(slot), Ballot(9, NodeId(3)), crc32c(value), value)])
@@ -215,7 +219,7 @@ def _is_damaged(recovered: Recovered, slot: int) -> bool:
     return slot in recovered.damaged_chosen if slot <= recovered.chosen_through else bool(recovered.damaged_reason)
 
 
-def test_a_vote_once_lost_stays_lost(directory: Path) -> None:
+def test_abstention_persists_after_the_corrupt_record_is_overwritten(directory: Path) -> None:
     """The store persists the reason for abstaining, because overwriting a corrupt record does not restore the vote."""
     tamper(directory, flip(PROMISE_KEY))
     with opened(directory) as store:
@@ -226,7 +230,7 @@ def test_a_vote_once_lost_stays_lost(directory: Path) -> None:
     assert recovered.promise == Ballot(20, NodeId(1))
 
 
-def test_a_scrub_finds_damage_among_old_slots_a_few_at_a_time(directory: Path) -> None:
+def test_the_scrub_finds_corrupt_chosen_slots_incrementally(directory: Path) -> None:
     """The scrub resumes where it stopped, starts over at the end, and checks only chosen slots."""
 
     def damage(transaction: Any, slots: Any) -> None:

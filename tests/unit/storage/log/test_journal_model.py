@@ -104,7 +104,7 @@ class Life:
 
 
 @pytest.mark.parametrize("seed", range(LIVES))
-def test_a_log_with_a_journal_is_the_log_in_memory(
+def test_a_journaled_log_matches_the_in_memory_model(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """The promise, acceptances, positions, membership and reads match the model across kills and clean stops."""

@@ -116,9 +116,7 @@ def refusal(directory: Path, kind: type[StorageError] = Damaged, limits: LogLimi
 
 
 @pytest.mark.parametrize("limits", [JOURNALED, DIRECT], ids=["journal", "no journal"])
-def test_what_a_killed_process_had_only_journaled_is_in_the_log_when_the_next_one_begins(
-    directory: Path, limits: LogLimits
-) -> None:
+def test_recovery_replays_the_journal_after_a_kill(directory: Path, limits: LogLimits) -> None:
     """Recovery replays the journal into LMDB before the node answers, even if the journal is now disabled."""
     killed(directory)
     found = recovered(directory, limits)
@@ -132,7 +130,7 @@ def test_what_a_killed_process_had_only_journaled_is_in_the_log_when_the_next_on
     assert recovered(directory, limits) == found
 
 
-def test_every_start_passes_over_a_number(directory: Path) -> None:
+def test_every_start_skips_a_record_number(directory: Path) -> None:
     """Each start skips a record number, so that the number of a torn record is never reused (J6)."""
     numbers = []
     for _start in range(4):
@@ -152,7 +150,7 @@ def test_nothing_is_changed_before_recovery(directory: Path) -> None:
     assert contents(directory) == before
 
 
-def test_a_clean_stop_leaves_everything_in_the_log_and_needs_the_journal_no_more(directory: Path) -> None:
+def test_a_missing_or_corrupt_journal_is_replaced_after_a_clean_stop(directory: Path) -> None:
     """After a clean stop, the next start replaces a missing, corrupt or truncated journal with a new one."""
     stopped(directory)
     assert not mark(directory).is_open
@@ -167,7 +165,7 @@ def test_a_clean_stop_leaves_everything_in_the_log_and_needs_the_journal_no_more
             store.finish()
 
 
-def test_a_journal_that_is_turned_off_is_read_once_and_may_go(directory: Path) -> None:
+def test_a_disabled_journal_is_replayed_once_and_can_then_be_deleted(directory: Path) -> None:
     """A start with the journal disabled replays it and marks it closed, so the file can then be deleted."""
     killed(directory)
     found = recovered(directory, DIRECT)
@@ -189,7 +187,7 @@ def test_a_log_that_was_written_without_a_journal_gets_one_at_its_next_start(dir
     assert [record.slot for record in recovered(directory, LogLimits()).accepted] == [1, 2, 3, 4]
 
 
-def test_a_bit_that_flips_in_a_stopped_nodes_journal_means_nothing(directory: Path) -> None:
+def test_a_journal_bit_flip_is_ignored_after_a_clean_stop(directory: Path) -> None:
     """After a clean stop, recovery ignores corruption even in the block where the next record would begin."""
     stopped(directory)
     place = mark(directory).end * BLOCK_BYTES
@@ -202,7 +200,7 @@ def test_a_bit_that_flips_in_a_stopped_nodes_journal_means_nothing(directory: Pa
 # --- journals that make the node abstain ---
 
 
-def test_a_damaged_record_makes_the_node_abstain_for_ever_and_what_came_before_it_is_kept(directory: Path) -> None:
+def test_a_corrupt_record_causes_lasting_abstention_and_keeps_earlier_ones(directory: Path) -> None:
     """Recovery stores the earlier records and the reason for abstaining, which survives later journal writes (J16)."""
     killed(directory)
     covered = mark(directory)
@@ -219,7 +217,7 @@ def test_a_damaged_record_makes_the_node_abstain_for_ever_and_what_came_before_i
     assert recovered(directory).damaged_reason == found.damaged_reason
 
 
-def test_a_log_that_was_set_back_under_its_journal_is_noticed_after_a_clean_stop(directory: Path) -> None:
+def test_the_journal_reveals_a_log_rollback_after_a_clean_stop(directory: Path) -> None:
     """The journal contains records that are newer than the log, which reveals the rollback."""
     stopped(directory)
     before = (directory / LOG_FOLDER / DATA_FILE).read_bytes()
@@ -236,7 +234,7 @@ def test_a_log_that_was_set_back_under_its_journal_is_noticed_after_a_clean_stop
 # --- journals that prevent a start ---
 
 
-def test_a_journal_that_is_gone_is_not_begun_anew(directory: Path) -> None:
+def test_a_missing_journal_is_refused_instead_of_recreated(directory: Path) -> None:
     """A missing journal may have held promises, so the node refuses to start even with the journal disabled.
 
     The error tells the operator which file to restore.
@@ -303,7 +301,7 @@ def test_the_journal_of_another_node_is_refused(directory: Path, quick_path: Pat
     assert "does not match the journal id stored in the log" in refusal(directory)
 
 
-def test_a_directory_that_was_copied_with_its_journal_is_still_a_copy(directory: Path, quick_path: Path) -> None:
+def test_a_directory_copied_with_its_journal_is_detected_as_a_copy(directory: Path, quick_path: Path) -> None:
     """Once the operator deletes the ``origin`` file, a copy of log and journal recovers as the original does."""
     killed(directory)
     shutil.copytree(directory, quick_path / "copy")
@@ -314,7 +312,7 @@ def test_a_directory_that_was_copied_with_its_journal_is_still_a_copy(directory:
 # --- the disk fails ---
 
 
-def test_a_block_that_the_disk_can_not_read_is_damage_where_it_counts(
+def test_an_unreadable_block_causes_abstention_only_if_not_checkpointed(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An unreadable journal block makes the node abstain only if its record is not checkpointed yet."""
@@ -343,7 +341,7 @@ def failing_reads(monkeypatch: pytest.MonkeyPatch, path: Path, bad: int) -> Iter
 
 
 @pytest.mark.parametrize("outcome", [errno.EIO, errno.ENOSPC, -SECTOR_BYTES], ids=["EIO", "ENOSPC", "short"])
-def test_a_write_that_fails_or_comes_back_short_is_the_last(
+def test_a_failed_or_short_journal_write_stops_all_further_writes(
     directory: Path, monkeypatch: pytest.MonkeyPatch, outcome: int
 ) -> None:
     """A failed journal write has an unknown outcome, so the store refuses all further writes (J5).
@@ -378,7 +376,7 @@ def test_a_write_that_fails_or_comes_back_short_is_the_last(
     assert [record.slot for record in recovered(directory).accepted] == [1]
 
 
-def test_a_disk_that_has_no_room_for_a_journal_is_written_without_one(
+def test_the_store_runs_without_a_journal_if_there_is_no_space_for_one(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The store removes the partial journal and keeps a warning in ``lack``. The next start tries again (J1)."""
@@ -402,7 +400,7 @@ def test_a_disk_that_has_no_room_for_a_journal_is_written_without_one(
         assert store.checkpoint_at_s < float("inf")
 
 
-def test_nothing_that_the_log_does_not_cover_is_ever_written_over(directory: Path) -> None:
+def test_append_never_overwrites_a_pending_record(directory: Path) -> None:
     """If the caller skips checkpoints, ``append`` fails an assertion before it overwrites a pending record (J11)."""
     with opened(directory) as store:
         store.recover()

@@ -35,7 +35,7 @@ def directory(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return formatted(quick_path / "node")
 
 
-def test_what_only_the_journal_has_is_told_as_a_start_would_find_it(directory: Path) -> None:
+def test_inspect_includes_journaled_writes_and_changes_nothing(directory: Path) -> None:
     """``inspect`` includes the journaled promise, positions, membership and slots, and it writes nothing."""
     killed(directory)
     with opened(directory) as store:
@@ -60,7 +60,7 @@ def test_what_only_the_journal_has_is_told_as_a_start_would_find_it(directory: P
     assert [record.slot for record in found.accepted] == [6, 7]
 
 
-def test_a_damaged_journal_and_a_missing_one_are_findings(directory: Path) -> None:
+def test_verify_reports_a_corrupt_or_missing_journal_after_a_kill(directory: Path) -> None:
     """For a killed node, ``verify`` reports a corrupt or missing journal together with its consequence."""
     killed(directory)
     data = bytearray(journal(directory).read_bytes())
@@ -77,7 +77,7 @@ def test_a_damaged_journal_and_a_missing_one_are_findings(directory: Path) -> No
     assert finding.consequence == "the node does not start"
 
 
-def test_a_stopped_nodes_journal_is_no_finding_whatever_became_of_it(directory: Path) -> None:
+def test_verify_ignores_a_missing_journal_after_a_clean_stop(directory: Path) -> None:
     """After a clean stop, the log has all the writes, so a missing journal is not a problem."""
     stopped(directory)
     journal(directory).unlink()
@@ -86,7 +86,7 @@ def test_a_stopped_nodes_journal_is_no_finding_whatever_became_of_it(directory: 
     assert (log.last_slot, log.journal_bytes, log.problems) == (3, 0, ())
 
 
-def test_a_write_that_a_floor_has_overtaken_is_neither_shown_nor_replayed(directory: Path) -> None:
+def test_a_journaled_write_below_a_snapshot_is_neither_shown_nor_replayed(directory: Path) -> None:
     """Slot 3 reaches the journal after a snapshot at slot 5 was installed, so readers and recovery must ignore it."""
     with opened(directory) as store:
         store.install_floor(Slot(5), store.recover().membership)
@@ -97,7 +97,9 @@ def test_a_write_that_a_floor_has_overtaken_is_neither_shown_nor_replayed(direct
         assert [record.slot for record in recovered(directory).accepted] == [6]
 
 
-def test_what_looks_damaged_only_once_is_no_finding(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_record_that_is_complete_on_reread_is_not_reported_as_corrupt(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The first read sees a partly written record, and the second read finds it complete (J20)."""
     killed(directory)
     whole = journal(directory).read_bytes()
@@ -115,7 +117,7 @@ def test_what_looks_damaged_only_once_is_no_finding(directory: Path, monkeypatch
         assert (log.journal.damage, bool(log.journal.groups)) == ("", True)
 
 
-def test_nothing_looks_damaged_beside_a_node_that_writes(directory: Path) -> None:
+def test_a_reader_sees_no_corruption_during_concurrent_writes(directory: Path) -> None:
     """A reader sees no corruption while another process wraps around the journal and checkpoints the log."""
     words = [*workload(directory, 100_000), "--journal"]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:

@@ -111,7 +111,7 @@ GROUNDS = {
 
 
 @pytest.mark.parametrize("size", [0, 1, 487, 488, 489, 3987, 3988, 3989, 7000])
-def test_what_was_written_is_found(size: int) -> None:
+def test_records_are_read_back_unchanged_and_in_order(size: int) -> None:
     """The reader returns bodies of any length unchanged and in order, and finds where the next record begins."""
     written = Written()
     for _count in range(3):
@@ -120,7 +120,7 @@ def test_what_was_written_is_found(size: int) -> None:
     assert found == JournalContents(written.bodies, 3, written.end, 4, "")
 
 
-def test_records_go_round_the_ring_and_are_found_over_its_end() -> None:
+def test_records_are_read_across_a_ring_wraparound() -> None:
     """The reader derives each record's position from the end of the previous record, also across a wraparound (J4)."""
     written = Written()
     places = set()
@@ -133,7 +133,7 @@ def test_records_go_round_the_ring_and_are_found_over_its_end() -> None:
     assert len(places) > 10
 
 
-def test_a_record_is_as_large_as_it_may_be_and_no_larger() -> None:
+def test_the_record_size_limit_is_exact() -> None:
     """A ring of production size accepts a record of 256 KiB, and rejects a body that is one byte larger."""
     ring = Ring(RING.id, 8 * 2**20)
     size = JOURNAL_RECORD_BYTES_MAX // BLOCK_BYTES * BLOCK_PAYLOAD_BYTES - HEAD.size
@@ -147,7 +147,7 @@ def test_a_record_is_as_large_as_it_may_be_and_no_larger() -> None:
     assert written.found().bodies == written.bodies
 
 
-def test_every_sector_is_stamped_and_belongs_to_one_record() -> None:
+def test_every_sector_is_stamped_with_its_record_number() -> None:
     """Every sector carries the record's number, including the padding sectors (J2)."""
     for size in (0, ONE_BLOCK, TWO_BLOCKS):
         data = RING.frame(77, body(77, size))
@@ -156,7 +156,7 @@ def test_every_sector_is_stamped_and_belongs_to_one_record() -> None:
         assert stamps == {STAMP.pack(77, RING.stamp_crc(77))}
 
 
-def test_a_group_of_writes_comes_back_as_it_was() -> None:
+def test_a_group_of_writes_round_trips() -> None:
     """Encoding preserves the promise, acceptances, position and membership, even with extreme values (J3)."""
     record = AcceptedSlot(Slot(2**63 - 1), Ballot(2**62, NodeId(2**32 - 1)), 2**32 - 1, b"")
     writes = [
@@ -192,9 +192,7 @@ def _cut(data: bytes) -> list[bytes]:
 
 @pytest.mark.parametrize("ground", GROUNDS)
 @pytest.mark.parametrize(("size", "stride"), [(ONE_BLOCK, 1), (3900, 1), (TWO_BLOCKS, SETS_STRIDE)])
-def test_every_set_of_sectors_that_a_cut_leaves_of_the_newest_record_is_an_end(
-    ground: str, size: int, stride: int
-) -> None:
+def test_a_torn_last_record_is_treated_as_the_end_of_the_journal(ground: str, size: int, stride: int) -> None:
     """The reader treats a torn last record as the end of the journal, and never as corruption.
 
     It returns all earlier records, and returns the last record only if all of its sectors were written.
@@ -215,7 +213,7 @@ def test_every_set_of_sectors_that_a_cut_leaves_of_the_newest_record_is_an_end(
 
 
 @pytest.mark.parametrize("ground", GROUNDS)
-def test_garbage_in_a_torn_record_never_makes_anything_forgotten(ground: str) -> None:
+def test_garbage_in_a_torn_record_never_loses_an_earlier_record(ground: str) -> None:
     """No mixture of old, new and garbage sectors in the last record loses an earlier record.
 
     A garbage sector may make the node abstain.
@@ -229,7 +227,7 @@ def test_garbage_in_a_torn_record_never_makes_anything_forgotten(ground: str) ->
         assert len(found.bodies) == 1 or found.bodies[1] == body(written.sequence + 1, ONE_BLOCK)
 
 
-def test_what_a_second_tear_leaves_is_an_end_too() -> None:
+def test_a_second_torn_record_is_also_treated_as_the_end_of_the_journal() -> None:
     """Record numbers are never reused, so the sectors of a first torn record count as old for the second one (J6)."""
     for first, second in itertools.product(range(1, 255, 7), repeat=2):
         written = Written()
@@ -265,7 +263,7 @@ def flips(data: bytearray, places: Iterable[int]) -> Iterator[tuple[int, int]]:
             data[place] ^= 1 << bit
 
 
-def test_a_flipped_bit_of_a_pending_record_is_damage_or_changes_nothing() -> None:
+def test_a_bit_flip_in_a_pending_record_is_detected_or_harmless() -> None:
     """A bit flip never makes the reader mistake an acknowledged record for the end of the journal."""
     written = laps([ONE_BLOCK], 31, SMALL_RING)
     places: list[int] = []
@@ -284,7 +282,7 @@ def test_a_flipped_bit_of_a_pending_record_is_damage_or_changes_nothing() -> Non
     assert damaged > 100
 
 
-def test_a_last_record_whose_length_has_grown_is_not_taken_for_torn() -> None:
+def test_a_corrupt_length_in_the_last_record_is_not_treated_as_a_torn_write() -> None:
     """The header checksum detects a corrupt length (J14).
 
     Otherwise the record would extend over old sectors and look torn, which would silently lose an acknowledged write.
@@ -298,7 +296,7 @@ def test_a_last_record_whose_length_has_grown_is_not_taken_for_torn() -> None:
     assert written.found().damage == "the head of record 1 of the journal is corrupt"
 
 
-def test_a_flipped_bit_elsewhere_changes_nothing_but_at_the_place_of_the_next_record() -> None:
+def test_other_bit_flips_are_harmless_except_where_the_next_record_begins() -> None:
     """Corruption in checkpointed records is harmless, except in the sector where the next record would begin."""
     written = laps([ONE_BLOCK], 31, SMALL_RING)
     written.append(ONE_BLOCK)
@@ -314,7 +312,7 @@ def test_a_flipped_bit_elsewhere_changes_nothing_but_at_the_place_of_the_next_re
 
 
 @pytest.mark.parametrize("lost", [1, 2])
-def test_a_record_that_is_gone_while_a_later_one_stands_is_damage(lost: int) -> None:
+def test_a_lost_record_followed_by_a_later_one_is_corruption(lost: int) -> None:
     """A later record proves that the lost one was acknowledged, whether it is stale, zeroed or partly written."""
     written = laps([ONE_BLOCK], 20)
     before = bytes(written.data)
@@ -332,7 +330,7 @@ def test_a_record_that_is_gone_while_a_later_one_stands_is_damage(lost: int) -> 
         assert found.used_through > written.sequence - 1
 
 
-def test_a_head_that_can_not_be_read_is_damage() -> None:
+def test_an_unreadable_first_sector_is_corruption() -> None:
     """A first sector of 0xFF bytes is corruption. The file reader substitutes those bytes for unreadable data."""
     written = laps([ONE_BLOCK], 9)
     written.append(ONE_BLOCK)
@@ -344,7 +342,7 @@ def test_a_head_that_can_not_be_read_is_damage() -> None:
 # --- stale and foreign files ---
 
 
-def test_a_journal_that_was_set_back_lacks_the_last_record_of_the_log() -> None:
+def test_a_rolled_back_journal_is_detected() -> None:
     """Where the log's last covered record ends, an older copy of the journal has an older or empty sector (J15)."""
     written = Written()
     copies = []
@@ -357,7 +355,7 @@ def test_a_journal_that_was_set_back_lacks_the_last_record_of_the_log() -> None:
             assert check_anchor(RING, copy, written.mark) is Anchor.OLDER
 
 
-def test_a_log_that_was_set_back_is_told_by_its_journal() -> None:
+def test_a_rolled_back_log_is_detected_after_the_ring_wraps() -> None:
     """Once the ring has wrapped, a later record occupies the place of the rolled-back log's last covered record."""
     written = laps([ONE_BLOCK], 3)
     mark = written.mark
@@ -366,7 +364,7 @@ def test_a_log_that_was_set_back_is_told_by_its_journal() -> None:
     assert check_anchor(RING, bytes(written.data), mark) is Anchor.LATER
 
 
-def test_a_sector_of_another_journal_is_none_of_this_one() -> None:
+def test_a_sector_from_another_journal_is_corruption() -> None:
     """A sector's stamp depends on the journal id, so a sector from another journal counts as corrupt."""
     other = Ring(b"another journal!", RING.size_bytes)
     written = Written()
@@ -375,7 +373,7 @@ def test_a_sector_of_another_journal_is_none_of_this_one() -> None:
     assert "head" in written.found().damage
 
 
-def test_the_first_block_says_whose_journal_it_is() -> None:
+def test_a_foreign_or_corrupt_journal_header_is_refused() -> None:
     """The header is refused if it names another cluster, node or incarnation, or if any of its bits is flipped."""
     block = encode_header(RING, OWNER)
     assert decode_header(block, OWNER) == RING

@@ -39,9 +39,7 @@ def spread(store: JournaledLogStore) -> float:
 # --- reads during a checkpoint ---
 
 
-def test_what_is_durable_is_found_at_every_moment_of_a_checkpoint(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_durable_writes_stay_readable_throughout_a_checkpoint(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The store releases pending records only after LMDB has committed them (J11, J18)."""
     with opened(directory) as store:
         store.recover()
@@ -60,7 +58,7 @@ def test_what_is_durable_is_found_at_every_moment_of_a_checkpoint(
         assert slots(store, 1, 9) == [1, 2, 3]
 
 
-def test_a_checkpoint_in_the_middle_of_a_read_hides_nothing(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_checkpoint_during_a_read_hides_no_slot(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A reader takes the pending records before it reads LMDB, so a concurrent checkpoint hides no slot (J18)."""
     with opened(directory) as store:
         store.recover()
@@ -96,7 +94,7 @@ def test_slots_are_read_across_journal_and_log_up_to_the_limits(directory: Path)
         assert [one.slot for one in store.read(Slot(3), Slot(9), slots_max=9, bytes_max=1)] == [3]
 
 
-def test_a_slot_that_has_just_been_dropped_is_not_damaged(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slot_being_compacted_is_not_reported_as_corrupt(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot is not reported as corrupt between a compaction's commit and the update of the in-memory position.
 
     This also holds for a read that began before a checkpoint.
@@ -128,7 +126,7 @@ def compact(store: JournaledLogStore, through: int) -> None:
     store.log.position = before  # type: ignore[misc]
 
 
-def test_the_scrub_passes_over_a_slot_that_waits_to_be_written_over(directory: Path) -> None:
+def test_the_scrub_skips_a_slot_whose_repair_is_in_the_journal(directory: Path) -> None:
     """The scrub does not report a slot that is missing from LMDB if the journal already has its repair."""
     with opened(directory) as store:
         store.recover()
@@ -144,7 +142,7 @@ def test_the_scrub_passes_over_a_slot_that_waits_to_be_written_over(directory: P
 # --- checkpoint timing ---
 
 
-def test_a_checkpoint_is_due_so_long_after_the_first_write_or_with_so_many_bytes(
+def test_a_checkpoint_is_due_after_a_delay_or_at_a_size_threshold(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A checkpoint is due after a fixed delay, or after twenty times the last checkpoint's duration (J12).
@@ -175,7 +173,7 @@ def test_a_checkpoint_is_due_so_long_after_the_first_write_or_with_so_many_bytes
         assert store.checkpoint_at_s == pytest.approx(now_s[0] + 10.0 * spread(store))
 
 
-def test_no_two_nodes_bring_the_same_bytes_to_their_logs_at_one_moment(quick_path: Path) -> None:
+def test_checkpoints_have_random_jitter(quick_path: Path) -> None:
     """Each checkpoint has its own random jitter, so that nodes do not all checkpoint at the same time (J12)."""
     shares: set[float] = set()
     for name in ("a", "b", "c"):
@@ -190,7 +188,7 @@ def test_no_two_nodes_bring_the_same_bytes_to_their_logs_at_one_moment(quick_pat
     assert max(shares) <= 1.5
 
 
-def test_what_is_too_large_for_a_record_goes_to_the_log_behind_what_waits(directory: Path) -> None:
+def test_an_oversized_group_goes_to_lmdb_after_the_pending_records(directory: Path) -> None:
     """An oversized group goes directly to LMDB after the pending records, and uses no record number (J17)."""
     with opened(directory) as store:
         store.recover()
@@ -208,7 +206,7 @@ def test_what_is_too_large_for_a_record_goes_to_the_log_behind_what_waits(direct
 # --- space reservation ---
 
 
-def test_room_is_found_before_the_journal_is_written(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lmdb_space_is_reserved_before_a_group_is_journaled(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The store reserves LMDB space before it journals a group, so a checkpoint succeeds on a full disk (J9).
 
     A group that does not fit is refused before anything is written.
@@ -230,7 +228,7 @@ def test_room_is_found_before_the_journal_is_written(quick_path: Path, monkeypat
         assert found.promise == BALLOT.next_for(BALLOT.node)
 
 
-def test_pending_groups_keep_their_room(directory: Path) -> None:
+def test_space_stays_reserved_for_pending_groups_until_the_checkpoint(directory: Path) -> None:
     """Space reserved for a pending group is unavailable to later groups until the checkpoint."""
     with opened(directory) as store:
         store.recover()
@@ -246,7 +244,7 @@ def test_pending_groups_keep_their_room(directory: Path) -> None:
         assert space._reserved_bytes == 0
 
 
-def test_a_start_on_a_full_disk_takes_its_journal_over(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_journal_replay_succeeds_on_a_full_disk(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replay succeeds on a full disk, because the store reserved LMDB space before it journaled the records."""
     monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     with small_disk(quick_path / "disk", "4m") as disk:

@@ -127,7 +127,7 @@ def overwrite(path: Path, place: int, data: bytes) -> None:
 # --- not formatted ---
 
 
-def test_an_absent_or_empty_directory_is_not_formatted(tmp_path: Path) -> None:
+def test_a_missing_or_empty_directory_is_refused_as_unformatted(tmp_path: Path) -> None:
     """The error suggests ``replog init``, but warns against it if a disk may be unmounted. Nothing is created."""
     for path in (tmp_path / "absent", tmp_path):
         text = refusal(path, Refused)
@@ -136,13 +136,13 @@ def test_an_absent_or_empty_directory_is_not_formatted(tmp_path: Path) -> None:
         assert "check that its disk is mounted and do not run" in text
 
 
-def test_a_directory_of_something_else_is_none(tmp_path: Path) -> None:
+def test_a_directory_with_unrelated_files_is_refused(tmp_path: Path) -> None:
     """The error says that a directory with unrelated files is not a data directory."""
     (tmp_path / "photos").mkdir()
     assert "is not a data directory of replog" in refusal(tmp_path, Refused)
 
 
-def test_a_file_is_no_directory(tmp_path: Path) -> None:
+def test_a_path_that_is_not_a_directory_is_refused(tmp_path: Path) -> None:
     """The error says that the path is not a directory."""
     (tmp_path / "file").write_text("x")
     with pytest.raises(Refused, match="file is not a directory; specify the node's data directory"):
@@ -150,7 +150,7 @@ def test_a_file_is_no_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["exists", "read_bytes"])
-def test_a_directory_that_may_not_be_read_lacks_a_permission(
+def test_an_unreadable_directory_is_reported_as_a_permission_error(
     directory: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     """Whichever call is denied, the error reports a missing permission and says that the stored data is intact."""
@@ -163,7 +163,7 @@ def test_a_directory_that_may_not_be_read_lacks_a_permission(
         open_directory(directory)
 
 
-def test_a_directory_that_lost_its_identity_is_not_taken_for_a_new_one(directory: Path) -> None:
+def test_a_log_without_an_identity_file_is_refused(directory: Path) -> None:
     """A log without an identity file may belong to a node that has voted, so the directory is refused."""
     (directory / IDENTITY_FILE).unlink()
     text = refusal(directory, Refused)
@@ -171,7 +171,7 @@ def test_a_directory_that_lost_its_identity_is_not_taken_for_a_new_one(directory
     assert "replace a dead node" in text
 
 
-def test_formatting_refuses_what_is_not_empty(directory: Path, tmp_path: Path) -> None:
+def test_formatting_refuses_a_non_empty_directory(directory: Path, tmp_path: Path) -> None:
     """Formatting overwrites neither a formatted directory nor a directory with unrelated files."""
     before = contents(directory)
     with pytest.raises(Refused, match="already formatted for node n1 of cluster"):
@@ -184,7 +184,7 @@ def test_formatting_refuses_what_is_not_empty(directory: Path, tmp_path: Path) -
         format_directory(other, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
 
 
-def test_a_formatted_directory_is_its_owners_alone(directory: Path) -> None:
+def test_a_formatted_directory_is_accessible_only_to_its_owner(directory: Path) -> None:
     """File permissions keep other users from reading commands or changing promises."""
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
     assert stat.S_IMODE((directory / LOG_FOLDER).stat().st_mode) == 0o700
@@ -210,7 +210,7 @@ def test_a_log_of_another_directory_is_refused(directory: Path, tmp_path: Path, 
     assert "never start a node from mixed files" in text
 
 
-def test_a_directory_of_another_format_names_both_versions(directory: Path) -> None:
+def test_an_unknown_format_is_refused_with_both_versions_in_the_error(directory: Path) -> None:
     """The node refuses a directory in an unknown format and does not change it."""
     newer = [FORMAT_VERSION + 1, CLUSTER, NODE, b"i" * 16, MEMBERSHIP]
     (directory / IDENTITY_FILE).write_bytes(seal(IDENTITY_KEY, msgspec.msgpack.encode(newer)))
@@ -221,13 +221,13 @@ def test_a_directory_of_another_format_names_both_versions(directory: Path) -> N
     assert "use the release that wrote it" in text
 
 
-def test_a_damaged_identity_file_is_made_up_for_by_the_logs_copy(directory: Path) -> None:
+def test_a_corrupt_identity_file_falls_back_to_the_copy_in_the_log(directory: Path) -> None:
     """The node starts with a corrupt identity file, because the log has a second copy of the identity."""
     overwrite(directory / IDENTITY_FILE, 9, b"?")
     start(directory)
 
 
-def test_a_copy_of_a_directory_is_refused_until_somebody_vouches_for_it(directory: Path, tmp_path: Path) -> None:
+def test_a_copied_directory_is_refused_until_its_origin_file_is_deleted(directory: Path, tmp_path: Path) -> None:
     """A copy may lack later promises, so it is refused until the operator deletes its ``origin`` file.
 
     A directory that was only renamed starts normally.
@@ -245,7 +245,7 @@ def test_a_copy_of_a_directory_is_refused_until_somebody_vouches_for_it(director
     start(copy)
 
 
-def test_an_older_copy_over_the_files_is_refused(directory: Path, tmp_path: Path) -> None:
+def test_a_directory_overwritten_with_an_older_copy_is_refused(directory: Path, tmp_path: Path) -> None:
     """The inodes do not change, but the node detects the rollback if it has started or stopped since the copy."""
     copy = tmp_path / "copy"
     for begins_since in (1, 2, 3):
@@ -270,7 +270,7 @@ def test_an_older_copy_over_the_files_is_refused(directory: Path, tmp_path: Path
         start(directory)  # succeeds now that the newest files are restored
 
 
-def test_an_older_copy_over_the_log_alone_is_never_trusted(directory: Path, tmp_path: Path) -> None:
+def test_a_log_overwritten_with_an_older_copy_makes_the_node_abstain(directory: Path, tmp_path: Path) -> None:
     """The log is behind the transaction that ``origin`` records, so the node abstains, also after further restarts."""
     shutil.copytree(directory / LOG_FOLDER, tmp_path / "copy")
     assert live(directory, 2) == ""
@@ -280,9 +280,7 @@ def test_an_older_copy_over_the_log_alone_is_never_trusted(directory: Path, tmp_
 
 
 @pytest.mark.parametrize("is_journaled", [True, False])
-def test_an_older_copy_over_the_log_of_a_killed_node_is_never_trusted(
-    directory: Path, tmp_path: Path, *, is_journaled: bool
-) -> None:
+def test_a_log_rollback_is_detected_after_a_kill(directory: Path, tmp_path: Path, *, is_journaled: bool) -> None:
     """The node detects the rollback whether the copy was made after a clean stop or after a kill.
 
     The log that a killed process left is itself trusted.
@@ -315,7 +313,7 @@ def test_a_directory_in_use_names_the_process_that_uses_it(directory: Path) -> N
     start(directory)
 
 
-def test_a_directory_in_use_here_names_no_other_process(directory: Path) -> None:
+def test_a_directory_locked_by_this_process_does_not_blame_another_process(directory: Path) -> None:
     """The error says that this process holds the lock, because advice to stop another process would mislead."""
     held = open_directory(directory)
     assert "is already held by this process" in refusal(directory, Refused)
@@ -323,7 +321,7 @@ def test_a_directory_in_use_here_names_no_other_process(directory: Path) -> None
     start(directory)
 
 
-def test_a_look_keeps_no_node_from_starting(directory: Path) -> None:
+def test_a_starting_node_waits_while_inspect_holds_the_lock(directory: Path) -> None:
     """A starting node waits while ``inspect`` briefly holds the lock, because a refused node would not be restarted."""
     start(directory)
     with (directory / LOCK_FILE).open() as looking:
@@ -334,7 +332,7 @@ def test_a_look_keeps_no_node_from_starting(directory: Path) -> None:
         gone.join()
 
 
-def test_the_lock_of_a_killed_process_is_free(directory: Path) -> None:
+def test_the_lock_is_released_when_its_process_is_killed(directory: Path) -> None:
     """The directory lock is released when its process exits, even after SIGKILL."""
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, directory], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -349,7 +347,7 @@ def test_the_lock_of_a_killed_process_is_free(directory: Path) -> None:
 # --- lost and damaged ---
 
 
-def test_a_log_that_is_gone_is_not_begun_afresh(directory: Path) -> None:
+def test_a_missing_log_is_refused_instead_of_recreated(directory: Path) -> None:
     """A node without its log has forgotten its promises, so it must not start with an empty one."""
     (directory / LOG_FOLDER / DATA_FILE).unlink()
     text = refusal(directory, StorageError)

@@ -142,7 +142,7 @@ with open_pinned_log(pathlib.Path(sys.argv[1])):
 """
 
 
-def test_a_reader_that_never_ends_breaks_the_bound_until_it_is_gone(quick_path: Path) -> None:
+def test_an_open_reader_grows_the_log_past_its_bound_until_it_is_killed(quick_path: Path) -> None:
     """An open reader pins freed pages and pushes the file past the bound, which shows that the bound can fail.
 
     After the reader is killed and the log is reopened, the pages are reused.
@@ -174,7 +174,7 @@ def _go_on(store: JournaledLogStore, first: int, last: int) -> None:
 # --- full disks and quotas ---
 
 
-def test_a_quota_refuses_early_keeps_promising_and_takes_writes_again(quick_path: Path) -> None:
+def test_a_log_at_its_quota_stores_promises_and_recovers_after_compaction(quick_path: Path) -> None:
     """The log reports that it is nearly full before writes fail.
 
     Promises and compaction still succeed on a full log, and new writes reuse the freed space.
@@ -229,7 +229,7 @@ def small_disk(path: Path, size: str) -> Iterator[Path]:
         subprocess.run(["umount", str(path)], check=True)
 
 
-def test_a_disk_without_room_for_a_new_directory_is_called_full(quick_path: Path) -> None:
+def test_formatting_without_enough_space_reports_a_full_disk(quick_path: Path) -> None:
     """Formatting reports a full disk however little is missing, although LMDB calls a short write an I/O error."""
     told = set[tuple[str, str]]()
     for size_kib in range(4, 400, 12):
@@ -248,7 +248,7 @@ def test_a_disk_without_room_for_a_new_directory_is_called_full(quick_path: Path
     assert 100 < size_kib < 300
 
 
-def test_a_state_that_finds_no_room_in_a_new_directory_is_refused(tmp_path: Path) -> None:
+def test_a_restore_onto_a_full_disk_is_refused(tmp_path: Path) -> None:
     """A restore refuses a full disk. The store's own error promises a retry, which only a running node performs."""
 
     def full(_folder: Path) -> bytes:
@@ -258,7 +258,7 @@ def test_a_state_that_finds_no_room_in_a_new_directory_is_refused(tmp_path: Path
         found_cluster(tmp_path / "node", node=NODE, membership=MEMBERSHIP, cluster=b"", bring_in=full)
 
 
-def test_a_full_disk_is_waited_for_and_left_behind_unaided(quick_path: Path) -> None:
+def test_the_writer_resumes_without_loss_once_disk_space_is_freed(quick_path: Path) -> None:
     """The writer keeps a group that does not fit, and writes it once space is freed. No write is lost."""
     with (
         small_disk(quick_path / "disk", "8m") as disk,
@@ -319,7 +319,7 @@ def _promise_and_compact(store: JournaledLogStore, last: int) -> None:
         store.compact(Slot(last), slots_max=4)
 
 
-def test_a_full_disk_is_waited_for_while_somebody_looks(quick_path: Path) -> None:
+def test_a_full_disk_raises_storage_full_while_a_reader_pins_pages(quick_path: Path) -> None:
     """A reader pins the free pages, so the store must raise ``StorageFull`` before LMDB runs out during a commit."""
     with (
         small_disk(quick_path / "disk", "8m") as disk,
@@ -345,7 +345,7 @@ class _Overstating:
         return os.statvfs_result(told)
 
 
-def test_a_quota_of_the_system_is_a_full_disk(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_exhausted_file_system_quota_raises_storage_full(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An exhausted file system quota causes ``StorageFull``, not a fatal error, even while a reader pins pages.
 
     The log counts as nearly full until space can be allocated again, whatever ``statvfs`` reports.
@@ -367,7 +367,7 @@ def test_a_quota_of_the_system_is_a_full_disk(quick_path: Path, monkeypatch: pyt
         store.write([LogWrite(None, (record(last + 1, 20_000),), Slot(last))])
 
 
-def test_a_start_that_finds_no_room_may_be_tried_again(quick_path: Path) -> None:
+def test_recovery_on_a_full_disk_raises_a_retryable_error(quick_path: Path) -> None:
     """A starting node does not wait for space, so it raises ``Lacking`` to signal that a restart may succeed."""
     with (
         small_disk(quick_path / "disk", "8m") as disk,
@@ -382,7 +382,7 @@ def test_a_start_that_finds_no_room_may_be_tried_again(quick_path: Path) -> None
         assert reconcile(store, Slot(last), Slot(last)).compacted_through == last
 
 
-def test_a_log_without_address_space_goes_on_in_its_free_pages(
+def test_the_log_reuses_free_pages_when_its_memory_map_cannot_grow(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log keeps working when its memory map cannot grow, as long as compaction frees enough pages."""
@@ -428,7 +428,7 @@ def keep_retained(store: JournaledLogStore, through: int, *, retained_bytes: int
         store.compact(target, slots_max=256)
 
 
-def test_beyond_those_retained_slots_go_only_while_free_pages_are_few(quick_path: Path) -> None:
+def test_extra_slots_are_compacted_only_when_free_pages_are_scarce(quick_path: Path) -> None:
     """Deleting slots does not shrink the file, so the log keeps extra slots while it has enough free pages."""
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
         for slot in range(1, 41):
@@ -441,7 +441,7 @@ def test_beyond_those_retained_slots_go_only_while_free_pages_are_few(quick_path
         assert store.compaction_target(Slot(39), retained_slots=10, retained_bytes=8 * MIB) == 39
 
 
-def test_slots_beyond_those_retained_go_when_there_is_no_other_space(quick_path: Path) -> None:
+def test_a_nearly_full_log_compacts_slots_beyond_retained_slots(quick_path: Path) -> None:
     """A nearly full log deletes the slots beyond ``retained_slots``, even if LMDB has enough free pages.
 
     Those pages may be less than the reserve, and the node would then refuse commands forever.
@@ -457,7 +457,7 @@ def test_slots_beyond_those_retained_go_when_there_is_no_other_space(quick_path:
         assert not store.is_nearly_full()
 
 
-def test_the_tail_gives_way_to_a_quota(quick_path: Path) -> None:
+def test_slots_kept_for_lagging_nodes_are_deleted_before_the_quota_is_hit(quick_path: Path) -> None:
     """The log deletes slots that it retains for lagging nodes before a quota makes it refuse commands."""
     with opened(quick_path / "node", LogLimits(bytes_max=40 * MIB, reserve_bytes=10 * MIB, journal=False)) as store:
         compacted = 0
@@ -469,7 +469,7 @@ def test_the_tail_gives_way_to_a_quota(quick_path: Path) -> None:
         assert keep_retained(store, 199, retained_bytes=2**63) == compacted, "there is room, so the tail stays"
 
 
-def test_a_log_is_short_of_room_before_commands_are_refused(quick_path: Path) -> None:
+def test_is_short_becomes_true_before_is_nearly_full(quick_path: Path) -> None:
     """``is_short`` becomes true before ``is_nearly_full``, so that slots kept for lagging nodes are deleted first."""
     with opened(quick_path / "node", LogLimits(bytes_max=40 * MIB, reserve_bytes=10 * MIB, journal=False)) as store:
         said = []
@@ -480,7 +480,7 @@ def test_a_log_is_short_of_room_before_commands_are_refused(quick_path: Path) ->
     assert set(said) == {(False, False), (True, False), (True, True)}
 
 
-def test_a_step_drops_few_slots_if_they_are_large(quick_path: Path) -> None:
+def test_a_compaction_step_deletes_fewer_slots_if_they_are_large(quick_path: Path) -> None:
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
         for slot in range(1, 41):
             store.write([LogWrite(None, (record(slot, MIB),), Slot(slot - 1))])
@@ -490,7 +490,7 @@ def test_a_step_drops_few_slots_if_they_are_large(quick_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_log_of_slots_of_changing_size_keeps_to_its_bytes(quick_path: Path) -> None:
+def test_retained_bytes_is_respected_with_varying_slot_sizes(quick_path: Path) -> None:
     """With runs of small and large slots, the log keeps to ``retained_bytes`` and its file stops growing."""
     retained_bytes = 24 * MIB
     sizes = [250] * 800 + [13_000] * 500 + [50_000] * 150 + [MIB] * 20 + [5_000] * 400
@@ -507,7 +507,7 @@ def test_a_log_of_slots_of_changing_size_keeps_to_its_bytes(quick_path: Path) ->
     assert file_bytes[-1] <= file_bytes[-3] + MIB
 
 
-def test_what_was_written_beyond_the_estimate_is_not_overwritten(
+def test_preallocation_overwrites_no_data_after_a_low_space_estimate(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Preallocation starts at the real end of the file, so it overwrites no data after a space estimate was too low."""

@@ -14,7 +14,7 @@ stores = st.dictionaries(slots, checksums, max_size=4).map(lambda some: dict(sor
 
 
 @given(st.lists(st.tuples(stores, slots | st.none())))
-def test_count_and_sum_are_those_of_the_slots_that_are_not_chosen(
+def test_the_unchosen_count_and_sum_match_the_model(
     steps: list[tuple[dict[Slot, int], Slot | None]],
 ) -> None:
     """The count and sum match the model when slots are stored in any batches, overwritten, and released."""

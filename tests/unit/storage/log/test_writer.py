@@ -126,7 +126,7 @@ def accept(slot: int, *, chosen_through: int | None = None) -> LogWrite:
     return LogWrite(None, (record,), None if chosen_through is None else Slot(chosen_through))
 
 
-def test_what_gathers_behind_a_slow_disk_becomes_one_transaction_and_one_word(log: GatedLog, owner: Owner) -> None:
+def test_writes_queued_during_a_commit_form_one_group_commit(log: GatedLog, owner: Owner) -> None:
     """Writes that arrive during a commit form one group commit, which is reported once with its last ticket."""
     log.gate.clear()
     owner.writer.submit(1, accept(1))
@@ -143,7 +143,7 @@ def test_what_gathers_behind_a_slow_disk_becomes_one_transaction_and_one_word(lo
     assert statistics.latencies_us.count == 2
 
 
-def test_an_idle_writer_of_a_fast_disk_writes_on_the_callers_thread(log: GatedLog, owner: Owner) -> None:
+def test_an_idle_writer_with_a_fast_disk_writes_inline(log: GatedLog, owner: Owner) -> None:
     """An inline write is durable when the call returns, follows the thread's earlier writes, and causes no callback."""
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: owner.durable == [1])
@@ -155,7 +155,7 @@ def test_an_idle_writer_of_a_fast_disk_writes_on_the_callers_thread(log: GatedLo
     assert owner.writer.statistics().commits == 2
 
 
-def test_a_write_on_the_callers_thread_that_hangs_is_told_by_the_writers(log: GatedLog) -> None:
+def test_the_writer_thread_reports_a_stalled_inline_write(log: GatedLog) -> None:
     """The writer thread reports a stalled inline write once, because the blocked event loop cannot report it."""
     stalls = list[float]()
     owner = Owner(log, on_stalled=stalls.append, stall_s=0.02)
@@ -176,7 +176,7 @@ def test_a_write_on_the_callers_thread_that_hangs_is_told_by_the_writers(log: Ga
     assert owner.durable == [2]
 
 
-def test_a_busy_writer_a_slow_disk_and_a_full_one_leave_the_write_to_the_thread(log: GatedLog, owner: Owner) -> None:
+def test_write_inline_declines_if_the_writer_is_busy_or_disk_slow_or_full(log: GatedLog, owner: Owner) -> None:
     """``write_inline`` declines a write that would overtake a queued write or block the caller."""
     log.gate.clear()
     owner.writer.submit(1, accept(1))
@@ -190,7 +190,7 @@ def test_a_busy_writer_a_slow_disk_and_a_full_one_leave_the_write_to_the_thread(
     assert log.calls == [("write", 1)]
 
 
-def test_a_failed_write_is_said_once_and_is_the_last(log: GatedLog, owner: Owner) -> None:
+def test_a_failed_write_is_reported_once_and_stops_further_writes(log: GatedLog, owner: Owner) -> None:
     """After a failed write, earlier writes stay durable, and later ones are neither written nor acknowledged (P1)."""
     owner.writer.submit(1, accept(1))
     owner.wait_until(lambda: owner.durable == [1])
@@ -205,7 +205,7 @@ def test_a_failed_write_is_said_once_and_is_the_last(log: GatedLog, owner: Owner
     assert set(log.slots) == {1}
 
 
-def test_a_full_disk_is_waited_for_in_order(log: GatedLog, owner: Owner) -> None:
+def test_writes_are_retried_in_order_on_a_full_disk(log: GatedLog, owner: Owner) -> None:
     """The writer retries a group until there is space, and no later write overtakes that group."""
     log.is_full = True
     owner.writer.submit(1, accept(1))
@@ -219,7 +219,7 @@ def test_a_full_disk_is_waited_for_in_order(log: GatedLog, owner: Owner) -> None
     assert not owner.failures
 
 
-def test_closing_gives_up_what_waits_for_space(log: GatedLog, owner: Owner) -> None:
+def test_close_drops_a_group_that_is_waiting_for_space(log: GatedLog, owner: Owner) -> None:
     """``close`` drops a group that is waiting for space, which is safe because the group was never acknowledged."""
     log.is_full = True
     owner.writer.submit(1, accept(1))
@@ -229,7 +229,7 @@ def test_closing_gives_up_what_waits_for_space(log: GatedLog, owner: Owner) -> N
     assert log.slots == {}
 
 
-def test_a_full_disk_lets_compaction_make_space(log: GatedLog, owner: Owner) -> None:
+def test_compaction_runs_while_a_group_waits_for_space(log: GatedLog, owner: Owner) -> None:
     """A compaction that is requested while a group waits for space completes, and so does the group."""
     for slot in range(1, 9):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
@@ -243,7 +243,7 @@ def test_a_full_disk_lets_compaction_make_space(log: GatedLog, owner: Owner) -> 
     assert set(log.slots) == {9}
 
 
-def test_a_floor_and_compaction_wait_for_room_as_well(
+def test_storage_full_from_compact_or_install_floor_is_not_fatal(
     log: GatedLog, owner: Owner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``StorageFull`` from ``compact`` or ``install_floor`` is not a failure, and the writer retries the install.
@@ -269,7 +269,7 @@ def test_a_floor_and_compaction_wait_for_room_as_well(
     assert not owner.failures
 
 
-def test_compaction_drops_a_bounded_number_at_a_time_and_lets_writes_in_between(log: GatedLog, owner: Owner) -> None:
+def test_writes_run_between_bounded_compaction_steps(log: GatedLog, owner: Owner) -> None:
     """A write that arrives during a compaction runs between two steps, instead of waiting for the last one."""
     for slot in range(1, 21):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
@@ -286,7 +286,7 @@ def test_compaction_drops_a_bounded_number_at_a_time_and_lets_writes_in_between(
     assert ("write", 1) in between
 
 
-def test_a_floor_is_installed_in_its_turn(log: GatedLog, owner: Owner) -> None:
+def test_install_floor_runs_in_submission_order(log: GatedLog, owner: Owner) -> None:
     """``install_floor`` runs after the writes that were submitted before it, and before those submitted after it."""
     log.gate.clear()
     owner.writer.submit(1, accept(1))
@@ -302,7 +302,7 @@ def test_a_floor_is_installed_in_its_turn(log: GatedLog, owner: Owner) -> None:
     assert set(log.slots) == {11}
 
 
-def test_closing_finishes_what_was_submitted(log: GatedLog, owner: Owner) -> None:
+def test_close_makes_all_submitted_writes_durable(log: GatedLog, owner: Owner) -> None:
     """``close`` makes all submitted writes durable and finishes the store."""
     for ticket in range(1, 101):
         owner.writer.submit(ticket, accept(ticket))
@@ -315,7 +315,7 @@ def test_closing_finishes_what_was_submitted(log: GatedLog, owner: Owner) -> Non
 # --- checkpoints ---
 
 
-def test_a_checkpoint_comes_by_itself_when_it_is_due(log: GatedLog, owner: Owner) -> None:
+def test_a_due_checkpoint_runs_without_further_writes(log: GatedLog, owner: Owner) -> None:
     """The writer runs a due checkpoint without further writes.
 
     It calls nobody back, since the data was already durable.
@@ -338,14 +338,14 @@ def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owne
     assert {call for call, _number in log.calls} == {"write"}
 
 
-def test_a_write_on_the_callers_thread_starts_the_time_to_the_checkpoint(log: GatedLog, owner: Owner) -> None:
+def test_an_inline_write_schedules_a_checkpoint(log: GatedLog, owner: Owner) -> None:
     """An inline write must wake the sleeping writer thread, so that the thread schedules the checkpoint."""
     log.due_in_s = 0.01
     owner.wait_until(lambda: owner.writer.write_inline(accept(1), is_fast_below_s=10.0))
     owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
 
 
-def test_nothing_is_written_on_the_callers_thread_while_a_checkpoint_is_under_way(log: GatedLog, owner: Owner) -> None:
+def test_write_inline_declines_during_a_checkpoint(log: GatedLog, owner: Owner) -> None:
     """Only one thread calls the store at a time (J5), so ``write_inline`` declines during a checkpoint."""
     log.due_in_s = 0.0
     log.before_checkpoint = log.gate.clear
@@ -357,7 +357,7 @@ def test_nothing_is_written_on_the_callers_thread_while_a_checkpoint_is_under_wa
     assert [call for call, _number in log.calls] == ["write", "checkpoint"]
 
 
-def test_a_store_that_failed_is_not_finished(log: GatedLog, owner: Owner) -> None:
+def test_no_clean_stop_is_recorded_after_a_failed_write(log: GatedLog, owner: Owner) -> None:
     """The writer does not record a clean stop after a failed write, because that write's outcome is unknown."""
     log.fail_next_write()
     owner.writer.submit(1, accept(1))
@@ -367,7 +367,9 @@ def test_a_store_that_failed_is_not_finished(log: GatedLog, owner: Owner) -> Non
 
 
 @pytest.mark.parametrize("limits", [LIMITS, JOURNALED], ids=["lmdb", "journal"])
-def test_reads_go_on_beside_the_writer(quick_path: Path, monkeypatch: pytest.MonkeyPatch, limits: LogLimits) -> None:
+def test_reads_stay_correct_during_writes_checkpoints_and_compaction(
+    quick_path: Path, monkeypatch: pytest.MonkeyPatch, limits: LogLimits
+) -> None:
     """During writes, checkpoints and compaction, a read returns the intact slot, or nothing if it was compacted."""
     monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
     held = open_directory(formatted(quick_path / "node"))
@@ -431,7 +433,7 @@ def test_large_slots_do_not_outrun_compaction(size: int, *, is_outrun: bool) -> 
     assert (calls.index("compact") == 20) is is_outrun
 
 
-def test_some_of_what_may_go_is_retained(log: GatedLog) -> None:
+def test_compaction_keeps_retained_slots_below_the_requested_slot(log: GatedLog) -> None:
     owner = Owner(log, retained_slots=5)
     owner.writer.start()
     for slot in range(1, 21):
@@ -443,7 +445,7 @@ def test_some_of_what_may_go_is_retained(log: GatedLog) -> None:
     assert log.compacted_through == 11
 
 
-def test_what_is_retained_is_looked_at_again_when_asked(log: GatedLog) -> None:
+def test_every_compaction_request_recomputes_the_retention_target(log: GatedLog) -> None:
     """Every compaction request recomputes the retention target, even if it allows no further slots.
 
     A log that has become nearly full can then delete the extra slots that it kept.

@@ -138,7 +138,7 @@ def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
 
 
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
-def test_flipped_bits_of_root_pages_and_a_sample_of_the_others_are_found(path: Path, part: int) -> None:
+def test_sampled_bit_flips_are_detected_or_harmless(path: Path, part: int) -> None:
     """After a bit flip, the store is refused or has unchanged contents. Opening may finish a flush to achieve that."""
     flipped = Flipped(path / DATA_FILE)
     pages = sorted(pages_in_use(flipped))
@@ -158,7 +158,7 @@ def test_flipped_bits_of_root_pages_and_a_sample_of_the_others_are_found(path: P
     assert detected > 50
 
 
-def test_a_node_that_starts_over_a_flipped_root_page_goes_back_behind_no_flush(path: Path) -> None:
+def test_a_bit_flip_in_a_root_page_never_silently_undoes_a_flush(path: Path) -> None:
     """Without ``verify``, opening either fails or finds the last flush. Rows are checked later, when they are read."""
     flipped = Flipped(path / DATA_FILE)
     store = open_store(path)

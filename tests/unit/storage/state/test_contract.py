@@ -39,7 +39,7 @@ def store(disk: Disk) -> StateStore:
     return disk.store
 
 
-def test_a_new_store_is_empty_and_stands_before_the_log(store: StateStore) -> None:
+def test_a_new_store_is_empty_and_has_applied_no_slot(store: StateStore) -> None:
     """A new store has no rows or records, and the first slot to apply is slot 1."""
     assert contents(store) == ({}, {}, 0)
     assert store.get(b"a") is None
@@ -47,7 +47,7 @@ def test_a_new_store_is_empty_and_stands_before_the_log(store: StateStore) -> No
     assert store.get_record(b"a") is None
 
 
-def test_what_is_put_is_read_before_during_and_after_a_flush(store: StateStore) -> None:
+def test_a_written_value_is_readable_before_during_and_after_a_flush(store: StateStore) -> None:
     """A read returns the same value from the write buffer, the flushing generation and the file."""
     store.write({b"a": b"1"})
     store.put_record(b"r", b"x")
@@ -57,7 +57,7 @@ def test_what_is_put_is_read_before_during_and_after_a_flush(store: StateStore) 
     assert (store.get(b"a"), store.get_record(b"r")) == (b"1", b"x")
 
 
-def test_a_newer_generation_hides_an_older_one(store: StateStore) -> None:
+def test_changes_made_during_a_flush_override_older_values(store: StateStore) -> None:
     """Changes made during a flush take precedence over the flushing generation and the stored rows."""
     for number in range(6):
         store.write({b"%d" % number: b"stored"})
@@ -78,7 +78,7 @@ def test_a_newer_generation_hides_an_older_one(store: StateStore) -> None:
         assert list(store.scan(b"", None, is_reverse=True)) == sorted(expected.items(), reverse=True)
 
 
-def test_an_empty_value_is_a_value(store: StateStore) -> None:
+def test_an_empty_value_differs_from_an_absent_key(store: StateStore) -> None:
     """A key with an empty value is different from an absent key, before and after a flush."""
     store.write({b"a": b""})
     assert store.get(b"a") == b""
@@ -123,7 +123,7 @@ def test_a_long_scan_sees_every_key_once(store: StateStore, is_reverse: bool) ->
     assert found == sorted(expected.items(), reverse=is_reverse)
 
 
-def test_a_range_of_deleted_rows_ends_a_scan_no_earlier(store: StateStore) -> None:
+def test_a_scan_continues_past_a_range_of_deleted_rows(store: StateStore) -> None:
     """A scan continues past read windows that contain only deleted rows."""
     fill(store, 2000, 1)
     for number in range(1, 1999):
@@ -146,7 +146,7 @@ def test_a_scan_may_stay_open_over_changes_and_flushes(store: StateStore) -> Non
     assert {b"row/%08d" % number for number in range(1000)} <= set(seen)
 
 
-def test_records_and_data_do_not_meet(store: StateStore) -> None:
+def test_rows_and_metadata_records_have_separate_key_spaces(store: StateStore) -> None:
     """Rows and metadata records have separate key spaces."""
     store.write({b"a": b"data"})
     store.put_record(b"a", b"record")
@@ -179,7 +179,7 @@ def test_one_flush_at_a_time(store: StateStore) -> None:
     assert store.durable_through == 2
 
 
-def test_flushing_nothing_is_no_harm(store: StateStore) -> None:
+def test_an_empty_flush_is_harmless(store: StateStore) -> None:
     """Without ``begin_flush``, ``flush`` and ``end_flush`` do nothing.
 
     A flush without changes advances the position.
@@ -191,7 +191,7 @@ def test_flushing_nothing_is_no_harm(store: StateStore) -> None:
     assert store.durable_through == 5
 
 
-def test_a_crash_goes_back_to_the_last_flush(disk: Disk) -> None:
+def test_a_crash_reverts_to_the_last_completed_flush(disk: Disk) -> None:
     """After a crash, the rows, records and position are all those of the last completed flush."""
     fill(disk.store, 50, 1)
     before = contents(disk.store)
@@ -204,7 +204,7 @@ def test_a_crash_goes_back_to_the_last_flush(disk: Disk) -> None:
     assert contents(disk.crash()) == before
 
 
-def test_a_flush_survives_a_crash_before_it_is_let_go(disk: Disk) -> None:
+def test_a_flush_is_durable_before_end_flush_is_called(disk: Disk) -> None:
     """The changes are durable when ``flush`` returns, even if ``end_flush`` is never called."""
     disk.store.write({b"a": b"1"})
     disk.store.begin_flush(Slot(3))
@@ -212,7 +212,7 @@ def test_a_flush_survives_a_crash_before_it_is_let_go(disk: Disk) -> None:
     assert contents(disk.crash()) == ({b"a": b"1"}, {}, 3)
 
 
-def test_late_records_are_durable_with_the_flush_that_they_were_given_to(disk: Disk) -> None:
+def test_records_passed_to_begin_flush_become_durable_with_the_flush(disk: Disk) -> None:
     """Records passed to ``begin_flush`` become durable with that flush, or with the next if one is in progress."""
     for slot, late in ((1, [(b"one", b"1"), (b"both", b"1")]), (2, [(b"two", b"2"), (b"one", None), (b"both", b"2")])):
         disk.store.put_record(b"meta", b"%d" % slot)
@@ -228,7 +228,7 @@ def test_late_records_are_durable_with_the_flush_that_they_were_given_to(disk: D
     assert contents(disk.crash()) == ({}, {b"two": b"2", b"both": b"2", b"meta": b"2", b"meanwhile": b"4"}, 4)
 
 
-def test_a_snapshot_is_of_the_last_completed_flush(store: StateStore) -> None:
+def test_a_snapshot_contains_the_last_completed_flush(store: StateStore) -> None:
     """A snapshot contains neither unflushed changes nor later flushes."""
     fill(store, 300, 4)
     store.write({b"later": b"x"})
@@ -243,7 +243,7 @@ def test_a_snapshot_is_of_the_last_completed_flush(store: StateStore) -> None:
     snapshot.close()
 
 
-def test_a_snapshot_is_the_same_bytes_wherever_it_is_read(store: StateStore) -> None:
+def test_snapshot_reads_at_any_offset_match_a_sequential_read(store: StateStore) -> None:
     """A read at any offset returns the same bytes as a sequential read of the snapshot."""
     fill(store, 2000, 4, value_bytes=400)
     snapshot = store.open_snapshot()
@@ -259,7 +259,7 @@ def test_a_snapshot_is_the_same_bytes_wherever_it_is_read(store: StateStore) -> 
     again.close()
 
 
-def test_a_read_far_ahead_goes_there_in_parts(store: StateStore) -> None:
+def test_a_snapshot_read_far_ahead_advances_over_several_calls(store: StateStore) -> None:
     """A read far ahead, or past the end, advances over several calls, so that no call has to read the whole state."""
     fill(store, 2000, 4, value_bytes=1000)
     snapshot = store.open_snapshot()
@@ -275,7 +275,7 @@ def test_a_read_far_ahead_goes_there_in_parts(store: StateStore) -> None:
         snapshot.close()
 
 
-def test_a_snapshot_carries_a_state_to_another_store(disk: Disk, other: Disk) -> None:
+def test_a_snapshot_transfers_the_state_to_another_store(disk: Disk, other: Disk) -> None:
     """The receiver has the sender's contents and position, both right after the install and after a crash."""
     fill(disk.store, 1000, 9)
     fill(other.store, 20, 1)
@@ -291,7 +291,7 @@ def test_a_snapshot_carries_a_state_to_another_store(disk: Disk, other: Disk) ->
     assert other.store.get(b"goes on") == b"y"
 
 
-def test_an_empty_state_is_carried_too(disk: Disk, other: Disk) -> None:
+def test_installing_an_empty_snapshot_clears_the_receiver(disk: Disk, other: Disk) -> None:
     """Installing a snapshot of an empty state removes the receiver's rows and sets its position."""
     fill(other.store, 20, 1)
     flush(disk.store, 7)
@@ -302,7 +302,7 @@ def test_an_empty_state_is_carried_too(disk: Disk, other: Disk) -> None:
     snapshot.close()
 
 
-def test_pieces_that_are_here_already_do_no_harm(disk: Disk, other: Disk) -> None:
+def test_duplicate_and_overlapping_chunks_are_tolerated(disk: Disk, other: Disk) -> None:
     """The receiver tolerates a duplicate chunk, and a chunk that overlaps the bytes it already has."""
     fill(disk.store, 1000, 9)
     snapshot = disk.store.open_snapshot()
@@ -317,7 +317,7 @@ def test_pieces_that_are_here_already_do_no_harm(disk: Disk, other: Disk) -> Non
     snapshot.close()
 
 
-def test_a_chunk_that_leaves_a_gap_is_not_kept(disk: Disk, other: Disk) -> None:
+def test_a_chunk_that_arrives_early_is_ignored(disk: Disk, other: Disk) -> None:
     """The receiver ignores a chunk that arrives early, and continues when the missing chunk arrives."""
     fill(disk.store, 1000, 9)
     snapshot = disk.store.open_snapshot()
@@ -333,7 +333,7 @@ def test_a_chunk_that_leaves_a_gap_is_not_kept(disk: Disk, other: Disk) -> None:
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-def test_a_snapshot_that_is_not_whole_changes_nothing(disk: Disk, other: Disk, is_cut: bool) -> None:
+def test_a_corrupt_or_truncated_snapshot_leaves_the_state_unchanged(disk: Disk, other: Disk, is_cut: bool) -> None:
     """The receiver detects a corrupt or truncated snapshot and keeps its state. The next transfer starts from zero."""
     fill(disk.store, 1000, 9)
     fill(other.store, 20, 1)
@@ -365,7 +365,7 @@ def test_a_snapshot_of_another_slot_is_refused(disk: Disk, other: Disk) -> None:
     snapshot.close()
 
 
-def test_another_snapshot_begins_from_nothing(disk: Disk, other: Disk) -> None:
+def test_receiving_another_snapshot_discards_the_partial_one(disk: Disk, other: Disk) -> None:
     """Starting to receive another snapshot discards the partly received one."""
     fill(disk.store, 500, 9)
     first = disk.store.open_snapshot()
@@ -382,7 +382,7 @@ def test_another_snapshot_begins_from_nothing(disk: Disk, other: Disk) -> None:
     second.close()
 
 
-def test_a_flush_that_was_set_aside_ends_with_an_install(disk: Disk, other: Disk) -> None:
+def test_an_install_discards_the_flush_in_progress(disk: Disk, other: Disk) -> None:
     """An install discards the flushing generation, so no change to the old state reaches the new one."""
     fill(disk.store, 10, 9)
     other.store.write({b"old": b"x"})
@@ -397,7 +397,7 @@ def test_a_flush_that_was_set_aside_ends_with_an_install(disk: Disk, other: Disk
     snapshot.close()
 
 
-def test_a_scan_left_open_over_an_install_ends_without_harm(disk: Disk, other: Disk) -> None:
+def test_a_scan_opened_before_an_install_can_be_finished(disk: Disk, other: Disk) -> None:
     """A scan that was opened before an install can still be iterated to its end afterwards."""
     fill(disk.store, 1000, 9)
     fill(other.store, 1000, 1)
@@ -410,7 +410,7 @@ def test_a_scan_left_open_over_an_install_ends_without_harm(disk: Disk, other: D
     snapshot.close()
 
 
-def test_a_state_without_rows_takes_the_place_of_one_with_rows(disk: Disk, other: Disk) -> None:
+def test_installing_a_witness_snapshot_removes_all_rows(disk: Disk, other: Disk) -> None:
     """Installing a witness's snapshot removes all rows, and leaves only the given records and position."""
     fill(other.store, 10, 9)
     records = {b"meta": b"m" * 50, b"bare": b"1"}

@@ -84,7 +84,7 @@ def scrubbed(store: LmdbStateStore) -> tuple[list[Damaged], int]:
 # --- the checksum ---
 
 
-def test_a_row_is_sound_in_its_own_place_only() -> None:
+def test_a_row_checksum_covers_its_tree_key_and_key_boundary() -> None:
     """A row's checksum covers its tree, its key, and the boundary between key and value."""
     stored = seal(DATA, b"key", b"value")
     assert is_sound(DATA, b"key", stored)
@@ -96,7 +96,7 @@ def test_a_row_is_sound_in_its_own_place_only() -> None:
     assert not any(is_sound(DATA, b"key", stored[:length]) for length in range(len(stored)))
 
 
-def test_any_flipped_bit_of_a_row_is_found() -> None:
+def test_any_bit_flip_in_a_row_is_detected() -> None:
     """The checksum detects a bit flip in the key, the value or the checksum itself."""
     key, stored = b"order/17", seal(DATA, b"order/17", b"three needles")
     whole = key + stored
@@ -109,7 +109,7 @@ def test_any_flipped_bit_of_a_row_is_found() -> None:
 # --- reading ---
 
 
-def test_reading_a_damaged_row_says_so_and_what_to_do(store: LmdbStateStore, path: Path) -> None:
+def test_reading_a_corrupt_row_raises_an_error_with_advice(store: LmdbStateStore, path: Path) -> None:
     """``get``, scans and snapshots raise the same error.
 
     It names the file and the key, and tells the operator to remove only the state.
@@ -129,7 +129,7 @@ def test_reading_a_damaged_row_says_so_and_what_to_do(store: LmdbStateStore, pat
     snapshot.close()
 
 
-def test_a_damaged_record_of_the_applier_is_found_too(store: LmdbStateStore, path: Path) -> None:
+def test_a_corrupt_metadata_record_is_detected(store: LmdbStateStore, path: Path) -> None:
     """Metadata records have checksums too, because command deduplication depends on the session records."""
     store.put_record(b"session/x", b"a session of some length")
     flush(store, 2)
@@ -139,7 +139,7 @@ def test_a_damaged_record_of_the_applier_is_found_too(store: LmdbStateStore, pat
             read()
 
 
-def test_a_change_that_is_not_flushed_hides_the_damage_below_it(store: LmdbStateStore, path: Path) -> None:
+def test_a_buffered_write_hides_and_then_overwrites_a_corrupt_row(store: LmdbStateStore, path: Path) -> None:
     """A read returns the buffered value, and the next flush overwrites the corrupt row."""
     key = flip_row(path, 5)
     store.write({key: b"new"})
@@ -148,7 +148,7 @@ def test_a_change_that_is_not_flushed_hides_the_damage_below_it(store: LmdbState
     assert scrubbed(store)[0] == []
 
 
-def test_what_was_received_is_sealed_as_it_was_sent(store: LmdbStateStore, tmp_path: Path) -> None:
+def test_rows_installed_from_a_snapshot_have_checksums(store: LmdbStateStore, tmp_path: Path) -> None:
     """Rows that were installed from a snapshot have checksums, as flushed rows do."""
     other = LmdbStateStore.open(tmp_path / "other", map_step_bytes=STEP_BYTES)
     snapshot = store.open_snapshot()
@@ -214,7 +214,7 @@ def test_the_scrub_finds_rows_that_went_missing(store: LmdbStateStore, path: Pat
     assert "remove" in str(error)
 
 
-def test_damage_that_the_scrub_finds_ends_the_node(store: LmdbStateStore, path: Path) -> None:
+def test_corruption_found_by_the_scrub_is_fatal(store: LmdbStateStore, path: Path) -> None:
     """The node must exit when the scrub finds corruption, even if no command has read the corrupt row."""
     flip_row(path, 2 * SCRUB_ROWS)
     unused: Any = None  # a scrub needs no other part of the node
@@ -249,7 +249,7 @@ def test_damage_that_the_scrub_finds_ends_the_node(store: LmdbStateStore, path: 
 # --- read-only access ---
 
 
-def test_verify_names_damaged_rows_but_not_all_of_very_many(path: Path) -> None:
+def test_verify_lists_a_limited_number_of_corrupt_rows(path: Path) -> None:
     """``verify`` lists a limited number of corrupt rows and counts the rest, to keep its output readable."""
     filled(path).close()
     assert verify_state(path)[1] == []
@@ -272,7 +272,7 @@ def test_verify_walks_both_trees_and_the_list_of_free_pages(path: Path) -> None:
         assert environment.pages.entries == row_count
 
 
-def test_a_state_that_is_gone_is_not_called_damaged(store: LmdbStateStore, path: Path) -> None:
+def test_a_moved_state_directory_is_not_reported_as_corrupt(store: LmdbStateStore, path: Path) -> None:
     """If the directory was moved away, the error tells the operator to move it back, not to remove anything."""
     path.rename(path.with_name("away"))
     with pytest.raises(StorageError, match="Bring it back") as raised:
@@ -281,7 +281,7 @@ def test_a_state_that_is_gone_is_not_called_damaged(store: LmdbStateStore, path:
 
 
 @pytest.mark.parametrize("damage", [(10, b"\0\0"), (12, b"\xff\xff"), (16, b"\xff\xff")], ids=["kind", "end", "place"])
-def test_a_damaged_page_on_the_way_to_a_record_is_no_error_of_lmdb(path: Path, damage: tuple[int, bytes]) -> None:
+def test_reading_a_record_from_a_corrupt_page_raises_no_raw_lmdb_error(path: Path, damage: tuple[int, bytes]) -> None:
     """Read-only access to a record never raises a raw LMDB error for a corrupt page.
 
     ``read_genesis`` returns ``b""``, and other reads may raise ``StorageError``, which their callers handle.

@@ -95,7 +95,7 @@ def _can_inject() -> None:
 
 @pytest.mark.parametrize("part", EACH_PART)
 @pytest.mark.parametrize("fault", ["EIO", "ENOSPC"])
-def test_a_storage_call_that_fails_ends_the_process_and_the_state_is_whole(
+def test_a_storage_error_exits_the_process_and_leaves_a_consistent_state(
     quick_path: Path, fault: str, part: int
 ) -> None:
     """The process exits with code 5, or with code 3 for a full disk so that a supervisor restarts the node.
@@ -111,9 +111,7 @@ def test_a_storage_call_that_fails_ends_the_process_and_the_state_is_whole(
 
 
 @pytest.mark.parametrize("part", EACH_PART)
-def test_a_storage_call_that_fails_during_an_install_leaves_the_old_state_or_the_new_one(
-    quick_path: Path, part: int
-) -> None:
+def test_a_storage_error_during_an_install_leaves_the_old_or_new_state(quick_path: Path, part: int) -> None:
     """The failing calls cover creating the incoming file, receiving chunks, finishing the install and later flushes."""
     source, old = quick_path / "source", quick_path / "old"
     for folder, count in ((source, SOURCE_FLUSHES), (old, 3)):

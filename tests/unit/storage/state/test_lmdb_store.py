@@ -62,7 +62,7 @@ def test_the_folder_is_private_and_holds_one_file(path: Path) -> None:
     assert (path / "data.mdb").stat().st_mode & 0o777 == 0o600
 
 
-def test_making_it_may_be_interrupted(path: Path) -> None:
+def test_an_interrupted_state_creation_starts_over(path: Path) -> None:
     """The state exists only once its file is renamed out of ``fresh/``, so an interrupted creation starts over."""
     open_store(path).close()
     (path / "fresh").mkdir()
@@ -73,7 +73,7 @@ def test_making_it_may_be_interrupted(path: Path) -> None:
     assert not (path / "fresh").exists()
 
 
-def test_a_truncated_file_is_damage(path: Path) -> None:
+def test_a_truncated_file_is_reported_as_corrupt(path: Path) -> None:
     """Opening must detect a truncated file, because LMDB would die of SIGBUS when it reads beyond the end."""
     store = open_store(path)
     fill(store, 3000, 1)
@@ -86,7 +86,7 @@ def test_a_truncated_file_is_damage(path: Path) -> None:
 
 
 @pytest.mark.parametrize("page", [0, 1])
-def test_a_zeroed_root_page_is_damage(path: Path, page: int) -> None:
+def test_a_zeroed_root_page_is_reported_as_corrupt(path: Path, page: int) -> None:
     """A state with a zeroed root page is reported as corrupt, and is not treated as empty."""
     open_store(path).close()
     with (path / "data.mdb").open("r+b") as file:
@@ -96,7 +96,7 @@ def test_a_zeroed_root_page_is_damage(path: Path, page: int) -> None:
         open_store(path)
 
 
-def test_a_flipped_position_is_damage(path: Path) -> None:
+def test_a_bit_flip_in_the_position_record_is_detected(path: Path) -> None:
     """The position record's checksum detects a bit flip in any of its bytes."""
     store = open_store(path)
     flush(store, 77)
@@ -113,7 +113,7 @@ def test_a_flipped_position_is_damage(path: Path) -> None:
             open_store(path)
 
 
-def test_an_older_root_page_that_says_it_is_the_newest_is_damage(path: Path) -> None:
+def test_an_older_root_page_that_appears_newest_is_reported_as_corrupt(path: Path) -> None:
     """The root pages must have consecutive transaction numbers, or a bit flip could undo the last flush."""
     store = open_store(path)
     flush(store, 1)
@@ -128,7 +128,7 @@ def test_an_older_root_page_that_says_it_is_the_newest_is_damage(path: Path) -> 
         open_store(path)
 
 
-def test_a_newest_root_page_that_says_it_is_the_oldest_is_finished(path: Path) -> None:
+def test_opening_finishes_a_flush_whose_root_page_appears_oldest(path: Path) -> None:
     """Opening finishes a complete flush whose root page has the wrong transaction number.
 
     Falling back to the previous flush could put the state below the log's compaction point.
@@ -155,7 +155,7 @@ def test_a_newest_root_page_that_says_it_is_the_oldest_is_finished(path: Path) -
     store.close()
 
 
-def test_a_folder_that_can_not_be_made_is_named(tmp_path: Path) -> None:
+def test_a_failure_to_create_the_directory_names_its_path(tmp_path: Path) -> None:
     """The error names the directory and tells the operator what to check."""
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match=r"file/state can't be opened.*check its owner"):
@@ -165,7 +165,7 @@ def test_a_folder_that_can_not_be_made_is_named(tmp_path: Path) -> None:
 # --- flush ---
 
 
-def test_the_map_grows_while_reads_go_on(path: Path) -> None:
+def test_reads_stay_correct_while_the_memory_map_grows(path: Path) -> None:
     """Reads stay correct while a flush on another thread enlarges the memory map."""
     store = open_store(path)
     fill(store, 2000, 1)
@@ -201,7 +201,7 @@ def test_the_map_grows_while_reads_go_on(path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_reverse", [False, True])
-def test_a_scan_reads_no_more_large_values_than_it_shows(path: Path, is_reverse: bool) -> None:
+def test_a_scan_does_not_load_large_values_outside_its_range(path: Path, is_reverse: bool) -> None:
     """A scan of small rows must not load the large values next to its range into memory."""
     store = open_store(path)
     store.write({b"b/%02d" % number: b"" for number in range(40)})
@@ -219,7 +219,7 @@ def test_a_scan_reads_no_more_large_values_than_it_shows(path: Path, is_reverse:
     store.close()
 
 
-def test_a_scan_does_not_read_what_was_replaced_since(path: Path) -> None:
+def test_a_scan_does_not_load_replaced_or_deleted_values(path: Path) -> None:
     """A scan does not load the large stored value of a row that the write buffer has replaced or deleted."""
     store = open_store(path)
     store.write({b"%02d" % number: bytes(2**20) for number in range(12)})
@@ -235,7 +235,7 @@ def test_a_scan_does_not_read_what_was_replaced_since(path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_reverse", [False, True])
-def test_the_next_row_of_a_queue_is_as_near_as_the_first_was(
+def test_popping_from_a_queue_reads_few_rows_despite_unflushed_deletes(
     path: Path, is_reverse: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Popping a row from a queue reads few stored rows on average, however many were deleted since the last flush."""
@@ -257,7 +257,7 @@ def test_the_next_row_of_a_queue_is_as_near_as_the_first_was(
     store.close()
 
 
-def test_a_flush_makes_no_second_copy_of_what_it_writes(path: Path) -> None:
+def test_a_flush_does_not_copy_all_its_values_in_memory(path: Path) -> None:
     """A flush does not copy all its values in Python, because unflushed changes are most of a replica's memory.
 
     LMDB's own copy in its pages is not measured.
@@ -273,7 +273,7 @@ def test_a_flush_makes_no_second_copy_of_what_it_writes(path: Path) -> None:
     store.close()
 
 
-def test_a_hot_key_is_written_once_a_flush(path: Path) -> None:
+def test_a_hot_key_is_written_once_per_flush(path: Path) -> None:
     """Ten thousand writes to one key between two flushes do not grow the file."""
     store = open_store(path)
     fill(store, 100, 1)
@@ -297,7 +297,7 @@ def test_flushing_the_same_rows_again_and_again_does_not_grow_the_file(path: Pat
     store.close()
 
 
-def test_a_failed_flush_is_the_last_one(path: Path) -> None:
+def test_a_failed_flush_stops_further_writes_but_not_reads(path: Path) -> None:
     """After a failed flush, the store refuses further writes but still serves reads.
 
     The file keeps the contents of the previous flush.
@@ -322,7 +322,7 @@ def test_a_failed_flush_is_the_last_one(path: Path) -> None:
     store.close()
 
 
-def test_a_full_disk_is_found_before_anything_is_written(path: Path) -> None:
+def test_a_flush_that_does_not_fit_can_be_retried(path: Path) -> None:
     """A flush that does not fit can be retried once there is space, and its changes stay readable meanwhile."""
     store = open_store(path)
     fill(store, 1000, 1)
@@ -351,7 +351,7 @@ def test_a_full_disk_is_found_before_anything_is_written(path: Path) -> None:
     store.close()
 
 
-def test_late_records_are_made_by_who_flushes(path: Path) -> None:
+def test_late_records_are_iterated_once_and_not_by_begin_flush(path: Path) -> None:
     """``begin_flush`` does not iterate the late records.
 
     They are iterated only once, so that a retry can reuse them.
@@ -375,7 +375,7 @@ def test_late_records_are_made_by_who_flushes(path: Path) -> None:
 # --- snapshots and installing ---
 
 
-def test_flushes_go_on_while_a_snapshot_is_read(path: Path, tmp_path: Path) -> None:
+def test_a_snapshot_is_unchanged_by_flushes_between_its_chunks(path: Path, tmp_path: Path) -> None:
     """A snapshot stays unchanged although the sender flushes between its chunks."""
     sender, receiver = open_store(path), open_store(tmp_path / "receiver")
     fill(sender, 3000, 1, value_bytes=500)
@@ -392,7 +392,9 @@ def test_flushes_go_on_while_a_snapshot_is_read(path: Path, tmp_path: Path) -> N
     receiver.close()
 
 
-def test_a_large_frame_is_made_once_for_each_of_two_readers(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interleaved_readers_do_not_rebuild_a_large_frame_for_each_chunk(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The snapshot caches frames, so that two interleaved readers do not rebuild a large frame for each chunk.
 
     A value of 16 MiB takes about twenty chunks, and each would otherwise cost as much as the whole value.
@@ -419,7 +421,7 @@ def test_a_large_frame_is_made_once_for_each_of_two_readers(path: Path, monkeypa
     store.close()
 
 
-def test_a_map_that_a_snapshot_holds_and_that_is_used_up_is_waited_for(path: Path) -> None:
+def test_a_flush_raises_storage_full_while_a_snapshot_blocks_map_growth(path: Path) -> None:
     """An open snapshot keeps the map from growing, so the flush raises ``StorageFull`` until the snapshot is closed."""
     store = open_store(path)
     fill(store, 1000, 1)
@@ -443,7 +445,7 @@ def test_a_map_that_a_snapshot_holds_and_that_is_used_up_is_waited_for(path: Pat
     store.close()
 
 
-def test_the_same_flush_has_the_same_name_after_a_restart(path: Path) -> None:
+def test_a_snapshot_has_the_same_name_and_bytes_after_a_restart(path: Path) -> None:
     """A snapshot has the same name and bytes after a restart, so that a transfer can resume from a restarted sender."""
     store = open_store(path)
     fill(store, 100, 1)
@@ -458,7 +460,7 @@ def test_the_same_flush_has_the_same_name_after_a_restart(path: Path) -> None:
     store.close()
 
 
-def test_a_closed_snapshot_says_so(path: Path) -> None:
+def test_reading_a_closed_snapshot_raises_an_error(path: Path) -> None:
     """Reading a closed snapshot raises an error that says to open another one. Closing it again is harmless."""
     store = open_store(path)
     fill(store, 100, 1)
@@ -469,7 +471,7 @@ def test_a_closed_snapshot_says_so(path: Path) -> None:
         snapshot.read(500, 10)
 
 
-def test_a_crash_at_any_moment_of_an_install_leaves_the_old_state_or_the_new_one(path: Path, tmp_path: Path) -> None:
+def test_a_crash_during_an_install_leaves_the_old_or_new_state(path: Path, tmp_path: Path) -> None:
     """A copy of the receiver's files after any step has the old or the new state, and can finish the transfer."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 6000, 9, value_bytes=2000)
@@ -512,7 +514,7 @@ def test_a_crash_at_any_moment_of_an_install_leaves_the_old_state_or_the_new_one
         store.close()
 
 
-def test_what_a_transfer_left_behind_is_cleaned_up(path: Path, tmp_path: Path) -> None:
+def test_opening_deletes_a_partial_snapshot_only_if_corrupt_or_stale(path: Path, tmp_path: Path) -> None:
     """Opening deletes a partly received snapshot only if it is corrupt or no newer than the state."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 4000, 9, value_bytes=2000)
@@ -538,7 +540,7 @@ def test_what_a_transfer_left_behind_is_cleaned_up(path: Path, tmp_path: Path) -
     sender.close()
 
 
-def test_what_was_durably_received_of_another_snapshot_is_dropped(path: Path, tmp_path: Path) -> None:
+def test_a_new_transfer_discards_the_stored_rows_of_an_earlier_one(path: Path, tmp_path: Path) -> None:
     """The receiver discards the stored rows of an earlier transfer, because the new snapshot may not contain them."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 4000, 9, value_bytes=2000)
@@ -560,7 +562,7 @@ def test_what_was_durably_received_of_another_snapshot_is_dropped(path: Path, tm
     receiver.close()
 
 
-def test_a_full_disk_during_an_install_is_waited_for(path: Path, tmp_path: Path) -> None:
+def test_a_chunk_can_be_retried_after_storage_full(path: Path, tmp_path: Path) -> None:
     """A chunk that failed with ``StorageFull`` can be retried, and the installed state is complete."""
     sender, receiver = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 6000, 9, value_bytes=2000)
@@ -582,7 +584,7 @@ def test_a_full_disk_during_an_install_is_waited_for(path: Path, tmp_path: Path)
     receiver.close()
 
 
-def test_a_disk_that_is_full_when_a_state_comes_is_waited_for(path: Path, tmp_path: Path) -> None:
+def test_begin_install_can_be_retried_after_storage_full(path: Path, tmp_path: Path) -> None:
     """``begin_install`` can be retried after ``StorageFull``, whichever of its writes ran out of space."""
     store, empty = open_store(path), tmp_path / "empty"
     empty.touch()
@@ -624,7 +626,7 @@ def test_a_flipped_bit_in_any_part_of_a_snapshot_is_found(path: Path, tmp_path: 
 # --- processes ---
 
 
-def test_a_killed_process_leaves_a_whole_flush(path: Path) -> None:
+def test_a_killed_process_keeps_all_acknowledged_flushes(path: Path) -> None:
     """After each of ten kills, the state has all acknowledged flushes, and its rows, records and position agree."""
     chance = random.Random(7)
     command = [sys.executable, "-m", "tests.unit.storage.state_writer", str(path), "-", "100000"]
@@ -658,7 +660,7 @@ def reader_beside(path: Path) -> Iterator[subprocess.Popen[str]]:
         yield child
 
 
-def test_a_open_snapshot_read_only_its_owner_has_the_same_bytes(path: Path) -> None:
+def test_another_process_reads_the_same_snapshot_bytes_as_the_owner(path: Path) -> None:
     """Another process reads the same snapshot bytes as the owner, while the owner keeps flushing.
 
     Read-only access from the owner's own process is refused.
@@ -675,7 +677,7 @@ def test_a_open_snapshot_read_only_its_owner_has_the_same_bytes(path: Path) -> N
     store.close()
 
 
-def test_what_a_killed_reader_held_is_used_again(path: Path) -> None:
+def test_pages_pinned_by_a_killed_reader_are_reused(path: Path) -> None:
     """The store reuses the pages that a killed reader, such as a backup, had pinned. It needs no restart for that."""
     store = open_store(path)
     fill(store, 500, 1)
@@ -691,7 +693,9 @@ def test_what_a_killed_reader_held_is_used_again(path: Path) -> None:
 
 
 @pytest.mark.parametrize("flushes", [0, 1, 5])
-def test_a_state_is_installed_while_somebody_looks_at_the_old_one(path: Path, tmp_path: Path, flushes: int) -> None:
+def test_an_install_succeeds_while_another_process_reads_the_old_state(
+    path: Path, tmp_path: Path, flushes: int
+) -> None:
     """An install succeeds while another process holds the old reader table, which has another transaction number."""
     sender, store = open_store(tmp_path / "sender"), open_store(path)
     fill(sender, 100, 50)
@@ -711,7 +715,7 @@ def test_a_state_is_installed_while_somebody_looks_at_the_old_one(path: Path, tm
     sender.close()
 
 
-def test_a_state_is_made_anew_while_somebody_looks_at_the_old_one(path: Path) -> None:
+def test_a_deleted_state_is_recreated_while_a_reader_holds_the_lock_file(path: Path) -> None:
     """The store creates a new state when only ``data.mdb`` was deleted and a reader still holds ``lock.mdb`` open."""
     store = open_store(path)
     for through in range(1, 6):
@@ -725,7 +729,7 @@ def test_a_state_is_made_anew_while_somebody_looks_at_the_old_one(path: Path) ->
         child.communicate("\n")
 
 
-def test_a_full_disk_is_waited_for_while_somebody_looks(tmp_path: Path) -> None:
+def test_pages_pinned_by_a_reader_do_not_count_as_available_space(tmp_path: Path) -> None:
     """Free pages that another process's reader pins do not count as available space."""
     with small_disk(tmp_path / "disk", "12m") as disk:
         store = open_store(disk / "state")
@@ -757,7 +761,7 @@ def test_a_transfer_takes_a_bounded_amount_of_memory(tmp_path: Path) -> None:
     assert figures["memory_growth_bytes"] < 32 * 2**20
 
 
-def test_what_was_deleted_is_free_for_what_comes(path: Path) -> None:
+def test_free_bytes_grows_after_rows_are_deleted(path: Path) -> None:
     """``free_bytes`` grows after rows are deleted, and is 0 for a closed store."""
     store = open_store(path)
     fill(store, 5000, 1)
@@ -770,7 +774,7 @@ def test_what_was_deleted_is_free_for_what_comes(path: Path) -> None:
     assert store.free_bytes == 0
 
 
-def test_nobody_begins_to_look_while_a_state_is_put_in_place(
+def test_a_new_reader_waits_while_the_data_file_is_replaced(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A new reader waits while the data file is being replaced.
@@ -805,7 +809,7 @@ def test_nobody_begins_to_look_while_a_state_is_put_in_place(
     assert tables == [str(path / "lock.mdb")]
 
 
-def test_who_was_stopped_as_he_began_to_look_keeps_no_node_waiting(path: Path, tmp_path: Path) -> None:
+def test_a_stalled_reader_holding_the_lock_does_not_block_an_install(path: Path, tmp_path: Path) -> None:
     """If a stalled reader holds the directory lock, the install proceeds without the lock after half a second."""
     store, sender = open_store(path), open_store(tmp_path / "sender")
     fill(sender, 10, 5)

@@ -171,7 +171,7 @@ class StateModel(RuleBasedStateMachine):
 
 
 @pytest.mark.parametrize("kind", sorted(DISKS))
-def test_a_state_store_is_a_dictionary_that_remembers_its_flushes(kind: str) -> None:
+def test_the_state_store_matches_the_dictionary_model(kind: str) -> None:
     """The store matches the model for every generated sequence of calls."""
     machine = type("Model", (StateModel,), {"kind": kind})
     run_state_machine_as_test(machine, settings=settings(max_examples=60, stateful_step_count=40, deadline=None))
@@ -188,7 +188,7 @@ QUEUE_STEPS = st.one_of(
 @pytest.mark.parametrize("kind", sorted(DISKS))
 @settings(max_examples=80, deadline=None)
 @given(steps=st.lists(QUEUE_STEPS, max_size=40))
-def test_a_queue_that_is_emptied_from_both_ends_is_a_dictionary(kind: str, steps: list[tuple[Any, Any, Any]]) -> None:
+def test_scans_of_a_queue_emptied_from_both_ends_match_the_model(kind: str, steps: list[tuple[Any, Any, Any]]) -> None:
     """Scans match the model across long runs of deleted rows, reinserted rows, and flush phases at any point."""
     with tempfile.TemporaryDirectory() as folder:
         disk = DISKS[kind](Path(folder) / "state")

@@ -51,7 +51,7 @@ def install(path: Path, data: bytes) -> LmdbStateStore:
     return store
 
 
-def test_a_stream_in_the_right_order_is_a_state(tmp_path: Path) -> None:
+def test_a_valid_stream_is_installed(tmp_path: Path) -> None:
     """The valid stream installs. The invalid streams in the next test are variations of it."""
     store = install(tmp_path / "state", stream(BEGIN, DATA, RECORDS, END))
     store.finish_install(Slot(9))
@@ -83,7 +83,7 @@ def test_a_stream_in_the_right_order_is_a_state(tmp_path: Path) -> None:
         (Begin(STREAM_VERSION, b"j" * 16, Slot(9)), DATA, RECORDS, END),
     ],
 )
-def test_a_stream_that_is_no_state_is_refused(tmp_path: Path, bodies: tuple[Body, ...]) -> None:
+def test_an_invalid_stream_is_refused(tmp_path: Path, bodies: tuple[Body, ...]) -> None:
     """The receiver treats an invalid stream as corrupt, keeps its state, and can then install a valid stream."""
     store = install(tmp_path / "state", stream(*bodies))
     with pytest.raises(Damaged):
@@ -96,7 +96,7 @@ def test_a_stream_that_is_no_state_is_refused(tmp_path: Path, bodies: tuple[Body
     store.close()
 
 
-def test_a_damaged_length_is_told_from_the_header_alone() -> None:
+def test_a_corrupt_length_is_detected_from_the_header_alone() -> None:
     """The header's checksum detects a corrupt length.
 
     Otherwise the receiver could buffer gigabytes before it noticed.
@@ -110,7 +110,7 @@ def test_a_damaged_length_is_told_from_the_header_alone() -> None:
             decode_frame(damaged, 0, NAME)
 
 
-def test_a_frame_is_good_only_in_its_place() -> None:
+def test_a_frame_is_valid_only_after_its_predecessor() -> None:
     """A frame's digest depends on the previous digest, so the frame is invalid after any other frame."""
     frame, digest = encode_frame(DATA, NAME)
     assert decode_frame(bytearray(frame), 0, NAME) == (DATA, len(frame), digest)
@@ -118,6 +118,6 @@ def test_a_frame_is_good_only_in_its_place() -> None:
         decode_frame(bytearray(frame), 0, digest)
 
 
-def test_the_format_of_the_stream_stays() -> None:
+def test_the_stream_format_is_stable() -> None:
     """The encoding must not change, because nodes of different releases read each other's snapshots."""
     assert stream(BEGIN, DATA, RECORDS, END).hex() == GOLDEN

@@ -22,7 +22,7 @@ class Key(bytes):
 
 
 @pytest.mark.parametrize("old_count", [0, 5, 2000])
-def test_an_error_in_the_middle_leaves_the_order_as_it_was(old_count: int) -> None:
+def test_keys_stay_sorted_after_an_error_during_sorting(old_count: int) -> None:
     """A command may catch a ``RecursionError`` raised during sorting, and the next scan must still see sorted keys."""
     generation = Generation()
     for is_new in (False, True):
@@ -39,7 +39,7 @@ def test_an_error_in_the_middle_leaves_the_order_as_it_was(old_count: int) -> No
 
 @settings(max_examples=300, deadline=None)
 @given(steps=st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.integers(1, 9))))
-def test_a_scan_begins_behind_what_is_known_to_be_empty(steps: list[tuple[bool, int, int]]) -> None:
+def test_a_scan_skips_known_empty_ranges_but_no_rows(steps: list[tuple[bool, int, int]]) -> None:
     """A scan in either direction skips known empty ranges but never a row, however the ranges merge and split."""
     emptied, empty = EmptyRanges(), set[int]()
     for is_put, first, count in steps:
@@ -57,7 +57,7 @@ def test_a_scan_begins_behind_what_is_known_to_be_empty(steps: list[tuple[bool, 
         assert (stop or b"").rstrip(b"\0") in {b"%02d" % (last + 1), b"%02d" % last}
 
 
-def test_rows_put_into_an_emptied_range_forget_it_in_the_end() -> None:
+def test_empty_ranges_are_cleared_when_inserts_fragment_them() -> None:
     """``EmptyRanges`` clears itself when inserts fragment it, so that it never costs more time than it saves."""
     emptied = EmptyRanges()
     emptied.add(b"", None)

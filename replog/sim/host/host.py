@@ -346,7 +346,7 @@ class Host:
         self.links.on_killed()
         for peer in self.peers.values():
             if peer.is_up and not self.network.is_cut(self.node, peer.node):
-                peer.later(self.network.faults.delay_s, peer.on_link_closed, self.node)
+                peer.later(self.network.faults.delay_s, peer.peer_links.on_exit_of, self.node, self.run_number)
         return True
 
     def aimed_crash(self, where: str) -> None:

@@ -87,8 +87,8 @@ class SimPeers:
     def __init__(self, host: PeerHost) -> None:
         self._host = host
         self._random = host.scheduler.stream(f"dials {host.node} {host.run_number}")
-        self._handshaken: set[NodeId] = set()
-        """The peers that have completed a handshake. Messages to other peers are dropped."""
+        self._handshaken: dict[NodeId, int] = {}
+        """The peers that have completed a handshake, each with its run number then. Messages to others are dropped."""
         self._closed: set[NodeId] = set()
         """The peers whose connection this end knows to be closed and not yet reopened."""
         self._routes: dict[NodeId, Route] = {}
@@ -170,6 +170,11 @@ class SimPeers:
         """Close the connection because ``peer`` closed its end, unless that was an older connection."""
         if far_end is self._host.peers[peer].peer_links and far_end.has_closed(self._host.node):
             self._close(peer)
+
+    def on_exit_of(self, peer: NodeId, run_number: int) -> None:
+        """Report the connection to a process that has ended as closed, unless one to its successor has replaced it."""
+        if self._handshaken.get(peer, run_number) <= run_number:
+            self._host.on_link_closed(peer)
 
     def has_closed(self, peer: NodeId) -> bool:
         return peer in self._closed
@@ -314,7 +319,7 @@ class SimPeers:
     def on_opened(self, peer: NodeId) -> None:
         """Record that a new connection to ``peer`` is open."""
         self._closed.discard(peer)
-        self._handshaken.add(peer)
+        self._handshaken[peer] = self._host.peers[peer].run_number
         if _are_incompatible(self._host, self._host.peers[peer]):  # the profile changed during the simulated handshake
             self.reset(peer)
         self._host.network.renew(self._host.node, peer)

@@ -22,6 +22,7 @@ import msgspec
 from replog.apply.offline_replay import repeat_interrupts
 from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
+from replog.node.driver.upgrades import OUTDATED_WAIT_S
 from replog.paxos.ballot import NodeId, Slot
 from replog.service.service import Service
 from replog.state_machine import version_range
@@ -213,6 +214,10 @@ class Simulation:
             follower.reach_only(self._healed.intersection(self._members))
         end_s = self.scheduler.now_s + PROGRESS_LIMIT_S
         self.scheduler.run(end_s, is_done=self._is_settled, steps_max=self.scheduler.steps + PROGRESS_STEPS_MAX)
+        if any(self._awaits_newer_state(self.hosts[node]) for node in self._healed):
+            # Code that is too new is a fault that lasts until the node gives up and its operator replaces the code.
+            steps_max = self.scheduler.steps + PROGRESS_STEPS_MAX
+            self.scheduler.run(end_s + OUTDATED_WAIT_S, is_done=self._is_settled, steps_max=steps_max)
         if not self._is_idle:
             waiting = [client.number for client in self.clients if not client.is_idle]
             raise ViolationFound(
@@ -226,6 +231,11 @@ class Simulation:
                     "a timer or migration is overdue, or a watcher's copy is stale",
                 )
             )
+
+    @staticmethod
+    def _awaits_newer_state(host: Host) -> bool:
+        refutation = host.driver.applier.refutation if host.replica is not None else None
+        return refutation is not None and refutation.is_outdated
 
     @property
     def _is_idle(self) -> bool:

@@ -793,6 +793,15 @@ class Replica:
         return self._local_state.chosen_through
 
     @property
+    def announced_position(self) -> tuple[Ballot, Slot]:
+        """This node's own ballot, and a commit position that may be sent with it (P6).
+
+        ``chosen_through`` may not be sent with a ballot. A deposed leader can learn slots in which its own proposals
+        have lost, and a follower would then treat those proposals as chosen.
+        """
+        return self._proposer.ballot, min(self._proposer.inflight.chosen_through, self._local_state.chosen_through)
+
+    @property
     def undecided_values(self) -> list[bytes]:
         """The values in this node's log that are not known to be chosen."""
         return self._learner.undecided_values

@@ -132,7 +132,8 @@ class Certifier:
 
     def _ask(self, nodes: Iterable[NodeId], state: CodeState, *, is_urgent: bool) -> None:
         self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
-        request = DigestRequest(self.ballot, self._requests, self._replica.chosen_through, is_urgent, state.in_force)
+        ballot, chosen_through = self._replica.announced_position
+        request = DigestRequest(ballot, self._requests, chosen_through, is_urgent, state.in_force)
         self._send([Outbound(node, request) for node in nodes])
 
     def on_peer_opened(self, peer: NodeId, now_s: float) -> None:

@@ -16,7 +16,20 @@ from crc32c import crc32c
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot, node_name
 from replog.paxos.effects import LogWrite, ReadReady
 from replog.paxos.membership import Membership
-from replog.paxos.messages import Accept, Accepted, AcceptedSlot, Confirm, Confirmed, Learn, Message, Prepare, Promise
+from replog.paxos.messages import (
+    Accept,
+    Accepted,
+    AcceptedSlot,
+    Confirm,
+    Confirmed,
+    DigestRequest,
+    Heartbeat,
+    Learn,
+    Message,
+    Prepare,
+    Promise,
+    ReadIndexReply,
+)
 from replog.paxos.shared.outbox import Size
 from replog.paxos.values import NO_OP, decode_membership, stamp_of
 from replog.sim.disk import SimLogStore
@@ -88,6 +101,8 @@ class ProtocolChecker:
         self._newest_stamp = (Slot(0), 0, BALLOT_ZERO)
         self._proposed: dict[tuple[Slot, Ballot], int] = {}
         """The checksum of what each ballot proposed for a slot."""
+        self._announced: dict[Ballot, Slot] = {}
+        """The highest commit position that was announced with each ballot."""
         self.stamp_ms = 0
         """The log time of the newest batch."""
         self.log_time_ahead_max_ms: float | None = None
@@ -118,6 +133,10 @@ class ProtocolChecker:
 
     def on_sent(self, sender: NodeId, run_number: int, disk: SimLogStore, message: Message) -> None:
         """Check a message that ``sender`` is sending. ``run_number`` is the number of times the node has started."""
+        if isinstance(message, Accept | Heartbeat | DigestRequest):
+            self._check_commit_position(sender, message.ballot, message.chosen_through)
+        elif isinstance(message, ReadIndexReply):
+            self._check_commit_position(sender, message.ballot, message.slot)
         kind = type(message)
         if kind is Accept:
             self.members.on_accept_sent(message)  # type: ignore[arg-type]
@@ -142,6 +161,18 @@ class ProtocolChecker:
                 "an abstaining node does not vote",
                 f"{node_name(sender)} sends {kind.__name__} but must not vote: {disk.distrust} (P9)",
             )
+
+    def _check_commit_position(self, sender: NodeId, ballot: Ballot, through: Slot) -> None:
+        """Check that a commit position covers no proposal of its ballot that has lost to another value (P6)."""
+        checked = self._announced.get(ballot, BEFORE_LOG)
+        for slot in map(Slot, range(checked + 1, through + 1)):
+            self._announced[ballot] = slot
+            proposed, chosen = self._proposed.get((slot, ballot)), self._chosen.get(slot)
+            if proposed is not None and chosen is not None and proposed != crc32c(chosen):
+                raise violation(
+                    "a commit position holds for its ballot",
+                    f"{node_name(sender)} announces slot {slot} as chosen at {ballot}, whose proposal there lost (P6)",
+                )
 
     def _check_accepted(self, sender: NodeId, disk: SimLogStore, message: Accepted) -> None:
         for number in range(message.first_slot, message.last_slot + 1):

@@ -20,6 +20,12 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = (
 
 MUTANTS = (
     _mutant(
+        "P6: a request for digests announces slots that the leader has only learned",
+        CERTIFIER,
+        "self._replica.announced_position",
+        "self.ballot, self._replica.chosen_through",
+    ),
+    _mutant(
         "V1: the fingerprint leaves out imported modules",
         "apply/code_fingerprint.py",
         "            waiting += imported\n",

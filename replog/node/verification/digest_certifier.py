@@ -131,8 +131,10 @@ class Certifier:
         return member is not None and member.report is not None and member.report.chain is not None
 
     def _ask(self, nodes: Iterable[NodeId], state: CodeState, *, is_urgent: bool) -> None:
-        self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
         ballot, chosen_through = self._replica.announced_position
+        if ballot != self.ballot:
+            return  # the node has just begun another ballot, whose requests are numbered from 1 again
+        self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
         request = DigestRequest(ballot, self._requests, chosen_through, is_urgent, state.in_force)
         self._send([Outbound(node, request) for node in nodes])
 

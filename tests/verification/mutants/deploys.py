@@ -20,6 +20,9 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = (
 
 MUTANTS = (
     _mutant(
+        "a request for digests has a new ballot and an old number", CERTIFIER, "if ballot != self.ballot:", "if False:"
+    ),
+    _mutant(
         "P6: a request for digests announces slots that the leader has only learned",
         CERTIFIER,
         "self._replica.announced_position",

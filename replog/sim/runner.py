@@ -22,7 +22,7 @@ import msgspec
 from replog.apply.offline_replay import repeat_interrupts
 from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
-from replog.node.driver.upgrades import OUTDATED_WAIT_S
+from replog.node.driver.wiped_disk_detection import UNRESPONSIVE_WAIT_S
 from replog.paxos.ballot import NodeId, Slot
 from replog.service.service import Service
 from replog.state_machine import version_range
@@ -212,30 +212,31 @@ class Simulation:
             client.refresh_endpoints(self.checker.members.newest, self._healed.intersection(self._members))
         for follower in self.followers:
             follower.reach_only(self._healed.intersection(self._members))
-        end_s = self.scheduler.now_s + PROGRESS_LIMIT_S
+        limit_s = PROGRESS_LIMIT_S + self._founder_wait_s()
+        end_s = self.scheduler.now_s + limit_s
         self.scheduler.run(end_s, is_done=self._is_settled, steps_max=self.scheduler.steps + PROGRESS_STEPS_MAX)
-        if any(self._awaits_newer_state(self.hosts[node]) for node in self._healed):
-            # Code that is too new is a fault that lasts until the node gives up and its operator replaces the code.
-            steps_max = self.scheduler.steps + PROGRESS_STEPS_MAX
-            self.scheduler.run(end_s + OUTDATED_WAIT_S, is_done=self._is_settled, steps_max=steps_max)
         if not self._is_idle:
             waiting = [client.number for client in self.clients if not client.is_idle]
             raise ViolationFound(
-                Violation("progress", f"clients {waiting} still wait {PROGRESS_LIMIT_S:.0f} s after the faults ended")
+                Violation("progress", f"clients {waiting} still wait {limit_s:.0f} s after the faults ended")
             )
         if not self._is_settled():
             raise ViolationFound(
                 Violation(
                     "progress",
-                    f"{PROGRESS_LIMIT_S:.0f} s after the faults ended the replicas still differ, "
+                    f"{limit_s:.0f} s after the faults ended the replicas still differ, "
                     "a timer or migration is overdue, or a watcher's copy is stale",
                 )
             )
 
-    @staticmethod
-    def _awaits_newer_state(host: Host) -> bool:
-        refutation = host.driver.applier.refutation if host.replica is not None else None
-        return refutation is not None and refutation.is_outdated
+    def _founder_wait_s(self) -> float:
+        """Return how long a healed node with an empty log may still refuse to vote, as it waits for a frozen peer (P9).
+
+        The cluster may be unable to elect a leader before then, so the time limit for progress starts afterwards.
+        """
+        replicas = [self.hosts[node].replica for node in self._healed]
+        is_waiting = any(replica is not None and replica.local_state.awaited_peers for replica in replicas)
+        return UNRESPONSIVE_WAIT_S if is_waiting else 0.0
 
     @property
     def _is_idle(self) -> bool:

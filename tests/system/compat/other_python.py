@@ -10,7 +10,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from importlib.metadata import version
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -18,6 +17,7 @@ from packaging.requirements import Requirement
 from tests.repository.lowest.requirements import CORE
 
 VERSION = "3.11" if sys.version_info[:2] == (3, 12) else "3.12"
+_CONSTRAINTS = Path(__file__).parents[3] / "constraints.txt"
 _FOLDER = Path(sys.prefix) / f"compat-python-{VERSION}"
 
 
@@ -30,7 +30,10 @@ def other_python() -> Path:
             f"Python {VERSION} is missing: put python{VERSION}, pyenv with it, or micromamba on PATH"
         )
         subprocess.run([base, "-m", "venv", "--clear", python.parents[1]], check=True)
-    pins = [f"{requirement.name}=={version(requirement.name)}" for requirement in map(Requirement, CORE)]
+    # The pins come from the file, because some packages are installed only on some Python versions.
+    names = {Requirement(requirement).name for requirement in CORE}
+    lines = _CONSTRAINTS.read_text().splitlines()
+    pins = [line.removesuffix("\\").strip() for line in lines if line.partition("==")[0] in names]
     subprocess.run([python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *pins], check=True)
     return python
 

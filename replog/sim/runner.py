@@ -50,7 +50,7 @@ SIMULATED_REPLICAS_MAX = 15
 PROGRESS_STEPS_MAX = 200_000
 """The most events in which the cluster must converge after the faults end. This detects livelock."""
 PROGRESS_LIMIT_S = 20.0
-"""The virtual time in which all operations must finish after the faults end."""
+"""The virtual time in which all operations must finish, after the faults and any wait for a frozen founder end."""
 HASH_SEED_CHECK_EVERY = 8
 """One seed in this many has its log replayed under other values of PYTHONHASHSEED."""
 _GC_THRESHOLD = 100_000

@@ -87,7 +87,7 @@ def test_an_abandoned_call_frees_its_capacity_once_and_is_dequeued_later() -> No
     gone, late, *others = session._backlog
     session.abandon_call(gone)
     session.abandon_call(gone)
-    late.abandon()  # the call is marked as abandoned before the session is told
+    late.abandon()  # the call is marked as abandoned before the session learns of it
     session.end_overdue(0.0)
     assert list(session._backlog.calls) == others
     session.abandon_call(late)

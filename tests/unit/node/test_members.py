@@ -152,7 +152,7 @@ async def test_a_removed_node_exits_and_exits_again_after_a_restart(tmp_path: Pa
 async def test_a_node_removed_while_it_was_down_learns_of_it_and_exits(tmp_path: Path) -> None:
     """A node that was removed while it was down learns of it and exits (M7).
 
-    No peer connects to it any more, so it must connect to the members that it knows.
+    Its peers have stopped connecting to it, so it must connect to the members that it knows.
     """
     async with stage(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"])

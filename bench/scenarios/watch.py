@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import json
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -14,15 +12,17 @@ from typing import NamedTuple
 import trio
 
 import replog
-from bench.child_process import python_command, started
+from bench.child_process import Child, python_command, started
 from bench.errors import ChildFailed
 from bench.interleaving import round_orders
+from bench.load.etcd_json import connect_to_gateway, post, read_until
+from bench.load.event_times import WATCHED_KEY
 from bench.load.put_machine import encode_put
 from bench.peers.etcd import Etcd
 from bench.replog_system import Replog, ReplogCluster
 from bench.systems import LOOPBACK, Host
 
-_KEY, _VALUE = b"watched", b"v" * 175
+_VALUE = b"v" * 175
 _START_S_MAX = 60.0
 _WRITES_PER_SLICE = 25
 _IDLE_S = 0.005
@@ -62,10 +62,14 @@ class EventDelay(NamedTuple):
 
 
 class _Probe(NamedTuple):
-    """The two calls that measure a system's watch latency: one writes a key, the other waits for the watch event."""
+    """A function that writes the watched key, and the process that watches it.
+
+    The watcher needs its own process. In the writer's event loop, the reply and the event arrive in one poll, and trio
+    runs the two tasks in random order. The median delay would then be that of a coin toss.
+    """
 
     write: Callable[[], Awaitable[object]]
-    next_event: Callable[[], Awaitable[object]]
+    watcher: Child
 
 
 async def measure_event_delays(folder: Path, slices: int) -> dict[str, list[EventDelay]]:
@@ -82,20 +86,21 @@ async def measure_event_delays(folder: Path, slices: int) -> dict[str, list[Even
 
 
 async def _one_write(probe: _Probe) -> EventDelay:
-    arrivals: list[float] = []
-
-    async def listen() -> None:
-        await probe.next_event()
-        arrivals.append(time.perf_counter())
-
+    await trio.sleep(_IDLE_S)
     with trio.fail_after(_START_S_MAX):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(listen)
-            await trio.sleep(_IDLE_S)
-            asked_s = time.perf_counter()
-            await probe.write()
-            replied_s = time.perf_counter()
-    return EventDelay(arrivals[0] - replied_s, arrivals[0] - asked_s)
+        asked_s = time.monotonic()
+        await probe.write()
+        replied_s = time.monotonic()
+    arrived_s = float(await probe.watcher.read_line(_START_S_MAX))
+    return EventDelay(arrived_s - replied_s, arrived_s - asked_s)
+
+
+@asynccontextmanager
+async def _watcher(system: str, endpoints: str, folder: Path) -> AsyncIterator[Child]:
+    words = python_command("bench.load.event_times", system, endpoints)
+    with started(words, log_path=folder / f"{system}-watcher.log", has_pipes=True) as child:
+        await child.read_line(_START_S_MAX)
+        yield child
 
 
 @asynccontextmanager
@@ -103,43 +108,23 @@ async def _replog_probe(folder: Path) -> AsyncIterator[_Probe]:
     async with (
         Replog().running(folder, [LOOPBACK] * 3) as cluster,
         replog.connect(cluster.endpoints) as client,
-        client.watch(_KEY) as watch,
+        _watcher("replog", ",".join(cluster.endpoints), folder) as watcher,
     ):
-        await anext(watch)
-        yield _Probe(lambda: client.submit(encode_put(_KEY, _VALUE)), watch.__anext__)
+        yield _Probe(lambda: client.submit(encode_put(WATCHED_KEY, _VALUE)), watcher)
 
 
 @asynccontextmanager
 async def _etcd_probe(folder: Path) -> AsyncIterator[_Probe]:
-    """Start an etcd cluster, and yield functions that write a key and wait for its watch event, to measure the delay.
+    """Start an etcd cluster with a writer and a watcher.
 
     Both use the leader's JSON gateway, so its overhead affects the reply and the event alike.
     """
-    key, value = (base64.b64encode(data).decode() for data in (_KEY, _VALUE))
     async with Etcd().running(folder, [LOOPBACK] * 3) as cluster:
-        host, _, port = cluster.endpoint(await cluster.leader()).rpartition(":")
-        async with (
-            await trio.open_tcp_stream(host, int(port)) as writes,
-            await trio.open_tcp_stream(host, int(port)) as events,
-        ):
+        leader = cluster.endpoint(await cluster.leader())
+        async with await connect_to_gateway(leader) as stream, _watcher("etcd", leader, folder) as watcher:
 
             async def write() -> None:
-                await _post(writes, "/v3/kv/put", {"key": key, "value": value})
-                await _read_until(writes, b'"raft_term"')
+                await post(stream, "/v3/kv/put", {"key": WATCHED_KEY, "value": _VALUE})
+                await read_until(stream, b'"raft_term"')
 
-            await _post(events, "/v3/watch", {"create_request": {"key": key}})
-            await _read_until(events, b'"created"')
-            yield _Probe(write, lambda: _read_until(events, b'"events"'))
-
-
-async def _post(stream: trio.SocketStream, path: str, content: object) -> None:
-    body = json.dumps(content)
-    await stream.send_all(f"POST {path} HTTP/1.1\r\nHost: etcd\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
-
-
-async def _read_until(stream: trio.SocketStream, marker: bytes) -> None:
-    received = b""
-    while marker not in received:
-        if not (data := await stream.receive_some()):
-            raise ChildFailed(f"etcd closed the connection after sending {received!r:.200}")
-        received += data
+            yield _Probe(write, watcher)

@@ -190,16 +190,24 @@ class Clients:
             return
         with_backlog, self._with_backlog = self._with_backlog, {}
         for link, outbox in with_backlog.items():
-            try:
-                while outbox.messages and not link.unsent_bytes and not link.is_closed:
-                    if not link.write(encode_frame(_NODE_FRAME, outbox.take_frame())):
-                        link.close()
-            except Exception as error:
-                self.drop(link, error)
+            self._write(link, outbox)
             if outbox.messages and not link.is_closed:
                 self._with_backlog[link] = outbox
         if self._with_backlog:
             self._bound_waiting()
+
+    def send_now(self, link: ClientLink) -> None:
+        """Write one client's queued messages without waiting for ``send``, which must still follow."""
+        if (outbox := self._with_backlog.get(link)) is not None:
+            self._write(link, outbox)
+
+    def _write(self, link: ClientLink, outbox: _Outbox) -> None:
+        try:
+            while outbox.messages and not link.unsent_bytes and not link.is_closed:
+                if not link.write(encode_frame(_NODE_FRAME, outbox.take_frame())):
+                    link.close()
+        except Exception as error:
+            self.drop(link, error)
 
     def _bound_waiting(self) -> None:
         """Close the connections with the largest backlogs until the total is within ``clients_bytes_max``."""

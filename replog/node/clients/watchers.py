@@ -7,7 +7,7 @@ new snapshot.
 
 Changes are sent in *rounds*. A round reads the history once for all watchers at the same position. It is followed by a
 pause in proportion to its work, which bounds the share of time that watchers can take from writes. On a quiet cluster
-the pause is a few microseconds, and a change leaves in the same turn as the reply to its command.
+the pause is a few microseconds, and a change leaves in the same turn as the reply to its command, just ahead of it.
 
 While the leader has watchers, it asks the other members to keep a history too, so that watches resume after a failover.
 """
@@ -39,6 +39,8 @@ WATCH_SNAPSHOTS_MAX: Final = 32
 """The most snapshots of more than one page that are open at a time. Each holds an LMDB reader. Further ones wait."""
 TURN_BYTES: Final = 4 * 2**20
 """No further batch is produced in a turn that has produced this many bytes."""
+EARLY_BATCHES_MAX: Final = 4
+"""This many batches of a round are written at once, before the replies. Each delays the replies by one socket write."""
 PAUSE_MAX_S: Final = 0.05
 """The longest pause between two rounds."""
 _PAUSE_PER_BATCH_S: Final = 0.001
@@ -94,6 +96,7 @@ class Watchers:
 
     Args:
         send: Queues a message for a client.
+        send_now: Writes a client's queued messages to its connection immediately.
         redirect: Sends the leader's address to a client.
     """
 
@@ -105,6 +108,7 @@ class Watchers:
         log: EventLog,
         *,
         send: SendToClient,
+        send_now: Callable[[ClientLink], None],
         redirect: Callable[[ClientLink], None],
     ) -> None:
         self._replica = replica
@@ -112,6 +116,7 @@ class Watchers:
         self._options = options
         self._log = log
         self._send = send
+        self._send_now = send_now
         self._redirect = redirect
         self._by_link: dict[ClientLink, dict[int, _Watcher]] = {}
         self._in_phase: dict[_Phase, dict[_Watcher, None]] = {phase: {} for phase in _Phase}
@@ -124,7 +129,7 @@ class Watchers:
         self._served_through = BEFORE_LOG
         """No watcher that wants changes has a position before this slot."""
         self._is_progress_unreported = False
-        self._turn_bytes = 0
+        self._turn_bytes = self._round_batches = 0
         self.count = 0
         self.is_retaining = False
         self.deadline_s = math.inf
@@ -327,14 +332,14 @@ class Watchers:
 
     def _run_round(self, groups: dict[Position, list[_Watcher]], through: Slot) -> float:
         """Send new writes to groups of watchers, up to a work limit. Return the seconds to pause afterwards."""
-        batches_before, items = self.batches_sent, len(self._in_phase[_Phase.CHANGES_WANTED])
+        self._round_batches, items = 0, len(self._in_phase[_Phase.CHANGES_WANTED])
         newest = max(groups, key=lambda position: position.slot)
         items += self._serve_group(groups.pop(newest), through)
         for group in groups.values():
             items += self._serve_group(group, through)
             if items * _PAUSE_PER_ITEM_S >= PAUSE_MAX_S or self._turn_bytes >= TURN_BYTES:
                 break
-        further_batches = max(0, self.batches_sent - batches_before - 1)
+        further_batches = max(0, self._round_batches - 1)
         return min(PAUSE_MAX_S, items * _PAUSE_PER_ITEM_S + further_batches * _PAUSE_PER_BATCH_S)
 
     def _serve_group(self, group: list[_Watcher], through: Slot) -> int:
@@ -353,6 +358,9 @@ class Watchers:
                 watcher.position = position
                 items += len(writes)
                 self._answer(watcher, WatchChanges(watcher.watch, writes, position.slot, position.digest))
+                self._round_batches += 1
+                if self._round_batches <= EARLY_BATCHES_MAX:
+                    self._send_now(watcher.link)
         return items
 
     def _send_progress(self, now_s: float) -> None:

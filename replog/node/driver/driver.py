@@ -169,7 +169,13 @@ class Driver:
         quota = MemoryQuota(options.inbox_bytes_max, options.inbox_submissions_max)
         self.clients = Clients(self.position, log, quota, options.clients_bytes_max)
         self.watchers = Watchers(
-            replica, self.position, options, log, send=self.clients.enqueue, redirect=self.clients.redirect_to_leader
+            replica,
+            self.position,
+            options,
+            log,
+            send=self.clients.enqueue,
+            send_now=self.clients.send_now,
+            redirect=self.clients.redirect_to_leader,
         )
         self.jobs = StateJobs(
             state_store,

@@ -25,7 +25,7 @@ from replog.wire.watch_messages import (
     WatchProgress,
     WatchStart,
 )
-from tests.unit.node.drivers import DrivenNode, Drivers
+from tests.unit.node.drivers import DrivenNode, Drivers, NearLink
 from tests.unit.node.feed_machine import Scripted, script
 
 
@@ -86,6 +86,20 @@ def test_a_change_is_sent_right_after_the_reply_to_its_command() -> None:
     stage.leader.submit(script(("a", "x")))
     stage.cluster.settle()
     assert [type(message) for message in stage.leader.link.heard[-2:]] == [Replies, WatchChanges]
+
+
+def test_a_few_watchers_get_a_change_before_the_writer_gets_its_reply(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(1)
+    links = [stage.leader.meet("") for _ in range(watchers.EARLY_BATCHES_MAX + 2)]
+    for message in (WatchStart(1, b""), WatchNext(1)):
+        for link in links:
+            stage.leader.driver.put(ClientMessages(link.number, [message]))
+        stage.wait()
+    written = []
+    monkeypatch.setattr(NearLink, "write", lambda link, _frame: written.append(link.number) or True)
+    stage.leader.submit(script(("a", "x")))
+    stage.cluster.settle()
+    assert (written.index(stage.leader.link.number), len(written)) == (watchers.EARLY_BATCHES_MAX, len(links) + 1)
 
 
 def test_writes_that_the_digest_folds_in_the_middle_of_a_slot_are_delivered() -> None:

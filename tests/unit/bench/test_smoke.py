@@ -175,6 +175,14 @@ def test_typed_calls_are_compared_with_bytes_and_with_more_rows(tmp_path: Path) 
     assert [(line["load"], line["rate_ratio"] > 0) for line in lines] == [("typed put", True), ("300 rows", True)]
 
 
+@whole_only
+def test_watches_and_timers_are_compared_with_their_targets(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "feed", "--pending", "100", "--connections", "2", "--instances", "1", *SHORT)
+    assert_reproducible(result, "feed")
+    assert [line["what"].split()[0] for line in lines] == ["writes", "writes", "from", "timer", "timer"]
+    assert all(line["measured"] and line["target"] for line in lines)
+
+
 def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "embedded", "--clients", "2", "--rounds", "1", "--seconds", "0.05")
     assert_reproducible(result, "embedded")

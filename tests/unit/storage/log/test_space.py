@@ -29,6 +29,7 @@ from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.datadir.from_snapshot import found_cluster
 from replog.storage.datadir.layout import LOG_FOLDER, format_directory, open_directory
+from replog.storage.files import preallocation
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.lmdb.page_check import PageReport, check_pages
 from replog.storage.log.environment import LOG_LAYOUT
@@ -523,3 +524,17 @@ def test_preallocation_overwrites_no_data_after_a_low_space_estimate(
             store.write([LogWrite(None, (record(slot, MIB // 2),), Slot(slot - 1))])
         assert pages(store).entries > 0
         assert [found.slot for found in store.read(Slot(1), Slot(11), slots_max=20, bytes_max=2**30)] == [*range(1, 12)]
+
+
+@pytest.mark.parametrize("has_journal", [True, False])
+def test_preallocated_blocks_are_zeroed_only_without_the_journal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_journal: bool
+) -> None:
+    zeroed = []
+    write_zeros = preallocation.write_zeros
+    with opened(tmp_path / "n1", LogLimits(journal=has_journal)) as store:
+        monkeypatch.setattr(preallocation, "write_zeros", lambda *range_: zeroed.append(write_zeros(*range_)))
+        size_before = (store.log.path / DATA_FILE).stat().st_size
+        store.write([LogWrite(None, (record(1, 2 * MIB),), None)])
+        assert (store.log.path / DATA_FILE).stat().st_size > size_before
+    assert bool(zeroed) != has_journal

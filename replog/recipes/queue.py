@@ -6,6 +6,7 @@ or its lease. Idle workers watch the count of ready jobs.
 
 from __future__ import annotations
 
+import secrets
 import traceback
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
@@ -55,6 +56,7 @@ class Job(Generic[T]):
         failures: How many attempts have failed or expired since the job was pushed or requeued.
         error: Why the last attempt failed.
         until: When the delay or the lease ends, in log time.
+        taker: The id that was passed to ``take``, while ``withdraw`` can undo that call.
     """
 
     id: int
@@ -64,6 +66,7 @@ class Job(Generic[T]):
     failures: int = 0
     error: str = ""
     until: datetime | None = None
+    taker: str = ""
 
 
 class Queue(Part, Generic[T]):
@@ -81,6 +84,7 @@ class Queue(Part, Generic[T]):
 
     _jobs = Table[int, Job[T]](name="jobs")
     _by_state = _jobs.index(lambda job: job.state)
+    _by_taker = _jobs.index(lambda job: job.taker)
     _counts = Table[JobState, int](name="counts")
     _last_id = Table[None, int](name="last_id")
 
@@ -116,11 +120,32 @@ class Queue(Part, Generic[T]):
         return job_id
 
     @command
-    def take(self) -> Job[T] | None:
-        """Lease the oldest ready job, or return None if there is none."""
+    def take(self, taker: str = "") -> Job[T] | None:
+        """Lease the oldest ready job, or return None if there is none.
+
+        Args:
+            taker: A new unique id, which makes the call safe to repeat or to ``withdraw`` if its reply is lost. A
+                repeated call renews the lease and returns the same job.
+        """
+        if (job := self._last_taken_by(taker)) and job.state == "taken":
+            return self._store(job, job, self._lease)
+        self.withdraw(taker)  # the lease of an earlier call may have expired
         for _, job in self._by_state.find("ready"):
-            return self._store(job, attrs.evolve(job, state="taken", attempt=job.attempt + 1), self._lease)
+            taken = attrs.evolve(job, state="taken", attempt=job.attempt + 1, taker=taker)
+            return self._store(job, taken, self._lease)
         return None
+
+    @command
+    def withdraw(self, taker: str) -> bool:
+        """Undo the ``take`` with this id, whose job was never started. Return False if there is nothing to undo.
+
+        The job becomes ready again. If its lease has expired and no other worker has taken it, that failure is undone.
+        """
+        if job := self._last_taken_by(taker):
+            failures = job.failures if job.state == "taken" else job.failures - 1
+            error = job.error if failures or job.state == "taken" else ""
+            self._store(job, attrs.evolve(job, state="ready", failures=failures, error=error, taker=""))
+        return job is not None
 
     @command
     def extend(self, id: int, attempt: int) -> bool:
@@ -143,14 +168,14 @@ class Queue(Part, Generic[T]):
             # Microseconds, because the product can exceed the range of timedelta.
             unit = timedelta.resolution
             backoff_us = min(self._backoff // unit * 2 ** min(job.failures, 64), self._backoff_max // unit)
-            self._count_failure(job, error[:ERROR_LENGTH_MAX], backoff_us * unit)
+            self._count_failure(attrs.evolve(job, taker=""), error[:ERROR_LENGTH_MAX], backoff_us * unit)
         return job is not None
 
     @command
     def release(self, id: int, attempt: int) -> bool:
         """Make a taken job ready again without counting a failure. Return False if the attempt has ended."""
         if job := self._taken(id, attempt):
-            self._store(job, attrs.evolve(job, state="ready"))
+            self._store(job, attrs.evolve(job, state="ready", taker=""))
         return job is not None
 
     @command
@@ -159,7 +184,7 @@ class Queue(Part, Generic[T]):
         job = self._jobs.get(id)
         if job is None or job.state != "dead":
             return False
-        self._store(job, attrs.evolve(job, state="ready", failures=0))
+        self._store(job, attrs.evolve(job, state="ready", failures=0, taker=""))
         return True
 
     @command
@@ -197,6 +222,10 @@ class Queue(Part, Generic[T]):
     def _taken(self, id: int, attempt: int) -> Job[T] | None:
         job = self._jobs.get(id)
         return job if job is not None and (job.state, job.attempt) == ("taken", attempt) else None
+
+    def _last_taken_by(self, taker: str) -> Job[T] | None:
+        """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""
+        return next((job for _, job in self._by_taker.find(taker)), None) if taker else None
 
     def _count_failure(self, job: Job[T], error: str, delay: timedelta | None) -> None:
         is_dead = job.failures + 1 >= self._attempts_max
@@ -242,24 +271,54 @@ class Deliveries(Generic[T]):
         return self
 
     def __next__(self) -> Delivery[T]:
-        return self._link.block_on(self.__anext__())
+        request = _JobRequest(self._queue, self._link)
+        try:
+            return self._link.block_on(request.wait())
+        except BaseException:
+            # This thread waits for the withdrawal, because Ctrl-C closes the client next.
+            with suppress(ReplogError):
+                self._link.block_on(request.withdraw())
+            raise
 
     async def __anext__(self) -> Delivery[T]:
+        request = _JobRequest(self._queue, self._link)
+        try:
+            return await request.wait()
+        except BaseException:
+            await request.withdraw()
+            raise
+
+
+class _JobRequest(Generic[T]):
+    """A worker's request for one job. Its id lets the worker give back a job whose id it never received."""
+
+    def __init__(self, queue: Queue[T], link: Link) -> None:
+        self._queue, self._link, self._taker = queue, link, secrets.token_hex(8)
+        self._may_have_job = False
+
+    async def wait(self) -> Delivery[T]:
+        """Take a job, as soon as one is ready."""
         queue, link = self._queue, self._link
 
         async def take() -> tuple[float, Job[T] | None]:
-            return anyio.current_time(), await link.client.call(queue.take)
+            return anyio.current_time(), await link.client.call(queue.take, self._taker)
 
         while True:
+            self._may_have_job = True
             sent_s, job = await link.retry(take)
             if job is None:
+                self._may_have_job = False
                 await link.wait_for(queue._counts.only("ready"), bool)
                 continue
             extend = partial(link.client.call, queue.extend, job.id, job.attempt)
             renewal = Renewal(link, extend, queue._lease.total_seconds(), sent_s)
-            if anyio.current_time() < renewal.deadline_s:
+            if anyio.current_time() < renewal.deadline_s:  # otherwise the reply is too old to rely on
                 return Delivery(queue, link, job, renewal)
-            await link.give_back(partial(link.client.call, queue.release, job.id, job.attempt))
+
+    async def withdraw(self) -> None:
+        """Give back the job, if any. A client's commands run in order, so this follows a ``take`` in flight."""
+        if self._may_have_job:
+            await self._link.give_back(partial(self._link.client.call, self._queue.withdraw, self._taker))
 
 
 class Delivery(Generic[T]):

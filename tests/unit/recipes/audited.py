@@ -12,7 +12,7 @@ from typing import Literal
 import attrs
 
 import replog
-from replog.recipes import Locks, Queue
+from replog.recipes import Job, Locks, Queue
 
 Name = Literal["door", "gate"]
 Owner = Literal["ann", "bob", "eve"]
@@ -72,7 +72,24 @@ class Audited(replog.Service):
 
     @replog.command
     def take(self, worker: Owner) -> None:
-        if job := self._queue.take():
+        self._record_take(worker, self._queue.take())
+
+    @replog.command
+    def take_repeatably(self, worker: Owner) -> None:
+        job = self._queue.take(worker)
+        if job is not None and self.leases.get(worker, (0, 0))[:2] == (job.id, job.attempt):
+            del self.leases[worker]  # a repeated call renews this lease
+        self._record_take(worker, job)
+
+    @replog.command
+    def withdraw(self, worker: Owner) -> None:
+        id, attempt, _ = self.leases.get(worker, (0, 0, self.now))
+        job = self._queue.get(id)
+        if self._queue.withdraw(worker) and job is not None and job.taker == worker:
+            self.leases[worker] = id, attempt, self.now
+
+    def _record_take(self, worker: Owner, job: Job[int] | None) -> None:
+        if job:
             others = [name for name, (id, _, end) in self.leases.items() if id == job.id and end > self.now]
             self.pushed[job.id] += 100 * (job.value != job.id or bool(others))
             self.leases[worker] = job.id, job.attempt, self.now + LEASE
@@ -105,4 +122,5 @@ class Audited(replog.Service):
         jobs = {id: self._queue.get(id) for id in self.pushed}
         for id, job in jobs.items():
             assert self.pushed[id] == (job is None), f"job {id} was lost, shared or acknowledged twice"
+        assert all(0 <= job.failures <= job.attempt for job in jobs.values() if job)
         assert +Counter(self._queue.counts()) == Counter(job.state for job in jobs.values() if job)

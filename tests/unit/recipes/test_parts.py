@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 import replog
-from replog.recipes import KV, Holder, LeaseLost, Locks, Queue, RevisionMismatch, Store
+from replog.recipes import KV, Entry, Holder, Job, LeaseLost, Locks, Queue, RevisionMismatch, Store
 from replog.testing import Sandbox
 
 SECOND = timedelta(seconds=1)
@@ -143,3 +143,32 @@ def test_retries_back_off_and_end_in_the_dead_letter_list(app: Sandbox) -> None:
     assert take(app) == (1, 5)
     assert app.call(App.mail.discard, 1)
     assert not any(app.call(App.mail.counts).values())
+
+
+def test_compare_and_set_does_not_take_a_stored_none_for_a_missing_key() -> None:
+    store = Sandbox(Store())
+    revision = store.call(Store.kv.put, "a", None)
+    assert not store.call(Store.kv.compare_and_set, "a", None, "x")
+    assert store.call(Store.kv.entry, "a") == Entry(None, revision)
+
+
+@pytest.mark.parametrize("waited", [0 * SECOND, 10 * SECOND])
+def test_a_withdrawn_take_costs_no_failure_even_after_its_lease(app: Sandbox, waited: timedelta) -> None:
+    app.call(App.mail.push, "a")
+    app.call(App.mail.take, "me")
+    app.advance(waited)
+    assert [app.call(App.mail.withdraw, taker) for taker in ("", "other", "me", "me")] == [False, False, True, False]
+    assert app.call(App.mail.get, 1) == Job(1, "a", "ready", attempt=1)
+
+
+def test_a_take_cannot_be_withdrawn_after_a_report_or_another_take(app: Sandbox) -> None:
+    app.call(App.mail.push, "a")
+    for attempt, report in enumerate((App.mail.release, App.mail.fail), 1):
+        app.call(App.mail.take, "me")
+        assert app.call(report, 1, attempt)
+        assert not app.call(App.mail.withdraw, "me")
+    app.advance(SECOND)
+    app.call(App.mail.take, "me")
+    app.advance(10 * SECOND)
+    assert take(app) == (1, 4)
+    assert not app.call(App.mail.withdraw, "me")

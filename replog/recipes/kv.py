@@ -98,8 +98,12 @@ class KV(Part, Generic[ValueT]):
 
     @command
     def compare_and_set(self, key: str, expected: ValueT | None, value: ValueT, ttl: timedelta | None = None) -> bool:
-        """Set a key if its value equals ``expected``, where None means missing. Return whether it was set."""
-        if self.get(key) != expected:
+        """Set a key if its value equals ``expected``, where None means missing. Return whether it was set.
+
+        A stored None matches nothing. To replace one conditionally, use ``put`` with ``expect``.
+        """
+        is_match = key not in self._entries if expected is None else self.get(key) == expected
+        if not is_match:
             return False
         self.put(key, value, ttl)
         return True

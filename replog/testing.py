@@ -17,11 +17,14 @@ from .apply.applier import Applier
 from .apply.executor import Outcome
 from .apply.outcomes import Replies, SessionOpened
 from .apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
+from .apply.time_slice import never
 from .apply.versions import NEWEST_CLUSTER_VERSION
+from .client.arguments import size_checked
 from .client.core.reads import Answer
 from .client.pending_submits import Receipt
 from .client.typed_calls import BlockingCalls
 from .errors import CommandFailed, error_text
+from .node.settings import NodeOptions
 from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
 from .state_machine import Command, Migration, StateMachine, StateView, version_range
@@ -32,6 +35,7 @@ __all__ = ["InvariantViolated", "Sandbox"]
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _SESSION_KEY: Final = b"replog's sandbox"
+_COMMAND_BYTES_MAX: Final = NodeOptions().command_bytes_max
 _SLOTS_AT_ONE_TIME_MAX: Final = 20_000
 
 
@@ -81,18 +85,28 @@ class Sandbox(BlockingCalls):
         machine: An instance of a ``Service`` or of any other ``StateMachine``.
         now: The initial log time, with a time zone. Defaults to the start of 2030 in UTC.
         version: The version that is active at first. Defaults to the newest that the class has.
+        command_bytes_max: The node setting of that name, with the same default. A larger command or query raises
+            ``CommandTooLarge``.
 
     Attributes:
         timer_failures: The exceptions that timers have raised. As on a cluster, they are logged and not raised.
     """
 
-    def __init__(self, machine: StateMachine, *, now: datetime | None = None, version: int | None = None) -> None:
+    def __init__(
+        self,
+        machine: StateMachine,
+        *,
+        now: datetime | None = None,
+        version: int | None = None,
+        command_bytes_max: int = _COMMAND_BYTES_MAX,
+    ) -> None:
         now = datetime(2030, 1, 1, tzinfo=UTC) if now is None else now
         if not isinstance(now, datetime) or now.utcoffset() is None or now < _EPOCH + _MILLISECOND:
             raise ValueError(f"now must be a datetime with a time zone, after 1970, not {now!r:.100}")
         self.timer_failures: list[BaseException] = []
         self._store, self._time_ms = MemoryStateStore(), (now - _EPOCH) // _MILLISECOND
         self._session = self._sequence = 0
+        self._command_bytes_max = command_bytes_max
         self._start(machine)
         self._apply(FoundCluster(NEWEST_CLUSTER_VERSION, version or version_range(machine)[1]))
 
@@ -116,6 +130,7 @@ class Sandbox(BlockingCalls):
         """Run a command given as bytes. ``timeout`` is accepted for compatibility with clients, and ignored."""
         if type(payload) is not bytes:
             raise TypeError(f"payload must be bytes, not {type(payload).__name__}")
+        size_checked(payload, "a command", self._command_bytes_max)
         for _, opened, _ in self._apply(OpenSession(_SESSION_KEY)):  # the last session may have expired
             if isinstance(opened, SessionOpened) and opened.session != self._session:
                 self._session, self._sequence = opened.session, 0
@@ -135,6 +150,7 @@ class Sandbox(BlockingCalls):
 
     def query(self, request: bytes, **options: object) -> bytes:
         """Run a query given as bytes. A client's ``options``, such as ``consistency``, are accepted and ignored."""
+        size_checked(request, "a query", self._command_bytes_max)
         try:
             return self._applier.query(request)
         except Exception as error:
@@ -162,7 +178,6 @@ class Sandbox(BlockingCalls):
                 raise RuntimeError("a timer keeps setting itself without a delay, so log time cannot advance")
             self._time_ms = max(self._time_ms, due_ms)
             self._apply()
-            self._check_invariants()
         self._time_ms = end_ms
 
     def restart(self, machine: StateMachine | None = None) -> None:
@@ -200,17 +215,29 @@ class Sandbox(BlockingCalls):
         self._check_invariants()
 
     def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
-        """Apply one slot, which first runs the timers that are due."""
+        """Apply one slot, which first runs the timers that are due. Check the invariants after each of them."""
         self._observed.failures.clear()
         batch = Batch(self._time_ms, [msgspec.msgpack.encode(submission) for submission in submissions])
-        outcomes = self._applier.apply(Slot(self._applier.applied_through + 1), encode_value(batch))
+        applier, checked = self._applier, self._applier.timers_fired
+        applier.begin(Slot(applier.applied_through + 1), encode_value(batch))
+        try:
+            while (outcomes := applier.run(lambda: True)) is None:  # the shortest time slice ends after each timer
+                if applier.timers_fired > checked:
+                    checked = applier.timers_fired
+                    self._check_invariants()
+        finally:
+            if applier.is_inside_slot and applier.failure is None:  # keep the sandbox usable after a violation
+                applier.run(never)
+            self._record_timer_failures()
+        return outcomes
+
+    def _record_timer_failures(self) -> None:
         for session, offset in self._observed.failures:
             if session == 0 and (error := self._failure(session, offset)) is not None:
                 self.timer_failures.append(error)
                 logging.getLogger(__name__).log(
                     logging.ERROR, "a timer failed, and its writes were undone", exc_info=error
                 )
-        return outcomes
 
     def _failure(self, session: int, offset: int) -> BaseException | None:
         error, traceback = self._observed.failures.get((session, offset), (None, None))

@@ -28,7 +28,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers.violations import Violation
 from .service_workload import SIMULATION_START
-from .workload import Workload
+from .workload import COMMAND_BYTES_MAX, Workload
 
 RESTART: Final = "restart"
 Step = bytes | timedelta | str
@@ -182,7 +182,7 @@ class _Shrinker:
 
     def _digest(self, steps: Sequence[Step]) -> bytes:
         self._steps_run += len(steps)
-        sandbox = testing.Sandbox(self._new_service(), now=self._start)
+        sandbox = testing.Sandbox(self._new_service(), now=self._start, command_bytes_max=COMMAND_BYTES_MAX)
         for step in steps:
             if isinstance(step, bytes):
                 with suppress(CommandFailed):

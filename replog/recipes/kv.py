@@ -14,7 +14,7 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Selection, Table
 
-from .leases import check_positive
+from .leases import duration_checked
 
 ValueT = TypeVar("ValueT", default=Any)
 
@@ -88,7 +88,7 @@ class KV(Part, Generic[ValueT]):
             RevisionMismatch: The key has another revision.
         """
         if ttl is not None:
-            check_positive("ttl", ttl)
+            ttl = duration_checked("ttl", ttl)
         self.delete(key, expect)
         revision = self._revision[None] = self._revision.get(None, 0) + 1
         self._entries[key] = Entry(value, revision, None if ttl is None else self.now + ttl)

@@ -31,6 +31,8 @@ TRUSTED_FOR: Final = 0.9
 RETRY_PAUSE_S: Final = 0.1
 GIVE_BACK_TIMEOUT_S: Final = 2.0
 """How long a cancelled task tries to end its lease. After that the lease expires by itself."""
+DURATION_MAX: Final = timedelta(days=365_000)
+"""Longer durations, such as ``timedelta.max``, count as this one, so that their end fits a ``datetime``."""
 _TRANSIENT: Final = (Unavailable, Overloaded, StorageFull, OutcomeUnknown, SessionExpired)
 
 
@@ -38,10 +40,11 @@ class LeaseLost(Rejected):
     """A lock is no longer held under this fencing token, so another client may hold it."""
 
 
-def check_positive(name: str, duration: timedelta) -> None:
-    """Reject a command whose duration is zero or negative."""
+def duration_checked(name: str, duration: timedelta) -> timedelta:
+    """Return a command's duration, limited to ``DURATION_MAX``. Reject the command if it is zero or negative."""
     if duration <= timedelta(0):
         raise Rejected(f"{name} must be positive, not {duration.total_seconds():g} seconds")
+    return min(duration, DURATION_MAX)
 
 
 def seconds_of(name: str, duration: object) -> float:
@@ -50,7 +53,7 @@ def seconds_of(name: str, duration: object) -> float:
         raise TypeError(f"{name} must be a datetime.timedelta, not {type(duration).__name__}")
     if duration <= timedelta(0):
         raise ValueError(f"{name} must be positive, not {duration.total_seconds():g} seconds")
-    return duration.total_seconds()
+    return min(duration, DURATION_MAX).total_seconds()
 
 
 class Link:

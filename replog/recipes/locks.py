@@ -32,7 +32,7 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
 
-from .leases import RENEW_AFTER, LeaseLost, Link, Renewal, check_positive, seconds_of
+from .leases import RENEW_AFTER, LeaseLost, Link, Renewal, duration_checked, seconds_of
 
 DEFAULT_TTL: Final = timedelta(seconds=10)
 
@@ -126,7 +126,7 @@ class Locks(Part):
             wait: Join the queue if the lock is held. A waiter must repeat the call within ``ttl`` to keep its place.
             label: Shown to other clients as ``Holder.label``.
         """
-        check_positive("ttl", ttl)
+        ttl = duration_checked("ttl", ttl)
         claim, is_free = self._claims.get((name, owner)), name not in self.holders
         if claim is not None:
             claimant = claim.holder

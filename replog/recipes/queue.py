@@ -34,7 +34,7 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
 
-from .leases import Link, Renewal, seconds_of
+from .leases import DURATION_MAX, Link, Renewal, seconds_of
 
 T = TypeVar("T", default=Any)
 
@@ -100,7 +100,8 @@ class Queue(Part, Generic[T]):
             seconds_of(name, duration)
         if type(attempts_max) is not int or attempts_max < 1:
             raise ValueError(f"attempts_max must be an int of at least 1, not {attempts_max!r}")
-        self._lease, self._attempts_max, self._backoff, self._backoff_max = lease, attempts_max, backoff, backoff_max
+        self._lease, self._attempts_max = min(lease, DURATION_MAX), attempts_max
+        self._backoff, self._backoff_max = backoff, min(backoff_max, DURATION_MAX)
 
     def jobs(self, client: Client | blocking.Client) -> Deliveries[T]:
         """Take jobs one after another, without end: ``async for job in ...: async with job: ...``.
@@ -116,7 +117,8 @@ class Queue(Part, Generic[T]):
     def push(self, value: T, delay: timedelta | None = None) -> int:
         """Add a job, which becomes ready at once or after ``delay``. Return its id."""
         job_id = self._last_id[None] = self._last_id.get(None, 0) + 1
-        self._store(None, Job(job_id, value, "delayed" if delay else "ready"), delay or None)
+        delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
+        self._store(None, Job(job_id, value, "delayed" if delay else "ready"), delay)
         return job_id
 
     @command

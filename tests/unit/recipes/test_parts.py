@@ -172,3 +172,25 @@ def test_a_take_cannot_be_withdrawn_after_a_report_or_another_take(app: Sandbox)
     app.advance(10 * SECOND)
     assert take(app) == (1, 4)
     assert not app.call(App.mail.withdraw, "me")
+
+
+class Forever(replog.Service):
+    mail = Queue[str](lease=timedelta.max, backoff=timedelta.max, backoff_max=timedelta.max)
+
+
+def test_the_longest_ttl_and_delay_work(app: Sandbox) -> None:
+    app.call(App.kv.put, "a", 1, timedelta.max)
+    app.call(App.locks.acquire, "door", "me", timedelta.max)
+    for delay in (timedelta.max, timedelta.min):
+        app.call(App.mail.push, "a", delay)
+    app.advance(timedelta(days=365 * 900))
+    assert (app.call(App.kv.get, "a"), app.call(App.locks.holder, "door")) == (1, Holder("me", 1))
+    assert [take(app), take(app)] == [(2, 1), None]
+
+
+def test_the_longest_lease_and_backoff_work() -> None:
+    app = Sandbox(Forever())
+    app.call(Forever.mail.push, "a")
+    app.call(Forever.mail.take)
+    assert app.call(Forever.mail.fail, 1, 1)
+    assert app.call(Forever.mail.counts)["delayed"] == 1

@@ -10,7 +10,6 @@ The logic is async, on anyio. With a blocking client it runs on that client's ev
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
@@ -28,6 +27,8 @@ RENEW_AFTER: Final = 1 / 3
 """The share of a lease after which the client renews it."""
 TRUSTED_FOR: Final = 0.9
 """The share of a lease after which the client considers it lost. The rest allows for clock drift."""
+GRANTED_WITHIN: Final = 0.75
+"""The share of a lease within which its grant must arrive. A later one leaves too little time to start the block."""
 RETRY_PAUSE_S: Final = 0.1
 GIVE_BACK_TIMEOUT_S: Final = 2.0
 """How long a cancelled task tries to end its lease. After that the lease expires by itself."""
@@ -37,7 +38,7 @@ _TRANSIENT: Final = (Unavailable, Overloaded, StorageFull, OutcomeUnknown, Sessi
 
 
 class LeaseLost(Rejected):
-    """A lock is no longer held under this fencing token, so another client may hold it."""
+    """The lease on a lock or a job has ended, so another client may have it."""
 
 
 def duration_checked(name: str, duration: timedelta) -> timedelta:
@@ -117,12 +118,21 @@ class Renewal:
 
     def __init__(self, link: Link, renew: Callable[[], Awaitable[bool]], length_s: float, sent_s: float) -> None:
         self._link, self._renew, self._length_s, self._sent_s = link, renew, length_s, sent_s
-        self._is_lost = self._is_in_background = False
+        self._is_lost = self._is_finished = False
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease is lost. A blocking program sees that at once, even if its process was just paused."""
-        return self._is_lost or (self._is_in_background and time.monotonic() > self.deadline_s)  # asyncio's clock
+        """Whether the lease is lost. The answer is final once it is True, or once the block has ended.
+
+        This reads the clock, because the renewing task does not run during synchronous work or a pause of the process.
+        """
+        if not self._is_finished and self._link.client._loop.now_s() > self.deadline_s:
+            self._is_lost = True
+        return self._is_lost
+
+    def _finish(self) -> None:
+        """Record whether the lease has lasted until the end of the block."""
+        self._is_lost, self._is_finished = self.is_lost, True
 
     @property
     def deadline_s(self) -> float:
@@ -138,12 +148,13 @@ class Renewal:
                 self._sent_s = sent_s
             return is_renewed
 
-        while not self._is_lost:
+        while not self.is_lost:
             await anyio.sleep_until(self._sent_s + self._length_s * RENEW_AFTER)
             is_renewed = False
             with anyio.CancelScope(deadline=self.deadline_s), suppress(ReplogError):
                 is_renewed = await self._link.retry(renew)
-            self._is_lost = not is_renewed
+            if not is_renewed:
+                self._is_lost = True
 
     @asynccontextmanager
     async def cancelling(self) -> AsyncIterator[None]:
@@ -162,10 +173,11 @@ class Renewal:
                 raise
             except BaseException as error:
                 failure = error  # raised below, so that it is not wrapped in a group
+            finally:
+                self._finish()
             tasks.cancel_scope.cancel()
         if failure is not None:
             raise failure
-        self._is_lost |= anyio.current_time() > self.deadline_s  # the block may have kept the event loop busy
 
     @contextmanager
     def in_background(self) -> Iterator[None]:
@@ -180,7 +192,7 @@ class Renewal:
 
         async def stop() -> None:
             scope.cancel()
-            self._is_lost |= anyio.current_time() > self.deadline_s
+            self._finish()
 
         def run(step: Callable[[], Coroutine[Any, Any, None]]) -> None:
             try:
@@ -191,10 +203,8 @@ class Renewal:
         scope = self._link.block_on(new_scope())
         thread = threading.Thread(target=run, args=(keep,), name="replog lease", daemon=True)
         thread.start()
-        self._is_in_background = True
         try:
             yield
         finally:
             run(stop)
             thread.join()
-            self._is_in_background = False

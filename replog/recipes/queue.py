@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import traceback
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -20,7 +20,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, Self
+from typing import Any, Final, Generic, Literal, NoReturn, Self
 
 import anyio
 import attrs
@@ -34,7 +34,7 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
 
-from .leases import DURATION_MAX, Link, Renewal, seconds_of
+from .leases import DURATION_MAX, GRANTED_WITHIN, LeaseLost, Link, Renewal, seconds_of
 
 T = TypeVar("T", default=Any)
 
@@ -313,9 +313,9 @@ class _JobRequest(Generic[T]):
                 await link.wait_for(queue._counts.only("ready"), bool)
                 continue
             extend = partial(link.client.call, queue.extend, job.id, job.attempt)
-            renewal = Renewal(link, extend, queue._lease.total_seconds(), sent_s)
-            if anyio.current_time() < renewal.deadline_s:  # otherwise the reply is too old to rely on
-                return Delivery(queue, link, job, renewal)
+            lease_s = queue._lease.total_seconds()
+            if anyio.current_time() < sent_s + lease_s * GRANTED_WITHIN:
+                return Delivery(queue, link, job, Renewal(link, extend, lease_s, sent_s), self.withdraw)
 
     async def withdraw(self) -> None:
         """Give back the job, if any. A client's commands run in order, so this follows a ``take`` in flight."""
@@ -331,15 +331,25 @@ class Delivery(Generic[T]):
     - If it is cancelled or interrupted, the job becomes ready again at once.
     - If the lease is lost, an async block is cancelled; a blocking block runs on and can test ``is_lost``.
 
+    The lease is renewed only inside the block. If it has ended before, entering raises ``LeaseLost``.
+
     Attributes:
         id: The job's id, which is the same in every attempt.
         value: What was pushed.
         attempt: The number of this attempt, from 1.
     """
 
-    def __init__(self, queue: Queue[T], link: Link, job: Job[T], renewal: Renewal) -> None:
+    def __init__(
+        self,
+        queue: Queue[T],
+        link: Link,
+        job: Job[T],
+        renewal: Renewal,
+        withdraw: Callable[[], Coroutine[Any, Any, None]],
+    ) -> None:
         self.id, self.value, self.attempt = job.id, job.value, job.attempt
         self._queue, self._link, self._renewal = queue, link, renewal
+        self._withdraw, self._is_used = withdraw, False
         self._async_block: AbstractAsyncContextManager[None]
         self._block: AbstractContextManager[None]
 
@@ -349,7 +359,9 @@ class Delivery(Generic[T]):
         return self._renewal.is_lost
 
     async def __aenter__(self) -> Self:
-        self._link.expect(is_blocking=False)
+        self._begin(is_blocking=False)
+        if self.is_lost:
+            await self._refuse()
         self._async_block = self._worked_on_async()
         await self._async_block.__aenter__()
         return self
@@ -360,7 +372,9 @@ class Delivery(Generic[T]):
         return bool(await self._async_block.__aexit__(kind, error, traceback))
 
     def __enter__(self) -> Self:
-        self._link.expect(is_blocking=True)
+        self._begin(is_blocking=True)
+        if self.is_lost:
+            self._link.block_on(self._refuse())
         self._block = self._worked_on()
         self._block.__enter__()
         return self
@@ -369,6 +383,19 @@ class Delivery(Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
         return bool(self._block.__exit__(kind, error, traceback))
+
+    def _begin(self, *, is_blocking: bool) -> None:
+        self._link.expect(is_blocking=is_blocking)
+        if self._is_used:
+            raise RuntimeError("a job can be entered only once; take the next one from jobs()")
+        self._is_used = True
+
+    async def _refuse(self) -> NoReturn:
+        """Give back a job that was never started, and raise ``LeaseLost``."""
+        await self._withdraw()
+        raise LeaseLost(
+            f"the lease on job {self.id} ended before its block was entered; take a job only when it can start"
+        )
 
     @asynccontextmanager
     async def _worked_on_async(self) -> AsyncIterator[None]:

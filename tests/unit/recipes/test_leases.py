@@ -17,7 +17,7 @@ import trio.testing
 import replog
 from replog import blocking
 from replog.client.waiters import current_loop
-from replog.recipes import Locks, Queue
+from replog.recipes import LeaseLost, Locks, Queue
 from replog.testing import Sandbox
 
 LEASE_S = 1000
@@ -171,5 +171,49 @@ def test_a_take_whose_reply_was_lost_gets_the_same_job_again() -> None:
         client.replies_to_lose = 1
         job = await anext(App.mail.jobs(client))
         assert (job.id, job.attempt, client.app.call(App.mail.counts)["taken"]) == (1, 1, 1)
+
+    run("trio", body)
+
+
+@both_libraries
+def test_a_lease_is_lost_as_soon_as_synchronous_work_overruns_it(library: str) -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        async def overrun() -> None:
+            async with App.locks.hold(client, "door", ttl=LEASE) as lease:
+                assert not lease.is_lost
+                stall(LEASE_S)
+                assert lease.is_lost
+
+        with pytest.raises(LeaseLost):
+            await overrun()
+        async with App.locks.hold(client, "door", ttl=LEASE) as lease:
+            await anyio.sleep(2 * LEASE_S)
+        stall(LEASE_S)
+        assert not lease.is_lost
+
+    run(library, body)
+
+
+@both_libraries
+def test_a_job_whose_lease_has_ended_cannot_be_entered(library: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        job = await anext(App.mail.jobs(client))
+        await anyio.sleep(2 * LEASE_S)
+        with pytest.raises(LeaseLost):
+            async with job:
+                pytest.fail("the block ran")
+        assert job.is_lost
+        assert client.job() == ("ready", 0)
+
+    run(library, body)
+
+
+def test_a_job_can_be_entered_only_once() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async with await anext(App.mail.jobs(client)) as job:
+            pass
+        with pytest.raises(RuntimeError):
+            async with job:
+                pytest.fail("the block ran")
 
     run("trio", body)

@@ -404,6 +404,8 @@ class _Runner:
         self._is_closed = False
         self._loop: asyncio.AbstractEventLoop
         self._leave: asyncio.Event
+        self._task: asyncio.Task[Any] | None = None
+        """The task that opens and closes the client, once the event loop runs."""
         self._started: Future[None] = Future()
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._thread_main, args=(connected,), name="replog client", daemon=True)
@@ -423,6 +425,9 @@ class _Runner:
     async def _run(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
         self._loop = asyncio.get_running_loop()
         self._leave = asyncio.Event()
+        self._task = asyncio.current_task()
+        if self._is_closed:  # ``leave`` sets this flag before it reads ``_task``, so one side always sees the other.
+            return
         try:
             async with connected as self.client:
                 self._started.set_result(None)
@@ -437,6 +442,12 @@ class _Runner:
             calls = asyncio.all_tasks() - {asyncio.current_task()}
             if calls:  # Closing the client has already failed these calls.
                 await asyncio.wait(calls, timeout=LEAVING_S)
+
+    def _stop(self, task: asyncio.Task[Any]) -> None:
+        """End the client's block, or cancel its startup, which can wait without a limit. Must run on the event loop."""
+        self._leave.set()
+        if not self._started.done():
+            task.cancel()
 
     def start(self) -> None:
         self._thread.start()
@@ -489,9 +500,9 @@ class _Runner:
             return
         with self._lock:
             self._is_closed = True
-        if self._thread.ident is not None and self._started.exception() is None:
+        if self._task is not None:
             with suppress(RuntimeError):  # A failure has already closed the loop.
-                self._loop.call_soon_threadsafe(self._leave.set)
+                self._loop.call_soon_threadsafe(self._stop, self._task)
             # The garbage collector may close an unreferenced client from that client's own thread.
             if threading.get_ident() != self._thread.ident:
                 self._thread.join()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -13,7 +14,9 @@ import pytest
 import trio
 
 import replog
+from replog import blocking
 from replog.ports import free_ports
+from replog.storage.datadir.bootstrap_marker import open_candidate
 from tests.certificates import cluster_certificates
 from tests.system.processes.ledger_machine import Ledger
 
@@ -98,3 +101,34 @@ async def test_an_empty_node_needs_a_certificate_for_its_label(tmp_path: Path) -
     tls = replog.TlsOptions.in_folder(cluster_certificates(tmp_path / "certs", "shop") / "n1")
     with pytest.raises(replog.ConfigError, match="replog cert node DIR web-0"):
         await replog.run_replica(attrs.evolve(first, tls=tls), Ledger())
+
+
+@pytest.mark.parametrize("is_listening", [False, True], ids=["at-once", "while-waiting"])
+def test_an_interrupt_stops_a_blocking_replica_that_waits_for_the_other_founders(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_listening: bool
+) -> None:
+    first, *_ = configs(tmp_path)
+    has_locked, is_interrupted = threading.Event(), threading.Event()
+
+    async def wait_for_founders(_start: object) -> None:
+        has_locked.set()
+        await trio.sleep_forever()
+
+    def interrupted_start(runner: blocking._Runner) -> None:
+        runner._thread.start()
+        assert not is_listening or has_locked.wait(DEADLINE_S)
+        raise KeyboardInterrupt
+
+    def embed() -> None:
+        try:
+            with blocking.open_replica(first, Ledger()):
+                pass
+        except KeyboardInterrupt:
+            is_interrupted.set()
+
+    monkeypatch.setattr("replog.embedding.runner.BlankStart.run", wait_for_founders)
+    monkeypatch.setattr(blocking._Runner, "start", interrupted_start)
+    threading.Thread(target=embed, daemon=True).start()
+    assert is_interrupted.wait(DEADLINE_S)
+    with open_candidate(first.data_dir, LABELS[0]):  # The directory lock is free.
+        pass

@@ -184,9 +184,11 @@ class _NodeInThread(AbstractAsyncContextManager[Bridge]):
             if self._block.__exit__(kind, error, traceback):
                 error = None  # It was only the cancellation that the node's failure caused.
         finally:
-            await self._thread.stop()
-            if (failure := self._thread.error) is not None:
-                raise failure from (error or failure.__cause__)
+            try:
+                await self._thread.stop()
+            finally:  # The node's failure takes precedence over a cancellation.
+                if (failure := self._thread.error) is not None:
+                    raise failure from (error or failure.__cause__)
 
     def _on_ended(self) -> None:
         self._is_started.set()

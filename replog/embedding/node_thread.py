@@ -5,6 +5,7 @@ That thread applies commands itself (``apply.fixed_stack``), so no slot has to w
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -47,14 +48,25 @@ class NodeThread:
         LoopThread("replog replica", partial(copy_context().run, self._thread_main))  # structlog binds variables there
 
     async def stop(self) -> None:
-        """Cancel ``main``, and wait until it has ended, even if the caller is cancelled."""
+        """Cancel ``main``, and wait until it has ended, even if the caller is cancelled.
+
+        Raises:
+            asyncio.CancelledError: The calling task was cancelled during the wait. ``main`` has ended.
+        """
         if os.getpid() != self._process:
             return  # A forked child has no such thread.
         self._is_stopping = True
         with suppress(trio.RunFinishedError):
             self._cancel()
+        cancellation: asyncio.CancelledError | None = None
         with anyio.CancelScope(shield=True):
-            await self.ended.wait()
+            while not self.ended.is_set():
+                try:
+                    await self.ended.wait()
+                except asyncio.CancelledError as error:  # The shield does not block ``Task.cancel``.
+                    cancellation = error
+        if cancellation is not None:
+            raise cancellation
 
     def _end(self) -> None:
         self.ended.set()

@@ -470,3 +470,48 @@ def test_exit_on_failure_ends_the_process_with_the_errors_code(single: replog.Re
     done = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
     assert done.returncode == StorageError.exit_code
     assert "the embedded replica failed: StorageError: on purpose" in done.stderr
+
+
+# --- cancellation while the replica stops ---
+
+
+@pytest.mark.parametrize("is_failing", [False, True], ids=["stops", "fails"])
+@pytest.mark.parametrize("is_starting", [False, True], ids=["exit", "cancelled-start"])
+def test_an_asyncio_cancellation_waits_until_the_replica_has_stopped(
+    single: replog.ReplicaConfig, monkeypatch: pytest.MonkeyPatch, is_starting: bool, is_failing: bool
+) -> None:
+    is_running, is_stopping, may_stop = threading.Event(), threading.Event(), threading.Event()
+
+    async def stop_slowly(*arguments: Any, task_status: trio.TaskStatus[Any]) -> None:
+        try:
+            is_running.set()
+            if is_starting:
+                await trio.sleep_forever()
+            await replog.run_replica(*arguments, task_status=task_status)
+        finally:
+            is_stopping.set()
+            may_stop.wait(DEADLINE_S)
+            if is_failing:
+                raise StorageError("on purpose")
+
+    async def embed() -> None:
+        async with replog.open_replica(single, Ledger()):
+            pass
+
+    async def program() -> None:
+        task = asyncio.create_task(embed())
+        if is_starting:
+            assert await asyncio.to_thread(is_running.wait, DEADLINE_S)
+            task.cancel()
+        assert await asyncio.to_thread(is_stopping.wait, DEADLINE_S)
+        for _ in range(20):
+            task.cancel()
+            await asyncio.sleep(0)
+        has_left_early = task.done()
+        may_stop.set()
+        with pytest.raises(StorageError if is_failing and not is_starting else asyncio.CancelledError):
+            await task
+        assert not has_left_early
+
+    monkeypatch.setattr("replog.embedding.lifecycle.run_replica", stop_slowly)
+    asyncio.run(program())

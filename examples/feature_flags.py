@@ -89,6 +89,10 @@ async def get(name: str) -> Flag:
 @app.get("/watch", response_class=EventSourceResponse)
 async def watch(request: Request) -> AsyncIterator[ServerSentEvent]:
     """Stream all flags and then every change. A browser that reconnects, to any process, resumes where it stopped."""
-    async for batch in replica.watch(Flags.flags, after=request.headers.get("Last-Event-ID")):
+    try:
+        batches = replica.watch(Flags.flags, after=request.headers.get("Last-Event-ID"))
+    except ValueError:  # The id is not a cursor of this table, so start again with all flags.
+        batches = replica.watch(Flags.flags)
+    async for batch in batches:
         changes = {change.key: change.value for change in batch.changes}
         yield ServerSentEvent(id=batch.cursor, data={"reset": batch.reset, "changes": changes})

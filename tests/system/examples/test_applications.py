@@ -187,6 +187,15 @@ def test_a_failed_replica_ends_uvicorn_although_a_response_is_streaming(deployme
     assert "the embedded replica failed: MemberRemoved" in deployment.log("n3")
 
 
+def test_a_last_event_id_that_is_not_a_cursor_starts_with_a_snapshot(deployment: Deployment) -> None:
+    port = start_flags(deployment)["n1"]
+    status, flag = request(port, "PUT", "/flags/dark?value=on")
+    assert status == 200
+    with closing(Events(port, "17")) as events:
+        events.flags = {"stale": flag}
+        events.read_until({"dark": flag})
+
+
 # --- scheduler ---
 
 

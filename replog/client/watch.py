@@ -39,6 +39,19 @@ class Change(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     key: K_co
     value: V_co | None
 
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the key was deleted. Unlike ``value is None``, it is False for a row whose value is None."""
+        return self.value is None
+
+
+class _StoredNone(Change[K_co, V_co], frozen=True):
+    """A write of a row that decodes to None. It does not equal ``Change(key, None)``, which is a deletion."""
+
+    @property
+    def is_deleted(self) -> bool:
+        return False
+
 
 @attrs.frozen(kw_only=True)
 class WatchBatch(Generic[K_co, V_co]):
@@ -164,8 +177,8 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         raise error
 
     def _batch(self, message: WatchChanges) -> WatchBatch[K_co, V_co]:
-        pairs = message.changes if self._decode is None else starmap(self._decode, message.changes)
-        changes: list[Change[Any, Any]] = list(starmap(Change, pairs))
+        make_change = Change if self._decode is None else self._decoded_change
+        changes: list[Change[Any, Any]] = list(starmap(make_change, message.changes))
         return WatchBatch(
             changes=changes,
             reset=message.is_reset,
@@ -173,6 +186,13 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
             slot=message.slot,
             cursor=encode_cursor(self._state.prefix, message.slot, message.digest if message.is_complete else b""),
         )
+
+    def _decoded_change(self, stored_key: bytes, stored_value: bytes | None) -> Change[Any, Any]:
+        assert self._decode is not None
+        key, value = self._decode(stored_key, stored_value)
+        if stored_value is None:
+            return Change(key, None)
+        return _StoredNone(key, None) if value is None else Change(key, value)
 
     async def aclose(self) -> None:
         """End the watch. A task that is waiting for a batch sees the iteration end."""

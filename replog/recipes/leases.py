@@ -29,6 +29,8 @@ TRUSTED_FOR: Final = 0.9
 """The share of a lease after which the client considers it lost. The rest allows for clock drift."""
 GRANTED_WITHIN: Final = 0.75
 """The share of a lease within which its grant must arrive. A later one leaves too little time to start the block."""
+LATE_REPLIES_MAX: Final = 10
+"""After this many late replies in a row, the lease is too short to use. A failover causes only one or two."""
 RETRY_PAUSE_S: Final = 0.1
 GIVE_BACK_TIMEOUT_S: Final = 2.0
 """How long a cancelled task tries to end its lease. After that the lease expires by itself."""
@@ -106,6 +108,30 @@ class Link:
             await self.retry(attempt)
             return True
         return False
+
+
+class RoundTrips:
+    """Checks that the replies to a client's requests for a lease arrive while the lease is still usable.
+
+    Args:
+        name: The argument that sets the length of the lease, for the error message.
+    """
+
+    def __init__(self, name: str, length_s: float) -> None:
+        self._name, self._length_s = name, length_s
+        self._late_replies = 0
+
+    def check(self, sent_s: float) -> bool:
+        """Return whether a reply that has just arrived is in time. Raise ``ValueError`` if replies keep being late."""
+        took_s = anyio.current_time() - sent_s
+        is_in_time = took_s < self._length_s * GRANTED_WITHIN
+        self._late_replies = 0 if is_in_time else self._late_replies + 1
+        if self._late_replies >= LATE_REPLIES_MAX:
+            raise ValueError(
+                f"a {self._name} of {self._length_s:g} seconds is too short: {LATE_REPLIES_MAX} replies in a row came "
+                f"too late to use it, the last after {took_s:.3g} seconds; choose a longer {self._name}"
+            )
+        return is_in_time
 
 
 class Renewal:

@@ -32,7 +32,7 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
 
-from .leases import RENEW_AFTER, LeaseLost, Link, Renewal, duration_checked, seconds_of
+from .leases import RENEW_AFTER, LeaseLost, Link, Renewal, RoundTrips, duration_checked, seconds_of
 
 DEFAULT_TTL: Final = timedelta(seconds=10)
 
@@ -93,6 +93,7 @@ class Locks(Part):
 
         Raises:
             TimeoutError: On entry, if the lock was not acquired in time.
+            ValueError: On entry, if ``ttl`` is too short for a round trip to the cluster.
             LeaseLost: On exit, if the lease was lost during the block.
         """
         return Lease(self, Link(client), name, ttl, timeout, label, is_quiet=False)
@@ -261,6 +262,7 @@ class Lease:
 
     async def _acquire(self) -> Renewal:
         link, locks, name, wait = self._link, self._locks, self._name, self._timeout_s > 0
+        round_trips = RoundTrips("ttl", self._ttl_s)
 
         async def claim() -> tuple[float, int | None]:
             sent_s = anyio.current_time()
@@ -269,21 +271,23 @@ class Lease:
         with anyio.move_on_after(self._timeout_s or math.inf):
             while True:
                 sent_s, token = await (link.retry(claim) if wait else claim())
-                renew_at_s = sent_s + self._ttl_s * RENEW_AFTER
-                if token is None and not wait:
-                    break
+                is_in_time = round_trips.check(sent_s)
+                if token is not None and is_in_time:
+                    renew = partial(link.client.call, locks.renew, name, token, self._ttl)
+                    self.token, self._renewal = token, Renewal(link, renew, self._ttl_s, sent_s)
+                    return self._renewal
+                if not wait:
+                    if token is None:
+                        break
+                    raise TimeoutError(
+                        f"the lock {name!r} was granted too late to use its ttl of {self._ttl_s:g} seconds; "
+                        "try again, or choose a longer ttl"
+                    )
                 if token is None:
-                    with anyio.CancelScope(deadline=renew_at_s):
+                    with anyio.CancelScope(deadline=sent_s + self._ttl_s * RENEW_AFTER):
                         await link.wait_for(
                             locks.holders.only(name), lambda one: one is None or one.owner == self._owner
                         )
-                    continue
-                renewal = Renewal(
-                    link, partial(link.client.call, locks.renew, name, token, self._ttl), self._ttl_s, sent_s
-                )
-                if anyio.current_time() < renewal.deadline_s:  # otherwise the reply is too old to rely on
-                    self.token, self._renewal = token, renewal
-                    return renewal
         raise TimeoutError(f"the lock {name!r} was not acquired within {self._timeout_s:g} seconds")
 
     async def _release(self) -> None:

@@ -34,7 +34,7 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
 
-from .leases import DURATION_MAX, GRANTED_WITHIN, LeaseLost, Link, Renewal, seconds_of
+from .leases import DURATION_MAX, LeaseLost, Link, Renewal, RoundTrips, seconds_of
 
 T = TypeVar("T", default=Any)
 
@@ -110,6 +110,9 @@ class Queue(Part, Generic[T]):
 
         Args:
             client: A client or an embedded replica. With a blocking client, use ``for`` and ``with``.
+
+        Raises:
+            ValueError: From the iterator, if ``lease`` is too short for a round trip to the cluster.
         """
         return Deliveries(self, Link(client))
 
@@ -300,7 +303,8 @@ class _JobRequest(Generic[T]):
 
     async def wait(self) -> Delivery[T]:
         """Take a job, as soon as one is ready."""
-        queue, link = self._queue, self._link
+        queue, link, lease_s = self._queue, self._link, self._queue._lease.total_seconds()
+        round_trips = RoundTrips("lease", lease_s)
 
         async def take() -> tuple[float, Job[T] | None]:
             return anyio.current_time(), await link.client.call(queue.take, self._taker)
@@ -312,9 +316,8 @@ class _JobRequest(Generic[T]):
                 self._may_have_job = False
                 await link.wait_for(queue._counts.only("ready"), bool)
                 continue
-            extend = partial(link.client.call, queue.extend, job.id, job.attempt)
-            lease_s = queue._lease.total_seconds()
-            if anyio.current_time() < sent_s + lease_s * GRANTED_WITHIN:
+            if round_trips.check(sent_s):
+                extend = partial(link.client.call, queue.extend, job.id, job.attempt)
                 return Delivery(queue, link, job, Renewal(link, extend, lease_s, sent_s), self.withdraw)
 
     async def withdraw(self) -> None:

@@ -217,3 +217,50 @@ def test_a_job_can_be_entered_only_once() -> None:
                 pytest.fail("the block ran")
 
     run("trio", body)
+
+
+def test_hold_without_waiting_asks_once_even_if_the_reply_is_late() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        with pytest.raises(TimeoutError):
+            async with App.locks.hold(client, "door", ttl=timedelta(seconds=client.latency_s / 2), timeout=0):
+                pytest.fail("the block ran")
+        assert client.submitted == 2  # acquire and release
+
+    run("trio", body)
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_ttl_shorter_than_a_round_trip_is_an_error(is_held: bool) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        if is_held:
+            client.app.call(App.locks.acquire, "door", "other", LEASE)
+        with pytest.raises(ValueError, match="ttl"):
+            async with App.locks.hold(client, "door", ttl=timedelta(seconds=client.latency_s / 2)):
+                pytest.fail("the block ran")
+
+    run("trio", body)
+
+
+def test_a_lease_shorter_than_a_round_trip_is_an_error_and_costs_no_failure() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.latency_s = 2 * LEASE_S
+        with pytest.raises(ValueError, match="lease"):
+            await anext(App.mail.jobs(client))
+        assert client.job() == ("ready", 0)
+
+    run("trio", body)
+
+
+def test_a_worker_continues_after_a_late_reply() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def recover() -> None:
+            await anyio.sleep(1)
+            client.latency_s = 1
+
+        client.latency_s = 2 * LEASE_S
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(recover)
+            assert not (await anext(App.mail.jobs(client))).is_lost
+        assert client.job() == ("taken", 0)
+
+    run("trio", body)

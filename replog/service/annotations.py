@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import attrs
 import msgspec
+from typing_extensions import is_typeddict  # also recognises its own TypedDict, which pydantic needs on Python 3.11
 
 from . import value_codecs
 from .value_codecs import ANY, NONE, SCALARS, Field, Mismatch, Record, Shape
@@ -35,6 +36,10 @@ _COLLECTIONS: Final[Mapping[Any, tuple[type, type | tuple[type, ...]]]] = {
 }
 """For each annotation, the class that decoding returns and the classes that encoding accepts."""
 _ABSENT: Final[Any] = object()
+_CONSTRUCTOR_METHODS: Final = ("__new__", "__init__")
+_CONSTRUCTOR_HOOKS: Final = ("__post_init__", "__attrs_post_init__")
+_GENERATED: Final = ("<string>", "<attrs generated")
+"""How the file names of generated constructors start."""
 
 known_classes: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 """The latest record or enum class of each name that an annotation has used."""
@@ -112,7 +117,7 @@ class Resolver:
         if hint is Any:
             return ANY
         if isinstance(hint, (str, typing.ForwardRef)):
-            return self.shape(self.evaluate(hint, where), where)
+            return self._expanded(self.evaluate(hint, where), where)
         if isinstance(hint, TypeVar) and hint in self._variables:
             value, resolver = self._variables[hint]
             return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
@@ -120,16 +125,23 @@ class Resolver:
             return self.shape(hint.__supertype__, where)
         if type(origin).__name__ == "TypeAliasType":
             inner = self.binding(dict(zip(origin.__type_params__, arguments, strict=True))) if arguments else self
-            return inner.shape(origin.__value__, where)
+            return inner._expanded(origin.__value__, where)
         if origin in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired) and arguments:
             return self.shape(arguments[0], where)
         if origin is typing.Literal:
-            return value_codecs.Choice(f"Literal[{', '.join(sorted(map(_literal_text, arguments)))}]", arguments)
+            return _literal(arguments, where)
         if origin in (typing.Union, types.UnionType):
             return _union([self.shape(member, where) for member in arguments], where)
         if isinstance(origin, type) and (shape := self._class_shape(origin, arguments, hint, where)):
             return shape
         raise TypeError(f"{where} has the unsupported type {inspect.formatannotation(hint)}; use {_SUPPORTED}")
+
+    def _expanded(self, hint: Any, where: str) -> Shape:
+        """Return the codec for the type that a name or an alias stands for."""
+        try:
+            return self.shape(hint, where)
+        except RecursionError:
+            raise TypeError(f"{where} has a recursive type alias; use Any, or a class that contains itself") from None
 
     def _class_shape(self, cls: type, arguments: tuple[Any, ...], hint: Any, where: str) -> Shape | None:
         if cls in SCALARS:
@@ -142,31 +154,33 @@ class Resolver:
             return value_codecs.Fixed([self.shape(argument, where) for argument in arguments])
         if cls is tuple or cls in _COLLECTIONS:
             made, accepted = _COLLECTIONS.get(cls, (tuple, tuple))
-            return value_codecs.Items(made, self.shape(arguments[0] if arguments else Any, where), accepted)
+            item = self.shape(arguments[0] if arguments else Any, where)
+            return value_codecs.Items(made, _hashable(item, where) if made in (set, frozenset) else item, accepted)
         if cls in (dict, abc.Mapping, abc.MutableMapping):
-            return value_codecs.Pairs(*(self.shape(argument, where) for argument in arguments or (Any, Any)))
-        return self._record(cls, arguments, where) if is_record(cls) or typing.is_typeddict(cls) else None
+            key, value = (self.shape(argument, where) for argument in arguments or (Any, Any))
+            return value_codecs.Pairs(_hashable(key, where), value)
+        return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
 
     def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
         key: tuple[Any, ...] = (cls, *(self.shape(argument, where).name for argument in arguments))
         if key in self._records:
             return self._records[key]
-        is_dict = typing.is_typeddict(cls)
+        is_dict = is_typeddict(cls)
         record = self._records[key] = (
             value_codecs.Keyed(cls.__name__) if is_dict else Record(cls, is_frozen=_is_frozen(cls))
         )
         record.name += f"[{', '.join(key[1:])}]" if arguments else ""
         try:
-            hints, inner = self.hints(cls, where), self.binding(type_variables(cls, arguments))
+            hints, variables = self.hints(cls, where), type_variables(cls, arguments)
             fields = []
             for name, alias, hint, is_required, default in _declared(cls, hints):
                 place = f"{where}: the field {cls.__name__}.{name}"
                 if hint is _ABSENT:
                     raise TypeError(f"{place} needs a type annotation")
-                shape = inner.shape(hint, place)
+                shape = self.binding(variables.get(_declaring_class(cls, name), {})).shape(hint, place)
                 packed = packed_default(shape, default)
                 fields.append(Field(name, alias, shape, is_required if is_dict else packed is None, packed))
-            record.define(fields, is_strict=self._is_strict)
+            record.define(fields, is_strict=self._is_strict, computed=None if is_dict else _computed_fields(cls))
         except BaseException:
             self._records.clear()  # other records may refer to this incomplete one
             raise
@@ -174,21 +188,48 @@ class Resolver:
         return record
 
 
-def type_variables(cls: type, arguments: tuple[Any, ...]) -> dict[Any, Any]:
-    """Return the types that the type variables of ``cls[arguments]`` and of its base classes stand for."""
+def type_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, dict[Any, Any]]:
+    """Return, for ``cls[arguments]`` and each of its base classes, the types that its type variables stand for."""
     parameters = getattr(cls, "__parameters__", ())
     arguments = arguments or tuple(_default_of(parameter) for parameter in parameters)
-    found = dict(zip(parameters, arguments, strict=False))
+    own = dict(zip(parameters, arguments, strict=False))
+    found = {cls: own}
     for base in vars(cls).get("__orig_bases__", cls.__bases__):
         origin = typing.get_origin(base) or base
         if isinstance(origin, type) and origin is not typing.Generic:
-            passed = tuple(found.get(one, one) if isinstance(one, TypeVar) else one for one in typing.get_args(base))
+            free = getattr(base, "__parameters__", ()) if base is not origin else ()
+            passed = typing.get_args(base[tuple(own.get(one, one) for one in free)] if free else base)
             found = type_variables(origin, passed) | found
     return found
 
 
+def _declaring_class(cls: type, field: str) -> type:
+    """Return the class whose body annotates a field of ``cls``."""
+    bases = [typing.get_origin(base) or base for base in vars(cls).get("__orig_bases__", ())]
+    if is_typeddict(cls):  # it copies the annotations of its bases, which are not in its MRO
+        inherited = (base for base in bases if is_typeddict(base) and field in base.__annotations__)
+        return next((_declaring_class(base, field) for base in inherited), cls)
+    return next((owner for owner in cls.__mro__ if field in inspect.get_annotations(owner)), cls)
+
+
 def _default_of(parameter: Any) -> Any:
     return parameter.__default__ if getattr(parameter, "has_default", bool)() else Any
+
+
+def _literal(values: tuple[Any, ...], where: str) -> Shape:
+    shape = value_codecs.Choice(f"Literal[{', '.join(sorted(map(_literal_text, values)))}]", values)
+    if shape.is_ambiguous:
+        raise TypeError(f"{where} is {shape.name}, but an enum member is stored by its name, which must be unique here")
+    return shape
+
+
+def _hashable(shape: Shape, where: str) -> Shape:
+    """Return the codec of a dict key or set item. Raise ``TypeError`` if its decoded values cannot be hashed."""
+    if {list, set, dict}.intersection(shape.classes):
+        raise TypeError(f"{where} has a dict key or set item that is decoded as {shape.name}; use a tuple or frozenset")
+    for part in () if isinstance(shape, Record) else shape.parts:
+        _hashable(part, where)
+    return shape
 
 
 def _literal_text(value: object) -> str:
@@ -221,6 +262,28 @@ def _is_frozen(cls: Any) -> bool:
     return issubclass(cls, tuple) or cls.__struct_config__.frozen
 
 
+def field_names(cls: type) -> list[str]:
+    """Return the names of the stored fields of a record class."""
+    return [field.name for field in _declared(cls, {})]
+
+
+def _computed_fields(cls: Any) -> list[str] | None:
+    """Return the fields that a record's constructor computes and ``==`` compares.
+
+    Returns None if the constructor was generated and only assigns its arguments.
+    """
+    fields: Any = (
+        attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ()
+    )
+    methods = [getattr(cls, name, None) for name in _CONSTRUCTOR_METHODS]
+    is_written = any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
+    has_hooks = any(hasattr(cls, name) for name in _CONSTRUCTOR_HOOKS)
+    takes_more = len(getattr(cls, "__dataclass_fields__", ())) > len(fields)  # an InitVar
+    if is_written or has_hooks or takes_more or any(not one.init or getattr(one, "converter", None) for one in fields):
+        return [one.name for one in fields if not one.init and (one.eq if attrs.has(cls) else one.compare)]
+    return None
+
+
 class _Declared(NamedTuple):
     name: str
     alias: str
@@ -240,7 +303,7 @@ def _declared(cls: Any, hints: Mapping[str, Any]) -> Iterator[_Declared]:
         constant = _constant(factory) if factory is not missing else _ABSENT if default is missing else default
         return _Declared(name, name, hints.get(name, _ABSENT), default is missing and factory is missing, constant)
 
-    if typing.is_typeddict(cls):
+    if is_typeddict(cls):
         for name, hint in hints.items():  # __required_keys__ is wrong for annotations that are strings
             marks: dict[Any, bool] = {typing.Required: True, typing.NotRequired: False}
             yield _Declared(

@@ -8,6 +8,7 @@ import sys
 import typing
 from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from itertools import pairwise
 from typing import Any, Final
 
@@ -90,6 +91,15 @@ def _check_instantiated(owner: type, name: str, value: Any) -> None:
         )
 
 
+def _check_uncached(owner: type, name: str, value: Any) -> None:
+    """Reject a method that remembers its result, which would then depend on the calls that this process has served."""
+    if isinstance(value, cached_property) or (callable(value) and hasattr(value, "cache_clear")):
+        raise TypeError(
+            f"{owner.__name__}.{name} caches its result in this process, so replicas could disagree; "
+            "use a plain method or property, and keep constants in the class body"
+        )
+
+
 class Layout:
     """The tables, indexes, commands and queries of one service class, by their stored or called names.
 
@@ -124,6 +134,7 @@ class Layout:
         for name, definitions in _members(cls).items():
             owner, value = definitions[0]
             _check_instantiated(owner, name, value)
+            _check_uncached(owner, name, value)
             if isinstance(value, (Table, Index, Attachable)):
                 value = value if part is None else _own_copy(part, name, value)
                 self._add_attribute(path + name, value, resolver_of(owner), inspect.get_annotations(owner).get(name))
@@ -158,7 +169,9 @@ class Layout:
             vars(value).setdefault("_replog_methods", {})
             vars(value)["_replog_path"] = f"{name}."
             variables = type_variables(type(value), arguments)
-            self._collect(type(value), value, lambda owner: _resolver(owner).binding(variables, resolver))
+            self._collect(
+                type(value), value, lambda owner: _resolver(owner).binding(variables.get(owner, {}), resolver)
+            )
 
     def _add_method(
         self,
@@ -213,6 +226,14 @@ class Layout:
                 f"{name} must list exactly the tables of its previous class that it no longer has, to delete their "
                 f"rows: drops={sorted(removed)}. To rename a table and keep its rows, use Table(name=OLD_NAME)"
             )
+        while previous is not None and previous.previous is not None and self.oldest <= previous.previous.version:
+            if reused := self.tables.keys() & set(previous.drops):
+                dropped_in = previous.previous.version + 1
+                raise TypeError(
+                    f"{name} declares the table {min(reused)}, which version {dropped_in} drops. A cluster that skips "
+                    f"that version would keep the old rows; use another name, or declare min_version={dropped_in}"
+                )
+            previous = previous.previous
 
     def compile(self) -> None:
         """Build the codecs of all tables and methods now, so that an unsupported type annotation is reported early.

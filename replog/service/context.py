@@ -16,7 +16,10 @@ class Frame(msgspec.Struct, gc=False):
         state: The ``TimerState`` of a command, or the ``StateView`` of a query.
         version: The active version of the service.
         time_ms: Log time, or None in a query.
-        loans: The mutable rows that the command has read and not written since, by stored key.
+        loans: The mutable rows that the command has read or assigned, by stored key. See ``row_loans``.
+        index_scans: The number of index scans begun.
+        replaced_rows: The indexed rows that were overwritten or deleted after an index scan began, which that scan must
+            still see. For each stored key, it maps a value of ``index_scans`` to the row at that time.
     """
 
     layout: Any
@@ -24,6 +27,8 @@ class Frame(msgspec.Struct, gc=False):
     version: int
     time_ms: int | None
     loans: dict[bytes, list[tuple[Any, Any, bytes]]] = {}
+    index_scans: int = 0
+    replaced_rows: dict[bytes, dict[int, bytes]] = {}
 
 
 running: Final[ContextVar[Frame]] = ContextVar("replog.service")

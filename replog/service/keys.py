@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
@@ -120,11 +120,20 @@ def _decode_at(data: bytes, at: int) -> tuple[Any, int]:
         count, at = _decode_at(data, at)
         if tag == _DATE:
             return date.fromordinal(count), at
-        return count * _MICROSECOND if tag == _DURATION else _EPOCHS[tag] + count * _MICROSECOND, at
+        return count * _MICROSECOND if tag == _DURATION else _time_after(_EPOCHS[tag], count * _MICROSECOND), at
     constants = {_NONE: None, _ZERO: 0, _LOWEST: Decimal("-Infinity"), _HIGHEST: Decimal("Infinity")}
     if tag not in constants:
         raise ValueError(f"malformed key {data!r:.100}: the stored table key has an unknown type tag")
     return constants[tag], at
+
+
+def _time_after(epoch: datetime, duration: timedelta) -> datetime:
+    """Return ``epoch + duration``. An aware time that is outside the years 1 to 9999 in UTC gets another zone."""
+    try:
+        return epoch + duration
+    except OverflowError:
+        widest = timedelta(days=1) - _MICROSECOND
+        return epoch.astimezone(timezone(widest if duration.days < 0 else -widest)) + duration
 
 
 def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:

@@ -19,7 +19,7 @@ from replog.errors import Rejected
 
 from . import rejections
 from .annotations import Resolver, packed_default
-from .value_codecs import ANY, NONE, STR, Items, Mismatch, Pairs, Shape, pack, unpack
+from .value_codecs import ANY, NONE, STR, Items, Mismatch, Pairs, Shape, pack, representative, unpack
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RESULT: Final = 0
@@ -217,13 +217,18 @@ class Method:
                     raise error.of(f"{self._title}: {name}") from None
         return plain
 
-    def encode_timer(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
-        """Return a request without the arguments that equal their defaults, so that equal calls have equal bytes."""
-        plain = self.unstructure(self._bind(args, kwargs))
+    def encode_timer(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
+        """Return the name and the request of a timer. Equal calls have the same name.
+
+        Both omit the arguments that equal their defaults. The name also ignores time zones and trailing zeros.
+        """
+        plain = self.unstructure(given := self._bind(args, kwargs))
         for name in plain.keys() - self.required:
             if pack(plain[name]) == packed_default(self.parameters[name], self.signature.parameters[name].default):
                 del plain[name]
-        return pack((self.name, plain))
+        request = pack((self.name, plain))
+        respelled = {name: one for name in plain if (one := representative(given[name])) is not given[name]}
+        return pack((self.name, plain | self.unstructure(respelled))) if respelled else request, request
 
     def decode_reply(self, reply: bytes, *, is_trusted: bool = True) -> Any:
         """Return the result in a reply, or raise the ``Rejected`` exception in it.

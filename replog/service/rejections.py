@@ -7,6 +7,7 @@ The reply is part of the digest, so it names classes without their modules: one 
 from __future__ import annotations
 
 import enum
+import inspect
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from functools import cache
@@ -45,8 +46,17 @@ class _Detail(Dynamic):
 
 def attributes_of(rejection: Rejected) -> dict[str, Any]:
     """Return the attributes of a ``Rejected`` exception that are sent to the caller."""
-    found = {name: value for name, value in vars(rejection).items() if not name.startswith("__")}
-    if attrs.has(cls := type(rejection)):
+    cls = type(rejection)
+    slots = [
+        name
+        for base in cls.__mro__
+        if "__slots__" in vars(base)
+        for name, member in vars(base).items()
+        if inspect.ismemberdescriptor(member)
+    ]
+    values = vars(rejection) | {name: getattr(rejection, name) for name in slots if hasattr(rejection, name)}
+    found = {name: value for name, value in values.items() if not name.startswith("__")}
+    if attrs.has(cls):
         found |= {field.name: getattr(rejection, field.name) for field in attrs.fields(cls)}
     return found
 
@@ -87,11 +97,7 @@ def structure(plain: list[Any], scope: Mapping[str, Any], versions: Collection[i
     """
     name, arguments, attributes, version = plain
     candidates = [cls for cls in _subclasses(Rejected) if cls.rejection_name == name]
-    cls = max(
-        reversed(candidates),
-        key=lambda cls: (scope.get(cls.__name__) is cls, cls.__module__ == scope.get("__name__")),
-        default=Rejected,
-    )
+    cls = _closest(candidates, scope) if len(candidates) > 1 else next(iter(candidates), Rejected)
     module = getattr(sys.modules.get(cls.__module__), "__dict__", {})
     detail = _Detail(scope, module, is_strict=version not in versions) if is_trusted else _Detail()
     rejection = cls.__new__(cls)
@@ -99,6 +105,26 @@ def structure(plain: list[Any], scope: Mapping[str, Any], versions: Collection[i
     for field, value in (fields if candidates else {**fields, "rejection_name": name}).items():
         object.__setattr__(rejection, field, value)  # the class may be frozen
     return rejection
+
+
+def _closest(namesakes: list[type[Rejected]], scope: Mapping[str, Any]) -> type[Rejected]:
+    """Return the class that code with ``scope`` would raise: one that it names, defines, or whose module it imports.
+
+    Among equals the latest class wins, as after a module was reloaded.
+
+    Raises:
+        TypeError: The code imports several of the classes' modules.
+    """
+    imported = {value.__name__ for value in scope.values() if inspect.ismodule(value)}
+    named = [cls for cls in namesakes if scope.get(cls.__name__) is cls]
+    defined = [cls for cls in namesakes if cls.__module__ == scope.get("__name__")]
+    reachable = [cls for cls in namesakes if cls.__module__ in imported]
+    if not (named or defined) and len(modules := sorted({cls.__module__ for cls in reachable})) > 1:
+        raise TypeError(
+            f"it raised {namesakes[0].rejection_name}, and {' and '.join(modules)} each define a class of that name; "
+            "give them different values of rejection_name"
+        )
+    return (named or defined or reachable or namesakes)[-1]
 
 
 def _subclasses(cls: type[Rejected]) -> Iterator[type[Rejected]]:

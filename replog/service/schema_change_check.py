@@ -3,7 +3,7 @@
 A node stores a description of its code's tables beside the state, outside the digest, and compares the next code with
 it. Snapshots and backups carry the description along. It is a flat list of *facts* per table, such as ``row.price`` is
 ``int``. New code must keep every fact, and may add only those that old rows satisfy: a field with a default, a member
-of an enum or union, or a whole table.
+of an enum or union, or a whole table. A rollback may remove such an addition again, as long as no row uses it.
 """
 
 from __future__ import annotations
@@ -17,13 +17,15 @@ import msgspec
 
 from replog.errors import SchemaChanged
 
-from . import value_codecs
+from . import keys, value_codecs
 from .class_members import Layout
 from .context import Frame
 from .table import stored_prefix
 from .value_codecs import Shape
 
 _ROW_VERSION: Final = "the row version"
+_POSITION: Final = "'s position"
+_REMOVED: Final = "was removed"
 SAMPLED_ROWS: Final = 16
 """How many rows of a table are looked up in its indexes, to notice a changed index function."""
 
@@ -32,15 +34,31 @@ class Fact(NamedTuple):
     text: str
     required_by: str = ""
     """The path of the fact that this one cannot be added to, as a field without a default cannot be added to a row."""
+    is_addition: bool = False
+    """Whether a deploy added the fact without a new version."""
 
 
 Schema = dict[str, dict[str, Fact]]
 """The facts by table and path."""
 
 
-def describe(layout: Layout) -> bytes:
-    """Return the key and row types of a service's tables as JSON, for each service version at which they change."""
-    return msgspec.json.encode({version: _schema(layout.at(version), version) for version in _steps(layout)})
+def describe(layout: Layout, described: bytes | None = None) -> bytes:
+    """Return the key and row types of a service's tables as JSON, for each service version at which they change.
+
+    ``described`` is the result for the code that last ran on this state. Facts that it lacks are marked as additions.
+    """
+    schemas = {version: _schema(layout.at(version), version) for version in _steps(layout)}
+    for version, stored in _decode(described or b"{}").items():
+        for name, before in stored.items():
+            facts = schemas.get(version, {}).get(name, {})
+            for path, fact in facts.items():
+                if path.startswith(("key", "row")) and (path not in before or before[path].is_addition):
+                    facts[path] = fact._replace(is_addition=True)
+    return msgspec.json.encode(schemas)
+
+
+def _decode(described: bytes) -> dict[int, Schema]:
+    return msgspec.json.decode(described, type=dict[int, Schema])
 
 
 def _steps(layout: Layout) -> list[int]:
@@ -77,14 +95,14 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
         yield path, Fact("a record")
         for field in shape.fields:
             (at, own), *rest = _facts(field.shape, f"{path}.{field.name}", inner)
-            default = f" with the default {value_codecs.unpack(field.default)!a}" if field.default else ""
+            default = f" with the default {_unpack_default(field.default)!a}" if field.default else ""
             yield at, Fact(own.text + default, path if field.is_required else "")
             yield from rest
     elif isinstance(shape, value_codecs.Choice):
         yield path, Fact("a set of flags" if isinstance(shape, value_codecs.Bits) else "a choice")
         for value in shape.values:
             name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
-            yield f"{path} == {name!a}", Fact(ascii(content) if isinstance(content, (int, str)) else "a member")
+            yield f"{path} == {name!a}", Fact(_member_text(content))
     elif isinstance(shape, value_codecs.Union):
         yield path, Fact("a union")
         for member in shape.parts:
@@ -97,6 +115,22 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
         yield path, Fact(f"a tuple of {len(shape.parts)}" if is_tuple else kind)
         for position, part in enumerate(shape.parts):
             yield from _facts(part, f"{path}[{position}]", inner)
+        for position, field in enumerate(shape.fields if isinstance(shape, value_codecs.Record) else ()):
+            yield f"{path}.{field.name}{_POSITION}", Fact(str(position))
+
+
+def _unpack_default(packed: bytes) -> Any:
+    """Decode a default into values whose ``repr`` is the same in every process."""
+    return msgspec.msgpack.decode(packed, ext_hook=lambda _code, data: int.from_bytes(data, signed=True))
+
+
+def _member_text(value: object) -> str:
+    """Describe an enum member's value if it can be stored, as it is in a key or an index entry."""
+    try:
+        keys.encode(value)
+    except (TypeError, ValueError):
+        return "a member"
+    return ascii(value)
 
 
 def is_extension(old: Shape, new: Shape) -> bool:
@@ -143,7 +177,7 @@ def check(frame: Frame, layout: Layout, described: bytes) -> None:
 
     ``described`` is the schema that was saved by the code that last ran on this state.
     """
-    schemas = msgspec.json.decode(described, type=dict[int, Schema])
+    schemas = _decode(described)
     stored = schemas[max(version for version in schemas if version <= frame.version)]
     problems = list(_differences(frame, stored, layout)) or [(problem, "") for problem in _stale_indexes(frame)]
     if problems:
@@ -172,7 +206,11 @@ def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[tuple
                 yield f"the table {name} was removed", ""
             continue
         reported: list[str] = []
-        for path, problem in _table_differences(before, wanted[name], layout.oldest):
+        differences = list(_table_differences(before, wanted[name], layout.oldest))
+        is_rollback = all(problem == _REMOVED and before[path].is_addition for path, problem in differences)
+        if differences and is_rollback and _rows_fit(frame, frame.layout.tables[name]):
+            continue
+        for path, problem in differences:
             if not any(path.startswith((f"{one}.", f"{one}[", f"{one}(", f"{one} ")) for one in reported):
                 reported.append(path)
                 cause = _wrong_old(frame.layout, name, frame.version) if path.startswith("row") else ""
@@ -181,13 +219,28 @@ def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[tuple
                 yield f"in the table {name}, {path} {problem}", cause
 
 
+def _rows_fit(frame: Frame, table: Any) -> bool:
+    """Return whether the table's types can represent every stored key and row. This reads the whole table."""
+    try:
+        return all(
+            table._stored_key(table._key_of(key)) == key
+            and table._encode_row(table._decode_row(row), frame.version) == row
+            for key, row in frame.state.scan(table._prefix)
+        )
+    except (LookupError, TypeError, ValueError):
+        return False
+
+
 def _table_differences(before: dict[str, Fact], after: dict[str, Fact], oldest: int) -> Iterator[tuple[str, str]]:
     for path, fact in before.items():
         if path not in after:
             is_finished = path.startswith("the migration") and int(path.rpartition(" ")[2]) <= oldest
-            yield from () if is_finished else [(path, "was removed")]
+            if not (is_finished or path.endswith(_POSITION)):  # a key's field can be renamed
+                yield path, _REMOVED
         elif after[path].text != fact.text:
             yield path, f"was {fact.text} and is now {after[path].text}"
+        elif after[path].required_by and not fact.required_by:
+            yield path, "was optional and is now required"
     for path, fact in after.items():
         if path not in before and fact.required_by in before:
             yield path, "is new" if path.startswith("the ") else "is new and has no constant default"

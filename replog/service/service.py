@@ -20,7 +20,7 @@ from .class_members import Attachable, Layout, scope_of
 from .context import Frame, current_frame, running
 from .method_lookup import method_of
 from .methods import decode_request, encode_rejection
-from .table import check_loans
+from .row_loans import check_loans
 
 _P = ParamSpec("_P")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -103,10 +103,8 @@ def _timer(target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tup
     frame, method = _command_frame("a timer"), method_of(target)
     if not method.is_command or method.name not in frame.layout.methods:
         raise TypeError(f"a timer must run a @replog.command of this service, and {method.name} is not one")
-    payload = method.encode_timer(args, kwargs)
-    if len(payload) <= 256:
-        return frame, payload, payload
-    return frame, payload[:240] + hashlib.blake2b(payload, digest_size=16).digest(), payload
+    name, payload = method.encode_timer(args, kwargs)
+    return frame, name if len(name) <= 256 else name[:240] + hashlib.blake2b(name, digest_size=16).digest(), payload
 
 
 def _refuse_assignment(owner: object, name: str) -> AttributeError:
@@ -195,7 +193,7 @@ class Service(Scheduling, StateMachine):
         if description is not None:
             with _entered(_reading(self, view)) as frame:
                 schema_change_check.check(frame, self._replog_layout, description)
-        return schema_change_check.describe(self._replog_layout)
+        return schema_change_check.describe(self._replog_layout, description)
 
     def violations(self, view: StateView) -> Iterable[str]:
         """Check the methods that are marked with ``invariant``, and return a message for each violation."""

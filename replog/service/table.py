@@ -24,6 +24,7 @@ from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 from . import keys
 from .annotations import Resolver
 from .context import Frame, current_frame, running
+from .row_loans import check_overwrite
 from .value_codecs import ANY, Keyed, Mismatch, Record, Shape, pack, unpack
 
 K = TypeVar("K")
@@ -254,7 +255,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             )
         is_plain = type(row) is codec.row.plain_class and not codec.old_rows
         data = pack((self._row_version, row)) if is_plain else self._encode_row(row, frame.version)
-        if frame.time_ms is not None and not frame.loans and self.name in frame.layout.unindexed:
+        if codec.is_mutable:
+            check_overwrite(frame, stored_key, row)
+            self._write(frame, stored_key, data)
+            frame.loans[stored_key] = [(self, row, data)]
+        elif frame.time_ms is not None and self.name in frame.layout.unindexed:
             frame.state.put(stored_key, data)
         else:
             self._write(frame, stored_key, data)
@@ -283,7 +288,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _index_changes(self, frame: Frame, stored_key: bytes, data: bytes | None) -> list[tuple[bytes, bytes | None]]:
         # Index the rows as they will be read back, so that a later write finds the entries again.
-        old, new = ([] if one is None else [self._decode_row(one)] for one in (frame.state.get(stored_key), data))
+        replaced = frame.state.get(stored_key)
+        if frame.index_scans and replaced is not None:
+            frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
+        old, new = ([] if one is None else [self._decode_row(one)] for one in (replaced, data))
         key, indexes = stored_key[len(self._prefix) :], frame.layout.indexes_of(self, frame.version)
         return [change for index in indexes for change in index._changes(frame, key, old, new)]
 
@@ -417,17 +425,6 @@ class _Values(ValuesView[V]):
         return (row for _, row in self._mapping.scan())
 
 
-def check_loans(frame: Frame) -> None:
-    """Raise ``TypeError`` if the command changed a row in place and did not store it."""
-    for stored_key, loans in frame.loans.items():
-        for table, row, data in loans:
-            if table._encode_row(row, frame.version) != table._encode_row(table._decode_row(data), frame.version):
-                raise TypeError(
-                    f"the command changed {table.name}[{table._key_of(stored_key)!r}] in place, which stores nothing; "
-                    "assign the changed row to the table, or change a copy"
-                )
-
-
 def stored_prefix(text: str) -> bytes:
     if len(prefix := text.encode()) > PREFIX_BYTES_MAX:
         raise ValueError(f"the table or index name {text[:-1]} must be shorter than {PREFIX_BYTES_MAX} bytes")
@@ -439,6 +436,16 @@ def _shortened(encoded: bytes) -> bytes:
     if len(encoded) <= ORDERED_BYTES_MAX:
         return encoded
     return encoded[:ORDERED_BYTES_MAX] + hashlib.blake2b(encoded, digest_size=16).digest()
+
+
+def _row_at_start(frame: Frame, scan: int, stored_key: bytes) -> bytes | None:
+    """Return a stored row as it was when the command's index scan number ``scan`` began."""
+    found = None
+    for last_scan, data in reversed(frame.replaced_rows.get(stored_key, {}).items()):
+        if last_scan < scan:
+            break
+        found = data
+    return found or frame.state.get(stored_key)
 
 
 class Index(Generic[K, V, _I]):
@@ -507,7 +514,8 @@ class Index(Generic[K, V, _I]):
             raise RuntimeError("an index must be assigned to a class attribute of its service or part")
         table: Table[K, V] = frame.layout.tables[self._table.name]
         stored_keys = (table._prefix + key for key in self._keys(frame, prefix, start, stop, bool(reverse)))
-        found = ((stored_key, frame.state.get(stored_key)) for stored_key in stored_keys)
+        scan = frame.index_scans = frame.index_scans + 1
+        found = ((stored_key, _row_at_start(frame, scan, stored_key)) for stored_key in stored_keys)
         return ((table._key_of(key), table._lend(frame, key, data)) for key, data in found if data is not None)
 
     def _keys(

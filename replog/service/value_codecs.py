@@ -14,8 +14,9 @@ import enum
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -35,6 +36,19 @@ def pack(plain: object) -> bytes:
     buffer = bytearray()
     _encode_into(plain, buffer)  # unlike ``encode``, this raises MemoryError when memory runs out
     return bytes(buffer)
+
+
+def representative(value: Any) -> Any:
+    """Return the same value for all equal times, decimals and floats, also inside tuples and lists."""
+    if type(value) in (tuple, list):
+        return type(value)(map(representative, value))
+    if isinstance(value, Decimal):
+        exact = Context(prec=MAX_PREC, Emin=MIN_EMIN, Emax=MAX_EMAX, rounding=ROUND_HALF_EVEN, clamp=0, traps=[])
+        return exact.plus(exact.normalize(value))
+    if isinstance(value, datetime) and value.utcoffset():
+        with suppress(OverflowError):
+            return value.astimezone(UTC)
+    return value + 0.0 if type(value) is float else value
 
 
 class Mismatch(TypeError):
@@ -189,6 +203,7 @@ class Choice(Shape):
         # The keys include the type, because 1 == True.
         self._plains = {(type(value), value): plain for value, plain in zip(self.values, plains, strict=True)}
         self._values = {(type(plain), plain): value for value, plain in zip(self.values, plains, strict=True)}
+        self.is_ambiguous = len(self._values) < len(self._plains)
 
     def unstructure(self, value: Any) -> Any:
         return self._look_up(self._plains, value)
@@ -367,10 +382,18 @@ class Record(Shape):
     def __init__(self, cls: type, *, is_frozen: bool) -> None:
         self.name, self.classes, self.is_frozen = cls.__name__, (cls,), is_frozen
 
-    def define(self, fields: Sequence[Field], *, is_strict: bool) -> None:
-        """Set the fields, in declaration order. With ``is_strict``, ``structure`` rejects unknown fields."""
+    def define(self, fields: Sequence[Field], *, is_strict: bool, computed: Sequence[str] | None) -> None:
+        """Set the fields, in declaration order.
+
+        Args:
+            is_strict: Whether ``structure`` rejects unknown fields.
+            computed: The fields that are not arguments of the constructor. None if it only assigns its arguments.
+        """
+        self._computed = computed
         self.fields, self.parts = fields, [field.shape for field in fields]
         self._defaults = [(field.name, unpack(field.default), field.default) for field in fields if field.default]
+        self._containers = {name: plain for name, plain, _ in self._defaults if type(plain) in (list, dict)}
+        """The defaults that are decoded anew for each value, because the class's own default object may be mutable."""
         self._required = {field.name for field in fields if field.is_required}
         self._allowed = {field.name for field in fields} if is_strict else None
         self._generate(sorted(fields, key=itemgetter(0)))
@@ -398,10 +421,25 @@ class Record(Shape):
             plain = self._to_dict(value)
         except Mismatch as error:
             raise error.within(self._locate(value)) from None
+        if self._computed is not None:
+            self._check_constructor(value, self._computed)
         for name, default, packed in self._defaults:
             if plain[name] == default and pack(plain[name]) == packed:  # equality alone confuses 0.0 and -0.0
                 del plain[name]
         return plain
+
+    def _check_constructor(self, value: Any, computed: Sequence[str]) -> None:
+        """Raise ``TypeError`` unless the constructor recreates ``value`` from its fields, as decoding needs."""
+        problem = f"{self.name} cannot be encoded: decoding passes its fields to the constructor, which"
+        advice = "compute the field before you create the object, for example in a classmethod"
+        try:
+            again = self.classes[0](**{field.alias: getattr(value, field.name) for field in self.fields})
+        except TypeError as error:
+            raise TypeError(f"{problem} fails ({error}); {advice}") from None
+        for name in (*(field.name for field in self.fields), *computed):
+            before, after = getattr(value, name, None), getattr(again, name, None)
+            if before is not after and before != after:
+                raise TypeError(f"{problem} gives the field {name} another value; {advice}")
 
     def _locate(self, value: Any) -> str:
         """Return the name of the first field of ``value`` that has the wrong type, as ``.name``, or "" if none has.
@@ -416,7 +454,7 @@ class Record(Shape):
         return ""
 
     def structure(self, plain: Any, _type: object = None) -> Any:
-        return self._from_dict(self._checked(plain))
+        return self._from_dict(self._containers | self._checked(plain) if self._containers else self._checked(plain))
 
     def _checked(self, plain: Any) -> dict[str, Any]:
         if type(plain) is not dict:

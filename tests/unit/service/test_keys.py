@@ -82,3 +82,8 @@ def test_an_unorderable_value_is_refused(value: object, error: type[Exception]) 
 def test_the_stored_format_is_fixed() -> None:
     encoded = keys.encode(("a\0", -120, None, date(1, 1, 2)))
     assert encoded.hex(" ") == "04 03 61 00 ff 00 00 11 7f fd ce cd ff 01 06 13 80 00 32 00 00"
+
+
+@pytest.mark.parametrize("text", ["9999-12-31T23:59:59-05:00", "0001-01-01T00:00:00+23:59"])
+def test_a_time_beyond_the_range_of_utc_can_be_read_back(text: str) -> None:
+    assert keys.decode(keys.encode(datetime.fromisoformat(text))) == datetime.fromisoformat(text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import functools
+import types
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -14,6 +15,7 @@ import attrs
 import pytest
 
 import replog
+from replog.service import rejections
 from replog.service.value_codecs import pack
 from replog.testing import InvariantViolated, Sandbox
 
@@ -434,3 +436,67 @@ def test_an_overridden_violations_method_can_read_tables() -> None:
 
     with pytest.raises(InvariantViolated, match="dark"):
         Sandbox(Checked()).call(Checked.set, "dark", "on")
+
+
+@pytest.mark.parametrize("cache", [functools.cached_property, functools.cache])
+@pytest.mark.parametrize("base", [replog.Service, replog.Part])
+def test_a_method_that_caches_its_result_is_refused(base: type, cache: Any) -> None:
+    def define() -> None:
+        class Caching(base):
+            fee = cache(lambda self: 1)
+
+        class Outer(replog.Service):
+            part = Caching()
+
+    with pytest.raises(TypeError, match=r"Caching\.fee caches"):
+        define()
+
+
+def test_a_rejection_keeps_the_attributes_in_its_slots() -> None:
+    class TooFew(replog.Rejected):
+        __slots__ = ("missing", "unset")
+
+    class Stock(replog.Service):
+        @replog.command
+        def take(self) -> None:
+            rejection = TooFew()
+            rejection.missing = 3
+            raise rejection
+
+    with pytest.raises(TooFew) as raised:
+        Sandbox(Stock()).call(Stock.take)
+    assert raised.value.missing == 3
+
+
+def test_rejections_with_one_name_are_told_apart_by_the_imports_or_reported() -> None:
+    users, orders = modules = [types.ModuleType(name) for name in ("users", "orders")]
+    for module in modules:
+        module.Unknown = type("Unknown", (replog.Rejected,), {"__module__": module.__name__})
+    reply = rejections.unstructure(users.Unknown(), 1)
+    assert type(rejections.structure(reply, {"users": users}, [1], is_trusted=True)) is users.Unknown
+    with pytest.raises(TypeError, match="rejection_name"):
+        rejections.structure(reply, {"users": users, "orders": orders}, [1], is_trusted=True)
+
+
+def test_a_timer_is_identified_by_the_equality_of_its_arguments() -> None:
+    class Reminders(replog.Service):
+        fired = replog.Table[int, str]()
+
+        @replog.command
+        def plan(self, when: datetime, key: tuple[Decimal, float], is_cancelled: bool = False) -> None:
+            self.cancel(self.remind, when, key) if is_cancelled else self.after(HOUR, self.remind, when, key)
+
+        @replog.command
+        def remind(self, when: datetime, key: tuple[Decimal, float]) -> None:
+            self.fired[len(self.fired)] = f"{when:%H%z} {key[0]}"
+
+        @replog.query
+        def every(self) -> list[str]:
+            return list(self.fired.values())
+
+    sandbox, when = Sandbox(Reminders()), datetime.fromisoformat("2030-01-02T10:00+02:00")
+    for amount in ("1.50", "2.50"):
+        sandbox.call(Reminders.plan, when, (Decimal(amount), -0.0))
+    sandbox.call(Reminders.plan, when.astimezone(UTC), (Decimal("1.5"), 0), is_cancelled=True)
+    sandbox.advance(HOUR)
+    assert sandbox.call(Reminders.every) == ["10+0200 2.50"]

@@ -25,6 +25,7 @@ class Tables(replog.Service):
     by_age = users.index(lambda user: (user.age // 10, user.age))
     lists = replog.Table[str, list[int]]()
     lists_too = replog.Table[str, None]()
+    nested = replog.Table[str, tuple[list[int], int]]()
 
 
 def run(body: Callable[[Tables], object]) -> None:
@@ -111,3 +112,52 @@ def test_a_changed_row_must_be_stored_again() -> None:
 def test_misuse_is_reported(body: Any, error: type[Exception], message: str) -> None:
     with pytest.raises(error, match=message):
         run(body)
+
+
+def _change_after_storing(self: Tables) -> None:
+    self.lists["a"] = numbers = []
+    numbers.append(1)
+
+
+def _store_another_copy(self: Tables) -> None:
+    self.lists["a"] = []
+    self.lists["a"].append(1)
+    self.lists["a"] = [*self.lists["a"], 2]
+
+
+@pytest.mark.parametrize("body", [_change_after_storing, _store_another_copy])
+def test_another_write_of_the_key_does_not_hide_a_lost_change(body: Any) -> None:
+    with pytest.raises(TypeError, match=r"changed lists\['a'\] in place"):
+        run(body)
+
+
+def test_a_changed_row_may_be_stored_as_part_of_a_new_one_or_be_deleted() -> None:
+    def body(self: Tables) -> None:
+        self.nested["a"] = ([], 0)
+        numbers, _ = self.nested["a"]
+        numbers.append(2)
+        self.nested["a"] = (numbers, self.nested["a"][1] + 1)
+        numbers, count = self.nested["a"]
+        numbers.append(1)
+        self.nested["a"] = (sorted(numbers), count)
+        assert self.nested["a"] == ([1, 2], 1)
+        self.nested["a"][0].clear()
+        self.nested.pop("a")
+
+    run(body)
+
+
+def test_an_index_iterator_does_not_see_later_writes() -> None:
+    def body(self: Tables) -> None:
+        rows = [(("a", number), User(None, 1)) for number in range(3)]
+        self.users.update(rows)
+        first = self.by_age.scan()
+        self.users["a", 1] = User(None, 50)
+        second = self.by_age.scan()
+        self.users["a", 1] = User(None, 60)
+        del self.users["a", 2]
+        assert list(first) == rows
+        assert list(second) == [rows[0], rows[2], (("a", 1), User(None, 50))]
+        assert list(self.by_age.scan()) == [rows[0], (("a", 1), User(None, 60))]
+
+    run(body)

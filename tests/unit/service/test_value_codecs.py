@@ -15,6 +15,7 @@ from uuid import UUID, uuid4
 import attrs
 import msgspec
 import pytest
+import typing_extensions
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -197,3 +198,78 @@ def test_an_unsupported_annotation_names_its_field(hint: Any) -> None:
     field = "last" if hint == Page[set] else "inner"
     with pytest.raises(TypeError, match=rf"Outer\.{field} has the unsupported type"):
         Resolver({}).shape(outer, "value")
+
+
+def test_decoded_records_do_not_share_a_mutable_default() -> None:
+    @attrs.frozen
+    class Offer:
+        price: Price = attrs.field(default=Price())
+
+    data = encode(Offer, Offer(Price(notes=[])))
+    decode(Offer, data).price.notes.append("changed")
+    assert (data, decode(Offer, data).price.notes) == (pack({}), [])
+
+
+@attrs.frozen
+class Cents:
+    amount: int = attrs.field(converter=lambda euros: euros * 100)
+
+
+@dataclasses.dataclass(frozen=True)
+class Salted:
+    password: dataclasses.InitVar[str]
+
+
+@dataclasses.dataclass(frozen=True)
+class Stamped:
+    id: UUID = dataclasses.field(init=False, default_factory=uuid4)
+
+
+@dataclasses.dataclass(frozen=True, init=False)
+class Doubled:
+    count: int
+
+    def __init__(self, count: int) -> None:
+        object.__setattr__(self, "count", 2 * count)
+
+
+@pytest.mark.parametrize("value", [Cents(5), Salted("secret"), Stamped(), Doubled(1)], ids=type)
+def test_a_record_that_would_decode_to_another_value_is_refused(value: object) -> None:
+    with pytest.raises(TypeError, match=f"{type(value).__name__} cannot be encoded"):
+        encode(list[type(value)], [value])
+
+
+def test_a_record_may_normalise_and_derive_its_fields() -> None:
+    @attrs.frozen
+    class Tagged:
+        tags: tuple[str, ...] = attrs.field(converter=lambda tags: tuple(sorted(tags)))
+        count: int = attrs.field(init=False, default=attrs.Factory(lambda self: len(self.tags), takes_self=True))
+        cache: object = attrs.field(init=False, factory=object, eq=False)
+
+    assert decode(Tagged, encode(Tagged, Tagged(["b", "a"]))) == Tagged(["a", "b"])
+
+
+def test_a_base_class_has_its_own_type_arguments() -> None:
+    @dataclasses.dataclass(frozen=True)
+    class Grid(Page[list[T]]):
+        corner: T
+
+    assert decode(Grid[int], encode(Grid[int], Grid([[1]], 2))) == Grid([[1]], 2)
+
+
+def test_the_typed_dict_of_typing_extensions_is_supported() -> None:
+    class Size(typing_extensions.TypedDict):
+        width: int
+
+    assert decode(Size, encode(Size, {"width": 1})) == {"width": 1}
+
+
+Json = int | list["Json"]
+
+
+@pytest.mark.parametrize(
+    "hint", [Json, Literal[Color.RED, "RED"], dict[Sequence[int], int], set[tuple[int, list[int] | None]]]
+)
+def test_an_annotation_whose_values_cannot_be_decoded_names_its_field(hint: Any) -> None:
+    with pytest.raises(TypeError, match=r"the field Outer\.inner"):
+        Resolver(globals()).shape(dataclasses.make_dataclass("Outer", [("inner", hint)]), "value")

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from typing import Any
+from datetime import timedelta
+from typing import Any, NamedTuple, TypedDict
 
 import attrs
 import pytest
 
 import replog
 from replog.apply.submission_format import ActivateMachine, MigrateStep
-from replog.service import migration
+from replog.service import migration, schema_change_check
 from replog.testing import Sandbox
 
 Status = enum.Enum("Status", ["OPEN", "SHUT"])
@@ -251,3 +252,101 @@ def test_a_failing_migration_is_reported_with_its_traceback() -> None:
     with pytest.raises(replog.CommandFailed) as raised:
         sandbox.upgrade(Failing())
     assert isinstance(raised.value.__cause__, ZeroDivisionError)
+
+
+def single_row(key_type: Any, row_type: Any, key: Any = None, row: Any = None) -> Any:
+    """Return a service with one table, and a command that stores one row in it."""
+
+    class Single(replog.Service):
+        rows = replog.Table[key_type, row_type]()
+
+        @replog.command
+        def put(self) -> None:
+            self.rows[key] = row
+
+    return Single
+
+
+def test_unchanged_code_with_a_default_beyond_64_bits_restarts() -> None:
+    sandbox, huge = with_a_row(), service(ttl=(timedelta, timedelta.max))
+    sandbox.restart(huge())
+    assert str(timedelta.max // timedelta.resolution).encode() in schema_change_check.describe(huge._replog_layout)
+    with pytest.raises(replog.SchemaChanged, match=r"row\.ttl"):
+        sandbox.restart(service(ttl=(timedelta, timedelta.min))())
+
+
+Login = NamedTuple("Login", [("team", str), ("user", str)])  # noqa: UP014
+Rate = enum.Enum("Rate", {"LOW": 0.07, "HIGH": 0.19})
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "message"),
+    [
+        ((Login, int, Login("a", "b"), 1), (NamedTuple("Login", [("user", str), ("team", str)]), int), "key.team"),
+        ((Rate, int, Rate.LOW, 1), (enum.Enum("Rate", {"LOW": 0.05, "HIGH": 0.07}), int), "was 0.07"),
+        ((int, TypedDict("Row", {"a": int}, total=False), 1, {}), (int, TypedDict("Row", {"a": int})), "now required"),
+    ],
+)
+def test_a_change_of_meaning_without_a_change_of_type_is_refused(before: Any, after: Any, message: str) -> None:
+    old = single_row(*before)
+    sandbox = Sandbox(old())
+    sandbox.call(old.put)
+    with pytest.raises(replog.SchemaChanged, match=message):
+        sandbox.restart(single_row(*after)())
+
+
+def test_the_fields_of_a_key_can_be_renamed() -> None:
+    old = single_row(Login, int, Login("a", "b"), 1)
+    sandbox = Sandbox(old())
+    sandbox.call(old.put)
+    for key_type in (NamedTuple("Login", [("group", str), ("user", str)]), tuple[str, str]):
+        sandbox.restart(single_row(key_type, int)())
+    with pytest.raises(replog.SchemaChanged):
+        sandbox.restart(single_row(tuple[str, int], int)())
+
+
+Narrow = attrs.make_class("Row", {"a": attrs.field(type=int)}, frozen=True)
+Wide = attrs.make_class("Row", {"b": attrs.field(type=list[int], factory=list)}, bases=(Narrow,), frozen=True)
+MoreStatus = enum.Enum("Status", ["OPEN", "SHUT", "AJAR"])
+
+
+@pytest.mark.parametrize(
+    ("old", "unused", "used"),
+    [
+        ((int, Narrow, 1, Narrow(1)), (int, Wide, 2, Wide(1)), (int, Wide, 2, Wide(1, [2]))),
+        ((int, Status, 1, Status.OPEN), (int, MoreStatus, 2, MoreStatus.SHUT), (int, MoreStatus, 2, MoreStatus.AJAR)),
+        ((Status, int, Status.OPEN, 1), (MoreStatus, int, MoreStatus.SHUT, 2), (MoreStatus, int, MoreStatus.AJAR, 2)),
+    ],
+)
+def test_an_addition_can_be_rolled_back_until_a_row_uses_it(old: Any, unused: Any, used: Any) -> None:
+    first, *later = [single_row(*arguments) for arguments in (old, unused, unused, old, used)]
+    sandbox = Sandbox(first())
+    sandbox.call(first.put)
+    for code in later:
+        sandbox.restart(code())
+        sandbox.call(code.put)
+    with pytest.raises(replog.SchemaChanged, match="was removed"):
+        sandbox.restart(first())
+
+
+def test_a_dropped_table_cannot_return_while_its_rows_may_exist() -> None:
+    class V2(replog.Service, version=2, previous=V1, drops=["accounts"]):
+        pass
+
+    with pytest.raises(TypeError, match="min_version=2"):
+
+        class Skipping(replog.Service, version=3, previous=V2):
+            accounts = replog.Table[int, int]()
+
+    class V3(replog.Service, version=3, min_version=2, previous=V2):
+        accounts = replog.Table[int, int]()
+
+        @replog.query
+        def count(self) -> int:
+            return len(self.accounts)
+
+    sandbox = Sandbox(V1())
+    sandbox.call(V1.add, 1, 1)
+    sandbox.upgrade(V2())
+    sandbox.upgrade(V3())
+    assert sandbox.call(V3.count) == 0

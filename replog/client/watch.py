@@ -146,16 +146,16 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
         self._io_loop = io_loop
         self._check_usable = check_usable
         self._timeout_s = timeout_s
-        self._is_closed = self._is_read = False
+        self._is_closed = self._state.is_awaited = False
 
     async def __anext__(self) -> WatchBatch[K_co, V_co]:
-        if self._is_read:
+        if self._state.is_awaited:
             raise RuntimeError("another task is already waiting for this watch's next batch; call watch() in each task")
-        self._is_read = True
+        self._state.is_awaited = True
         try:
             message = await self._wait()
         finally:
-            self._is_read = False
+            self._state.is_awaited = False
         batch = self._batch(message)  # if decoding raises, the message stays for the next step
         self._state.batch = None
         self._io_loop.want(self._state, self._timeout_s)  # fetch the next batch while the caller handles this one

@@ -45,7 +45,18 @@ class WatchState(Parked):
         slot, digest: The position to resume after. An empty digest asks for a snapshot.
     """
 
-    __slots__ = ("batch", "deadline_s", "digest", "error", "expired", "is_served", "number", "prefix", "slot")
+    __slots__ = (
+        "batch",
+        "deadline_s",
+        "digest",
+        "error",
+        "expired",
+        "is_awaited",
+        "is_served",
+        "number",
+        "prefix",
+        "slot",
+    )
 
     def __init__(self, prefix: bytes, slot: int = 0, digest: bytes = b"") -> None:
         super().__init__()
@@ -57,6 +68,8 @@ class WatchState(Parked):
         """The watch's id on the current connection, or 0 if it is not started there."""
         self.is_served = False
         """Whether the connected node has answered the start of this watch."""
+        self.is_awaited = True
+        """Whether a caller is waiting for the next batch. The timeout is paused while none is."""
         self.deadline_s = math.inf
         """When the watch fails unless a node serves it."""
         self.expired = 0
@@ -89,6 +102,8 @@ class Watches:
         self._cancelled: list[int] = []
         self._dropped: deque[WatchState] = deque()
         self._received, self._heard_at_s = -1, -math.inf
+        self._checked_at_s = 0.0
+        """When ``end_overdue`` last ran."""
         self._probe = 0
         """The id of the read that tests whether a node without watch support is the leader, or 0."""
         self._release = ""
@@ -255,7 +270,11 @@ class Watches:
         """Close the watches that their callers discarded, and fail those that no leader confirmed in time."""
         while self._dropped:
             self.close(self._dropped.popleft())
+        elapsed_s, self._checked_at_s = now_s - self._checked_at_s, now_s
         for watch in [watch for watch in self._wanting if not watch.is_served]:
+            if not watch.is_awaited:
+                watch.deadline_s += elapsed_s
+                continue
             watch.deadline_s = min(watch.deadline_s, now_s + self._wanting[watch])
             if watch.deadline_s <= now_s:
                 self._fail(watch, Unavailable(f"cannot watch: no leader has served the watch in time. {situation()}"))

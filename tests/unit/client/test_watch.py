@@ -5,8 +5,16 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import trio
+
 import replog
-from replog.wire.watch_messages import WatchChanges
+from replog.wire.client_messages import RequestRefused
+from replog.wire.codec import Kind, Welcome, encode_frame
+from replog.wire.version_negotiation import CLIENT_PROFILE
+from replog.wire.watch_messages import WatchChanges, WatchStart
+
+from .scripted_nodes import CLUSTER, Visit, scripted_nodes
+from .test_io_loop import PATIENT
 
 DIGEST = b"d" * 8
 
@@ -30,3 +38,36 @@ async def test_a_stored_none_is_not_a_deletion() -> None:
     assert typed[1:] == [replog.Change("gone", None), replog.Change("zero", 0)]
     assert isinstance(typed[0], replog.Change)
     assert typed[0] != replog.Change("none", None)
+
+
+async def test_an_outage_between_two_steps_does_not_fail_the_second() -> None:
+    is_unserved, may_serve = trio.Event(), trio.Event()
+
+    async def interrupts_the_watch(visit: Visit) -> None:
+        async def started() -> int:
+            while True:
+                for message in await visit.heard():
+                    if isinstance(message, WatchStart):
+                        return message.watch
+                    visit.answer(message)
+
+        visit.link.write(encode_frame(Kind.WELCOME, Welcome(CLUSTER, 1, b"", "", (), 2**20, profile=CLIENT_PROFILE)))
+        number = await started()
+        visit.say(WatchChanges(number, [], 5, DIGEST, is_reset=True), RequestRefused(number, "overloaded", ""))
+        number = await started()
+        is_unserved.set()
+        await may_serve.wait()
+        visit.say(WatchChanges(number, [(b"a", b"1")], 6, DIGEST))
+        await visit.serve()
+
+    async with (
+        scripted_nodes(interrupts_the_watch) as (node,),
+        replog.connect([node.address], options=PATIENT) as client,
+    ):
+        watch = client.watch()
+        await anext(watch)
+        await is_unserved.wait()
+        for later_s in (0, 2 * PATIENT.timeout_s):
+            client._io_loop.watches.end_overdue(trio.current_time() + later_s, str)
+        may_serve.set()
+        assert (await anext(watch)).slot == 6

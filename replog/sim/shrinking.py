@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any, Final, cast
 
+import msgspec
+
 from replog import testing
 from replog.apply.applier import Applier
+from replog.apply.executor import Outcome
 from replog.apply.sessions import SessionOptions
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot
@@ -35,9 +38,15 @@ Step = bytes | timedelta | str
 """A command, a pause, or ``RESTART``."""
 
 PAUSE_MAX: Final = timedelta(minutes=1)
-"""Clock faults can move log time by years, through which a ``Sandbox`` would run every periodic timer."""
+"""Clock faults can move log time by years, so a failure is first replayed with pauses of at most this length."""
+TIMERS_MAX: Final = 20_000
+"""The number of timers after which a run in a sandbox ends. Periodic timers would make a long pause take too long."""
+AWAITED_TIMERS_MAX: Final = 2_000
+"""The number of timers after which a seed no longer waits for pending ones."""
+HORIZON: Final = timedelta(days=3650)
+"""A seed does not wait for a timer that is due later than this after its start."""
 STEPS_RUN_MAX: Final = 200_000
-"""The effort after which shrinking settles for what it has."""
+"""The number of steps and timers after which shrinking settles for what it has."""
 EXTRA_COMMANDS: Final = 200
 EXTRA_CLIENT: Final = 99
 """The client number of those commands, which no simulated client has."""
@@ -49,6 +58,7 @@ _BETWEEN_COMMANDS: Final[list[list[Step]]] = [
     [timedelta(seconds=2)],
     [RESTART],
 ]
+_TIMERS_BETWEEN_COMMANDS: Final = (*[0] * 16, 1, 1, 3, 20)
 
 
 def check_service(
@@ -57,7 +67,8 @@ def check_service(
     """Check a service's invariants after a simulation. Return the violation, if any, with a minimal failing example.
 
     A simulated cluster spends most of its events on faults, and runs only some dozens of commands. So if it shows
-    nothing, more calls from the workload run in a sandbox, where they are cheap.
+    nothing, more calls from the workload run in a sandbox, where they are cheap. A simulation also lasts only
+    seconds, so some of these calls then run again, with pauses that last until pending timers have fired.
 
     Args:
         log: The chosen values, from the first slot on.
@@ -70,18 +81,94 @@ def check_service(
     )
     violation = Violation("state machine", replay.violation) if replay.violation else found
     if violation is not None:
-        example = shrinker.shrunk(replay.steps)[1] or shrinker.shrunk(_with_restarts(replay.steps))[1]
+        example = shrinker.first_shrunk(_variants(replay.steps))[1]
     else:
-        steps: list[Step] = []
-        for number in range(EXTRA_COMMANDS):
-            steps += [workload.command(random, EXTRA_CLIENT, number), *random.choice(_BETWEEN_COMMANDS)]
-        failure, example = shrinker.shrunk(steps)
+        failure, example = shrinker.first_shrunk(_extra_runs(workload, random, shrinker.sandbox))
         violation = Violation("state machine", failure) if failure else None
     return (
         violation._replace(sentence=f"{violation.sentence}\n  shrunk to:{example}")
         if violation and example
         else violation
     )
+
+
+def _variants(steps: list[Step]) -> Iterator[list[Step]]:
+    """Yield the forms of a simulation's steps that may reproduce its failure, the cheapest first."""
+    brief = [min(step, PAUSE_MAX) if isinstance(step, timedelta) else step for step in steps]
+    yield brief
+    yield _with_restarts(brief)
+    if steps != brief:
+        yield steps
+
+
+def _extra_runs(workload: Workload, random: Random, new_sandbox: Callable[[], _StepSandbox]) -> Iterator[list[Step]]:
+    """Yield new calls with short pauses and restarts, and then some of these calls with pauses for their timers."""
+    steps: list[Step] = []
+    for number in range(EXTRA_COMMANDS):
+        steps += [workload.command(random, EXTRA_CLIENT, number), *random.choice(_BETWEEN_COMMANDS)]
+    yield steps
+    # Fewer calls start fewer periodic timers, so the run gets further in log time.
+    commands = [step for step in steps if isinstance(step, bytes)][: random.choice((10, 50, EXTRA_COMMANDS))]
+    if waiting := _with_timers_awaited(commands, random, new_sandbox()):
+        yield waiting
+
+
+def _with_timers_awaited(commands: Sequence[bytes], random: Random, sandbox: _StepSandbox) -> list[Step]:
+    """Add pauses to ``commands``: for a few timers after some, and for all timers after the last.
+
+    The steps run in ``sandbox``, which tells when the next timer is due. They end at the first failure. The result is
+    empty if there was no timer to wait for.
+    """
+    steps: list[Step] = []
+    end = sandbox.now + HORIZON
+    with suppress(testing.InvariantViolated, _TooManyTimers):
+        for number, command in enumerate(commands, 1):
+            steps.append(command)
+            sandbox.run(command)
+            count = random.choice(_TIMERS_BETWEEN_COMMANDS) if number < len(commands) else AWAITED_TIMERS_MAX
+            enough = min(sandbox.timers_fired + count, AWAITED_TIMERS_MAX)
+            while sandbox.timers_fired < enough and (pause := sandbox.until_next_timer(end)) is not None:
+                steps.append(pause)
+                sandbox.run(pause)
+    return _pauses_joined(steps) if any(isinstance(step, timedelta) for step in steps) else []
+
+
+class _TooManyTimers(Exception):
+    """A run has fired more than ``TIMERS_MAX`` timers."""
+
+
+class _StepSandbox(testing.Sandbox):
+    """A sandbox that runs steps, and raises ``_TooManyTimers`` to bound the work of a pause."""
+
+    def __init__(self, new_service: Callable[[], Service], start: datetime) -> None:
+        self._new_service, self._last_slot_ms = new_service, 0
+        self.timers_fired = 0
+        super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX)
+
+    def run(self, step: Step) -> None:
+        if isinstance(step, bytes):
+            with suppress(CommandFailed):
+                self.submit(step)
+        elif isinstance(step, timedelta):
+            self.advance(step)
+        else:
+            self.restart(self._new_service())
+
+    def until_next_timer(self, end: datetime) -> timedelta | None:
+        """Return the pause after which the next timer has fired, or None if no timer is due by ``end``."""
+        due_ms = self._applier.next_timer_ms
+        if due_ms is None or due_ms > end.timestamp() * 1000:
+            return None
+        return timedelta(milliseconds=max(0, due_ms - self._time_ms))
+
+    def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
+        if self.timers_fired > TIMERS_MAX and self._time_ms > self._last_slot_ms:
+            raise _TooManyTimers
+        self._last_slot_ms, fired_before = self._time_ms, self._applier.timers_fired
+        try:
+            return super()._apply(*submissions)
+        finally:
+            self.timers_fired += self._applier.timers_fired - fired_before
 
 
 class _Replay(StateMachine):
@@ -107,7 +194,7 @@ class _Replay(StateMachine):
     def apply(self, state: Any, command: Command) -> bytes:
         if not self.violation:
             if self.start_ms and command.time_ms > self._time_ms:
-                self.steps.append(min(timedelta(milliseconds=command.time_ms - self._time_ms), PAUSE_MAX))
+                self.steps.append(timedelta(milliseconds=command.time_ms - self._time_ms))
             self.start_ms, self._time_ms = self.start_ms or command.time_ms, command.time_ms
             self.steps += [command.payload] if command.session else []
         reply = self._service.apply(state, command)
@@ -145,17 +232,25 @@ class _Shrinker:
         self._class = type(new_service())
         self._steps_run = 0
 
-    def shrunk(self, steps: list[Step]) -> tuple[str, str]:
-        """Minimize failing ``steps``. Return the failure and a program that reproduces it, or two empty strings."""
+    def sandbox(self) -> _StepSandbox:
+        return _StepSandbox(self._new_service, self._start)
+
+    def first_shrunk(self, runs: Iterable[list[Step]]) -> tuple[str, str]:
+        """Minimize the first run that fails. Return the failure and a program that shows it, or two empty strings."""
         with _timer_failures_unlogged():
-            if not (failure := self._failure(steps)):
-                return "", ""
-            steps = self._shrink(steps)
-            failure = self._failure(steps) or failure
+            for steps in runs:
+                if failure := self._failure(steps):
+                    self._steps_run = 0
+                    shrunk = self._shrink(steps)
+                    failure = self._failure(shrunk) or failure
+                    return failure, self._program(shrunk, failure)
+        return "", ""
+
+    def _program(self, steps: Sequence[Step], failure: str) -> str:
         name = self._class.__name__
         lines = [f"sandbox = Sandbox({name}(), now=datetime.fromisoformat({self._start.isoformat()!r}))"]
         lines += [*map(self._source, steps), f"# {failure}"]
-        return failure, "".join(f"\n    {line}" for line in lines)
+        return "".join(f"\n    {line}" for line in lines)
 
     def _source(self, step: Step) -> str:
         if isinstance(step, str):
@@ -181,16 +276,13 @@ class _Shrinker:
         return f"{other} gets different writes or replies" if len(digests) > 1 else ""
 
     def _digest(self, steps: Sequence[Step]) -> bytes:
-        self._steps_run += len(steps)
-        sandbox = testing.Sandbox(self._new_service(), now=self._start, command_bytes_max=COMMAND_BYTES_MAX)
-        for step in steps:
-            if isinstance(step, bytes):
-                with suppress(CommandFailed):
-                    sandbox.submit(step)
-            elif isinstance(step, timedelta):
-                sandbox.advance(step)
-            else:
-                sandbox.restart(self._new_service())
+        sandbox = self.sandbox()
+        try:
+            with suppress(_TooManyTimers):
+                for step in steps:
+                    sandbox.run(step)
+        finally:
+            self._steps_run += len(steps) + sandbox.timers_fired
         return sandbox.digest
 
     def _shrink(self, steps: list[Step]) -> list[Step]:

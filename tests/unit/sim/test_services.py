@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import textwrap
 import time
 from datetime import datetime, timedelta
@@ -12,8 +11,10 @@ from typing import Any
 import pytest
 
 import replog
+from replog.apply.sessions import SessionOptions
 from replog.recipes import Locks, Queue
 from replog.sim import ServiceWorkload, run_seed
+from replog.sim.shrinking import check_service
 from replog.testing import InvariantViolated, Sandbox
 from tests.unit.service.test_value_codecs import VALUES
 
@@ -72,9 +73,10 @@ class Lease(replog.Service):
 
 
 class Cached(replog.Service):
-    @functools.cached_property
+    @property
     def seen(self) -> list[int]:
-        return []
+        seen: list[int] = vars(self).setdefault("seen", [])
+        return seen
 
     @replog.command
     def count(self) -> int:
@@ -125,3 +127,63 @@ def test_the_audit_finds_a_bug_in_a_recipe(
 ) -> None:
     monkeypatch.setattr(part, name, bug)
     assert message in example(AUDITED)[-1]
+
+
+class Expiring(replog.Service):
+    """Breaks its invariant a day after any call, while a periodic timer runs."""
+
+    expired = replog.Table[str, bool]()
+
+    @replog.command
+    def put(self, key: str) -> None:
+        self.after(timedelta(days=1), self._expire, key)
+        self._sweep()
+
+    @replog.command
+    def _sweep(self) -> None:
+        self.after(timedelta(minutes=5), self._sweep)
+
+    @replog.command
+    def _expire(self, key: str) -> None:
+        self.expired[key] = True
+
+    @replog.invariant
+    def nothing_expires(self) -> bool:
+        return not self.expired
+
+
+def sandbox_example(service: type[replog.Service], seed: int = 0) -> str:
+    """Return the example that the sandbox finds after a simulation with an empty log, or "" if it finds none."""
+    found = check_service(ServiceWorkload(service), Random(seed), SessionOptions(), [], None)
+    return textwrap.dedent(found.sentence.partition("shrunk to:\n")[2]) if found else ""
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_timer_of_a_day_is_reached_and_its_failure_is_shrunk(seed: int) -> None:
+    program = sandbox_example(Expiring, seed)
+    assert [line.partition("(")[0] for line in program.splitlines()[1:-1]] == ["sandbox.call", "sandbox.advance"]
+    with pytest.raises(InvariantViolated):
+        exec(program, dict(globals()))
+
+
+def test_frequent_and_very_late_timers_do_not_keep_a_seed_running() -> None:
+    fired = []
+
+    class Busy(replog.Service):
+        @replog.command
+        def start(self) -> None:
+            self.after(timedelta(milliseconds=500), self._tick)
+            self.after(timedelta(days=365), self.start)
+
+        @replog.command
+        def _tick(self) -> None:
+            fired.append(None)
+            self.after(timedelta(milliseconds=500), self._tick)
+
+    class Never(replog.Service):
+        @replog.command
+        def start(self) -> None:
+            self.after(timedelta.max, self.start)
+
+    assert sandbox_example(Busy) == sandbox_example(Never) == ""
+    assert len(fired) < 10_000

@@ -27,20 +27,27 @@ from .errors import CommandFailed, error_text
 from .node.settings import NodeOptions
 from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
+from .service.methods import decode_request
 from .state_machine import Command, Migration, StateMachine, StateView, version_range
 from .storage.state.memory_store import MemoryStateStore
 
-__all__ = ["InvariantViolated", "Sandbox"]
+__all__ = ["InvariantViolated", "Sandbox", "TimerLoop"]
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _SESSION_KEY: Final = b"replog's sandbox"
 _COMMAND_BYTES_MAX: Final = NodeOptions().command_bytes_max
-_SLOTS_AT_ONE_TIME_MAX: Final = 20_000
+_TIMER_CHAIN_MAX: Final = 100_000
+_CHECKED_CHAIN_MAX: Final = 1_000
+"""Further into a chain of timers, invariants are checked once a slot. Scans of a growing table would hide a loop."""
 
 
 class InvariantViolated(AssertionError):
     """A state machine's invariants do not hold after a command, timer or migration in a ``Sandbox``."""
+
+
+class TimerLoop(RuntimeError):
+    """Timers in a ``Sandbox`` keep setting timers that are due at once, so log time cannot advance."""
 
 
 class _Observed(StateMachine):
@@ -50,13 +57,20 @@ class _Observed(StateMachine):
         self.machine, self._replog_versions = machine, version_range(machine)
         self.failures: dict[tuple[int, int], tuple[BaseException, TracebackType | None]] = {}
         """The exceptions of the current slot, by session and offset. A migration step has the session -1."""
+        self.chained = 0
+        """The number of timers that have set a timer without a delay, since a slot last left no timer due."""
+        self.last_chained = b""
+        """The payload of the last such timer."""
 
     def apply(self, state: Any, command: Command) -> bytes:
         try:
-            return self.machine.apply(state, command)
+            reply = self.machine.apply(state, command)
         except BaseException as error:
             self.failures[command.session, command.offset] = error, error.__traceback__
             raise
+        if not command.session and any(one and one.at_ms <= command.time_ms for one in state.timer_writes.values()):
+            self.chained, self.last_chained = self.chained + 1, command.payload
+        return reply
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
         try:
@@ -75,6 +89,13 @@ class _Observed(StateMachine):
         return self.machine.check_state(view, description)
 
 
+def _timer_name(payload: bytes) -> str:
+    try:
+        return decode_request(payload).method
+    except ValueError:  # the state machine is not a service
+        return f"{payload!r:.100}"
+
+
 class Sandbox(BlockingCalls):
     """One replica in memory, for unit tests. It has the ``call``, ``submit`` and ``query`` of a blocking client.
 
@@ -87,6 +108,8 @@ class Sandbox(BlockingCalls):
         version: The version that is active at first. Defaults to the newest that the class has.
         command_bytes_max: The node setting of that name, with the same default. A larger command or query raises
             ``CommandTooLarge``.
+        timer_chain_max: How many timers in a row may set a timer without a delay before ``TimerLoop`` is raised. Each
+            timer that was pending before them adds one. After the first 1,000, invariants are checked once a slot.
 
     Attributes:
         timer_failures: The exceptions that timers have raised. As on a cluster, they are logged and not raised.
@@ -99,6 +122,7 @@ class Sandbox(BlockingCalls):
         now: datetime | None = None,
         version: int | None = None,
         command_bytes_max: int = _COMMAND_BYTES_MAX,
+        timer_chain_max: int = _TIMER_CHAIN_MAX,
     ) -> None:
         now = datetime(2030, 1, 1, tzinfo=UTC) if now is None else now
         if not isinstance(now, datetime) or now.utcoffset() is None or now < _EPOCH + _MILLISECOND:
@@ -106,7 +130,8 @@ class Sandbox(BlockingCalls):
         self.timer_failures: list[BaseException] = []
         self._store, self._time_ms = MemoryStateStore(), (now - _EPOCH) // _MILLISECOND
         self._session = self._sequence = 0
-        self._command_bytes_max = command_bytes_max
+        self._command_bytes_max, self._timer_chain_max = command_bytes_max, timer_chain_max
+        self._pending_before_chain = 0
         self._start(machine)
         self._apply(FoundCluster(NEWEST_CLUSTER_VERSION, version or version_range(machine)[1]))
 
@@ -166,16 +191,16 @@ class Sandbox(BlockingCalls):
 
         Args:
             duration: How far to move. With ``timedelta(0)``, only the timers that are already due run.
+
+        Raises:
+            TimerLoop: More than ``timer_chain_max`` timers in a row have set a timer without a delay.
         """
         if not isinstance(duration, timedelta):
             raise TypeError(f"duration must be a datetime.timedelta, not {type(duration).__name__}")
         if duration < timedelta(0):
             raise ValueError(f"log time cannot move backwards: duration must not be negative, but is -{-duration}")
-        end_ms, repeats = self._time_ms - -duration // _MILLISECOND, 0
+        end_ms = self._time_ms - -duration // _MILLISECOND
         while (due_ms := self._applier.next_timer_ms) is not None and due_ms <= end_ms:
-            repeats = repeats + 1 if due_ms <= self._time_ms else 0
-            if repeats > _SLOTS_AT_ONE_TIME_MAX:
-                raise RuntimeError("a timer keeps setting itself without a delay, so log time cannot advance")
             self._time_ms = max(self._time_ms, due_ms)
             self._apply()
         self._time_ms = end_ms
@@ -219,17 +244,34 @@ class Sandbox(BlockingCalls):
         self._observed.failures.clear()
         batch = Batch(self._time_ms, [msgspec.msgpack.encode(submission) for submission in submissions])
         applier, checked = self._applier, self._applier.timers_fired
+        if not self._observed.chained:
+            self._pending_before_chain = applier.timers_pending
         applier.begin(Slot(applier.applied_through + 1), encode_value(batch))
         try:
             while (outcomes := applier.run(lambda: True)) is None:  # the shortest time slice ends after each timer
-                if applier.timers_fired > checked:
+                if applier.timers_fired > checked and self._observed.chained <= _CHECKED_CHAIN_MAX:
                     checked = applier.timers_fired
                     self._check_invariants()
         finally:
             if applier.is_inside_slot and applier.failure is None:  # keep the sandbox usable after a violation
                 applier.run(never)
             self._record_timer_failures()
+        if applier.timers_fired > checked:
+            self._check_invariants()
+        self._check_timer_chain()
         return outcomes
+
+    def _check_timer_chain(self) -> None:
+        observed, due_ms = self._observed, self._applier.next_timer_ms
+        if due_ms is None or due_ms > self._time_ms:
+            observed.chained = 0
+        elif observed.chained > self._timer_chain_max + self._pending_before_chain:
+            observed.chained = 0
+            raise TimerLoop(
+                f"the timer {_timer_name(observed.last_chained)} keeps setting a timer without a delay, so log time "
+                f"cannot advance (more than {self._timer_chain_max:,} in a row); give it a positive delay, or end the "
+                "chain sooner"
+            )
 
     def _record_timer_failures(self) -> None:
         for session, offset in self._observed.failures:

@@ -39,7 +39,7 @@ from .host.host import Host
 from .host.options import HostOptions
 from .network import Network
 from .scheduler import Scheduler, Trace
-from .shrinking import check_service
+from .shrinking import check_service, check_unfinished
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, WATCHERS_MAX, draw
 from .workload import TIMER_DELAY_MS_MAX, Findings, UsersWorkload, Workload, joined, load_workload
 
@@ -53,6 +53,8 @@ PROGRESS_LIMIT_S = 20.0
 """The virtual time in which all operations must finish, after the faults and any wait for a frozen founder end."""
 HASH_SEED_CHECK_EVERY = 8
 """One seed in this many has its log replayed under other values of PYTHONHASHSEED."""
+TIMERS_SUSPICIOUS = 1_000
+"""A service that fires this many timers is checked for a timer loop, and again whenever the number has doubled."""
 _GC_THRESHOLD = 100_000
 """The garbage collection threshold in worker processes. A typical simulation retains fewer objects."""
 
@@ -112,6 +114,10 @@ class Simulation:
         self.workload = workload
         self._state_machine = state_machine
         self._steps = steps
+        self.is_service = isinstance(machine := workload.machine(), Service)
+        self._timers_suspicious = TIMERS_SUSPICIOUS
+        self.was_cut_short = False
+        """Whether the check for a timer loop ended the run. Its violation is already shrunk."""
         are_long = isinstance(workload, UsersWorkload)
         drawn = draw(
             self.scheduler,
@@ -120,7 +126,7 @@ class Simulation:
             are_commands_long=are_long,
             is_deploy_given=deployed is not None,
             # The oldest cluster version has no timers, and no service has ever run on it.
-            may_start_old=version_range(machine := workload.machine())[0] == 1 and not isinstance(machine, Service),
+            may_start_old=version_range(machine)[0] == 1 and not self.is_service,
         )
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
@@ -185,9 +191,29 @@ class Simulation:
             follower.start()
         self.faults.start()
         self.faults.revive()
-        self.scheduler.run(60.0, steps_max=self._steps)
+        self._run_events(60.0, self._steps, is_done=lambda: False)
         self._progress()
         self._check_final_state()
+
+    def _run_events(self, until_s: float, steps_max: int, *, is_done: Callable[[], bool]) -> None:
+        def check_and_ask() -> bool:
+            self._check_for_timer_loop()
+            return is_done()
+
+        self.scheduler.run(until_s, is_done=check_and_ask if self.is_service else is_done, steps_max=steps_max)
+
+    def _check_for_timer_loop(self) -> None:
+        """End the run if a service's timers loop without a delay. It would otherwise take many minutes."""
+        appliers = (host.driver.applier for host in self.hosts.values() if host.replica is not None)
+        if (fired := max((applier.timers_fired for applier in appliers), default=0)) >= self._timers_suspicious:
+            self._timers_suspicious = 2 * fired
+            if violation := check_unfinished(self.workload, self.session_options, self.chosen_log()):
+                self.was_cut_short = True
+                raise ViolationFound(violation)
+
+    def chosen_log(self) -> list[bytes]:
+        """Return the chosen values, from the first slot on."""
+        return [self.checker.chosen[Slot(slot)] for slot in range(1, self.checker.chosen_through + 1)]
 
     def _schedule_watches(self) -> None:
         """Let up to ``WATCHERS_MAX`` clients start to watch, at once or in the middle of the run."""
@@ -214,7 +240,7 @@ class Simulation:
             follower.reach_only(self._healed.intersection(self._members))
         limit_s = PROGRESS_LIMIT_S + self._founder_wait_s()
         end_s = self.scheduler.now_s + limit_s
-        self.scheduler.run(end_s, is_done=self._is_settled, steps_max=self.scheduler.steps + PROGRESS_STEPS_MAX)
+        self._run_events(end_s, self.scheduler.steps + PROGRESS_STEPS_MAX, is_done=self._is_settled)
         if not self._is_idle:
             waiting = [client.number for client in self.clients if not client.is_idle]
             raise ViolationFound(
@@ -397,9 +423,8 @@ def run_seed(
         where = traceback.extract_tb(error.__traceback__)[-1]
         sentence = f"{type(error).__name__}: {error} ({os.path.basename(where.filename)}:{where.lineno})"
         return simulation.result(Violation("assertion", sentence))
-    if deploy is None and isinstance(simulation.workload.machine(), Service):
-        checker, random = simulation.checker, simulation.scheduler.stream("sandbox")
-        log = [checker.chosen[Slot(slot)] for slot in range(1, checker.chosen_through + 1)]
+    if deploy is None and simulation.is_service and not simulation.was_cut_short:
+        log, random = simulation.chosen_log(), simulation.scheduler.stream("sandbox")
         with repeat_interrupts():
             violation = check_service(simulation.workload, random, simulation.session_options, log, violation)
     return simulation.result(violation)

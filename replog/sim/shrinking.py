@@ -37,6 +37,7 @@ RESTART: Final = "restart"
 Step = bytes | timedelta | str
 """A command, a pause, or ``RESTART``."""
 
+_RUN_DUE_TIMERS: Final = timedelta(0)
 PAUSE_MAX: Final = timedelta(minutes=1)
 """Clock faults can move log time by years, so a failure is first replayed with pauses of at most this length."""
 TIMERS_MAX: Final = 20_000
@@ -45,6 +46,10 @@ AWAITED_TIMERS_MAX: Final = 2_000
 """The number of timers after which a seed no longer waits for pending ones."""
 HORIZON: Final = timedelta(days=3650)
 """A seed does not wait for a timer that is due later than this after its start."""
+CHAIN_MAX: Final = 100_000
+"""The sandbox's ``timer_chain_max`` for a failure that is reported."""
+SHRINKING_CHAIN_MAX: Final = 500
+"""The ``timer_chain_max`` for finding and shrinking a failure, which runs a timer loop many times."""
 STEPS_RUN_MAX: Final = 200_000
 """The number of steps and timers after which shrinking settles for what it has."""
 EXTRA_COMMANDS: Final = 200
@@ -76,20 +81,26 @@ def check_service(
     """
     new_service = cast("Callable[[], Service]", workload.machine)
     replay = _Replay(new_service(), options, log)
-    shrinker = _Shrinker(
-        new_service, datetime.fromtimestamp(replay.start_ms // 1000, UTC) if replay.start_ms else SIMULATION_START
-    )
+    shrinker = _Shrinker(new_service, replay.start)
     violation = Violation("state machine", replay.violation) if replay.violation else found
     if violation is not None:
         example = shrinker.first_shrunk(_variants(replay.steps))[1]
     else:
         failure, example = shrinker.first_shrunk(_extra_runs(workload, random, shrinker.sandbox))
         violation = Violation("state machine", failure) if failure else None
-    return (
-        violation._replace(sentence=f"{violation.sentence}\n  shrunk to:{example}")
-        if violation and example
-        else violation
-    )
+    return _with_example(violation, example) if violation else None
+
+
+def check_unfinished(workload: Workload, options: SessionOptions, log: Sequence[bytes]) -> Violation | None:
+    """Repeat the log of a running simulation in a sandbox, which detects a timer loop. Return any failure, shrunk."""
+    new_service = cast("Callable[[], Service]", workload.machine)
+    replay = _Replay(new_service(), options, log)
+    failure, example = _Shrinker(new_service, replay.start).first_shrunk(_variants([*replay.steps, _RUN_DUE_TIMERS]))
+    return _with_example(Violation("state machine", failure), example) if failure else None
+
+
+def _with_example(violation: Violation, example: str) -> Violation:
+    return violation._replace(sentence=f"{violation.sentence}\n  shrunk to:{example}") if example else violation
 
 
 def _variants(steps: list[Step]) -> Iterator[list[Step]]:
@@ -121,7 +132,7 @@ def _with_timers_awaited(commands: Sequence[bytes], random: Random, sandbox: _St
     """
     steps: list[Step] = []
     end = sandbox.now + HORIZON
-    with suppress(testing.InvariantViolated, _TooManyTimers):
+    with suppress(testing.InvariantViolated, testing.TimerLoop, _TooManyTimers):
         for number, command in enumerate(commands, 1):
             steps.append(command)
             sandbox.run(command)
@@ -140,10 +151,10 @@ class _TooManyTimers(Exception):
 class _StepSandbox(testing.Sandbox):
     """A sandbox that runs steps, and raises ``_TooManyTimers`` to bound the work of a pause."""
 
-    def __init__(self, new_service: Callable[[], Service], start: datetime) -> None:
+    def __init__(self, new_service: Callable[[], Service], start: datetime, chain_max: int) -> None:
         self._new_service, self._last_slot_ms = new_service, 0
         self.timers_fired = 0
-        super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX)
+        super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX, timer_chain_max=chain_max)
 
     def run(self, step: Step) -> None:
         if isinstance(step, bytes):
@@ -191,6 +202,11 @@ class _Replay(StateMachine):
             if not self.violation:
                 applier.apply(Slot(slot), value)
 
+    @property
+    def start(self) -> datetime:
+        """The log time at which a sandbox starts to repeat the steps."""
+        return datetime.fromtimestamp(self.start_ms // 1000, UTC) if self.start_ms else SIMULATION_START
+
     def apply(self, state: Any, command: Command) -> bytes:
         if not self.violation:
             if self.start_ms and command.time_ms > self._time_ms:
@@ -230,20 +246,22 @@ class _Shrinker:
     def __init__(self, new_service: Callable[[], Service], start: datetime) -> None:
         self._new_service, self._start = new_service, start
         self._class = type(new_service())
-        self._steps_run = 0
+        self._steps_run, self._chain_max = 0, SHRINKING_CHAIN_MAX
 
     def sandbox(self) -> _StepSandbox:
-        return _StepSandbox(self._new_service, self._start)
+        return _StepSandbox(self._new_service, self._start, self._chain_max)
 
     def first_shrunk(self, runs: Iterable[list[Step]]) -> tuple[str, str]:
         """Minimize the first run that fails. Return the failure and a program that shows it, or two empty strings."""
         with _timer_failures_unlogged():
             for steps in runs:
-                if failure := self._failure(steps):
+                while failure := self._failure(steps):
                     self._steps_run = 0
                     shrunk = self._shrink(steps)
-                    failure = self._failure(shrunk) or failure
-                    return failure, self._program(shrunk, failure)
+                    was_final, self._chain_max = self._chain_max == CHAIN_MAX, CHAIN_MAX
+                    # A long chain of timers may end after all. The steps then run again, with the final limit.
+                    if failure := self._failure(shrunk) or (failure if was_final else ""):
+                        return failure, self._program(shrunk, failure)
         return "", ""
 
     def _program(self, steps: Sequence[Step], failure: str) -> str:
@@ -267,10 +285,10 @@ class _Shrinker:
         return f"sandbox.call({', '.join([f'{self._class.__name__}.{method.name}', *arguments])})"
 
     def _failure(self, steps: Sequence[Step]) -> str:
-        """Run the steps, and again without restarts. Return the violated invariant or the divergence, or ""."""
+        """Run the steps, and again without restarts. Return the violation, timer loop or divergence, or ""."""
         try:
             digests = {self._digest(steps), self._digest([step for step in steps if step != RESTART])}
-        except testing.InvariantViolated as violation:
+        except (testing.InvariantViolated, testing.TimerLoop) as violation:
             return str(violation)
         other = "a replica that does not restart" if RESTART in steps else "another replica"
         return f"{other} gets different writes or replies" if len(digests) > 1 else ""
@@ -298,11 +316,12 @@ class _Shrinker:
                     steps = self._if_failing([*steps[:position], simpler, *steps[position + 1 :]], steps)
             steps = self._if_failing(_pauses_joined(steps), steps)
             if steps == before:
-                return steps
+                return steps if self._failure(steps) else [*steps, _RUN_DUE_TIMERS]
 
     def _if_failing(self, candidate: list[Step], otherwise: list[Step]) -> list[Step]:
         is_new = candidate != otherwise and self._steps_run < STEPS_RUN_MAX
-        return candidate if is_new and self._failure(candidate) else otherwise
+        # Without the final pause, a timer loop would need unrelated commands to drive it.
+        return candidate if is_new and self._failure([*candidate, _RUN_DUE_TIMERS]) else otherwise
 
 
 def _without_one_argument(step: Step) -> list[Step]:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
 import replog
-from replog.testing import InvariantViolated, Sandbox
+from replog.testing import InvariantViolated, Sandbox, TimerLoop
 
 NOW = timedelta(0)
 SECOND = timedelta(seconds=1)
@@ -66,3 +67,58 @@ def test_invariants_are_checked_after_timers_that_run_before_a_command() -> None
     sandbox.call(Timed.borrow, NOW)
     with pytest.raises(InvariantViolated):
         sandbox.call(Timed.add, 5)
+
+
+class Chains(replog.Service):
+    done = replog.Table[int, bool]()
+
+    @replog.command
+    def count_down(self, left: int, chain: int = 0, delay: timedelta = NOW) -> None:
+        if left:
+            self.after(delay, self.count_down, left - 1, chain, delay)
+        else:
+            self.done[chain] = True
+
+    @replog.command
+    def fan_out(self, chains: int, length: int, delay: timedelta = NOW) -> None:
+        for chain in range(chains):
+            self.after(delay, self.count_down, length, chain)
+
+    @replog.command
+    def fan_out_later(self, chains: int) -> None:
+        self.after(SECOND, self.fan_out, chains, 0)
+
+    @replog.command
+    def split(self, number: int) -> None:
+        self.after(NOW, self.split, 2 * number)
+        self.after(NOW, self.split, 2 * number + 1)
+
+    @replog.query
+    def finished(self) -> int:
+        return len(self.done)
+
+
+@pytest.mark.parametrize(("method", "argument"), [(Chains.count_down, -1), (Chains.split, 1)])
+def test_timers_that_never_stop_setting_timers_without_a_delay_are_an_error(method: Any, argument: int) -> None:
+    sandbox = Sandbox(Chains(), timer_chain_max=100)
+    sandbox.call(method, argument)
+    with pytest.raises(TimerLoop, match=method.__name__):
+        sandbox.advance(SECOND)
+
+
+def test_the_limit_on_chains_allows_many_timers_at_once_and_any_number_with_a_delay() -> None:
+    sandbox = Sandbox(Chains(), timer_chain_max=100)
+    sandbox.call(Chains.fan_out, 2500, 1, SECOND)
+    sandbox.advance(SECOND)
+    sandbox.call(Chains.fan_out_later, 2500)
+    sandbox.advance(SECOND)
+    sandbox.call(Chains.count_down, 300, -1, SECOND)
+    sandbox.advance(300 * SECOND)
+    assert sandbox.call(Chains.finished) == 2501
+
+
+def test_a_long_chain_of_timers_runs_to_its_end() -> None:
+    sandbox = Sandbox(Chains())
+    sandbox.call(Chains.count_down, 12_000)
+    sandbox.advance(NOW)
+    assert sandbox.call(Chains.finished) == 1

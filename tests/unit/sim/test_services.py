@@ -13,9 +13,9 @@ import pytest
 import replog
 from replog.apply.sessions import SessionOptions
 from replog.recipes import Locks, Queue
-from replog.sim import ServiceWorkload, run_seed
+from replog.sim import ServiceWorkload, run_seed, shrinking
 from replog.sim.shrinking import check_service
-from replog.testing import InvariantViolated, Sandbox
+from replog.testing import InvariantViolated, Sandbox, TimerLoop
 from tests.unit.service.test_value_codecs import VALUES
 
 AUDITED = "tests.unit.recipes.audited:Audited"
@@ -187,3 +187,33 @@ def test_frequent_and_very_late_timers_do_not_keep_a_seed_running() -> None:
 
     assert sandbox_example(Busy) == sandbox_example(Never) == ""
     assert len(fired) < 10_000
+
+
+class Spinning(replog.Service):
+    @replog.command
+    def spin(self) -> None:
+        self.after(timedelta(0), self.spin)
+
+
+def test_a_timer_loop_ends_the_simulation_and_is_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shrinking, "CHAIN_MAX", 2000)
+    result = run_seed(1, state_machine=f"{__name__}:Spinning")
+    assert result.violation is not None
+    program = textwrap.dedent(result.violation.sentence.partition("shrunk to:\n")[2])
+    assert program.splitlines()[1:-1] == ["sandbox.call(Spinning.spin)", "sandbox.advance(timedelta(seconds=0.0))"]
+    with pytest.raises(TimerLoop):
+        exec(program, {**globals(), "Sandbox": lambda *args, **options: Sandbox(*args, **options, timer_chain_max=500)})
+
+
+def test_a_long_chain_of_timers_is_not_reported_as_a_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Draining(replog.Service):
+        left = replog.Table[None, int]()
+
+        @replog.command
+        def drain(self) -> None:
+            if left := self.left.get(None, 3000):
+                self.left[None] = left - 1
+                self.after(timedelta(0), self.drain)
+
+    monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 20)
+    assert sandbox_example(Draining) == ""

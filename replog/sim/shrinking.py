@@ -8,10 +8,14 @@ still occurs (delta debugging: Zeller and Hildebrandt, IEEE TSE 2002).
 from __future__ import annotations
 
 import enum
+import keyword
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
+from functools import partial
+from inspect import BoundArguments, Parameter
 from random import Random
 from typing import Any, Final, cast
 
@@ -23,9 +27,9 @@ from replog.apply.executor import Outcome
 from replog.apply.sessions import SessionOptions
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot
-from replog.service.methods import decode_request
+from replog.service.methods import Method, decode_request
 from replog.service.service import Service
-from replog.service.value_codecs import pack
+from replog.service.value_codecs import Keyed, Record, pack
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 
@@ -224,10 +228,54 @@ class _Replay(StateMachine):
         return self._service.query(view, request)
 
 
-def _literal(value: object) -> str:
-    if isinstance(value, enum.Enum):
-        return f"{type(value).__name__}.{value.name}"
-    return repr(value).replace("datetime.", "") if type(value).__module__ == "datetime" else repr(value)
+def _class_name(value: object) -> str:
+    return type(value).__qualname__.rpartition("<locals>.")[2]
+
+
+def _is_name(text: str) -> bool:
+    return text.isidentifier() and not keyword.iskeyword(text)
+
+
+def _literal(value: Any, records: Mapping[type, Record]) -> str:
+    """Return an expression for ``value`` that needs only the names of classes. ``repr`` often is not one."""
+    name, inner = _class_name(value), partial(_literal, records=records)
+    if record := records.get(type(value)):
+        return f"{name}({', '.join(f'{one.alias}={inner(getattr(value, one.name))}' for one in record.fields)})"
+    match value:
+        case enum.Enum():
+            return f"{name}.{value.name}" if _is_name(value.name or "") else f"{name}({value.value!r})"
+        case date() | time():
+            return f"{name}.fromisoformat({value.isoformat()!r})"
+        case timedelta():
+            return repr(value).removeprefix("datetime.")
+        case float() if not math.isfinite(value):
+            return f"float('{value}')"
+        case dict():
+            return "{" + ", ".join(f"{inner(key)}: {inner(item)}" for key, item in value.items()) + "}"
+        case list():
+            return f"[{', '.join(map(inner, value))}]"
+        case tuple():
+            return f"({', '.join(map(inner, value))}{',' * (len(value) == 1)})"
+        case set() | frozenset():
+            return f"{name}([{', '.join(sorted(map(inner, value)))}])"
+    return repr(value)
+
+
+def _arguments(method: Method, given: dict[str, Any]) -> list[str]:
+    """Return the source of a call's arguments, by keyword unless the signature needs positions."""
+    shapes = [part for shape in method.parameters.values() for part in shape.walk()]
+    records = {one.classes[0]: one for one in shapes if isinstance(one, Record) and not isinstance(one, Keyed)}
+    parameters = method.signature.parameters
+    positional: Sequence[Any] = ()
+    named = {name: given[name] for name in parameters if name in given}
+    if any(parameters[name].kind not in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY) for name in given):
+        bound = BoundArguments(method.signature, given)
+        bound.apply_defaults()
+        positional, named = bound.args, bound.kwargs
+    return [_literal(value, records) for value in positional] + [
+        f"{name}={_literal(value, records)}" if _is_name(name) else f"**{_literal({name: value}, records)}"
+        for name, value in named.items()
+    ]
 
 
 @contextmanager
@@ -267,7 +315,7 @@ class _Shrinker:
     def _program(self, steps: Sequence[Step], failure: str) -> str:
         name = self._class.__name__
         lines = [f"sandbox = Sandbox({name}(), now=datetime.fromisoformat({self._start.isoformat()!r}))"]
-        lines += [*map(self._source, steps), f"# {failure}"]
+        lines += [*map(self._source, steps), *(f"# {line}" for line in failure.splitlines())]
         return "".join(f"\n    {line}" for line in lines)
 
     def _source(self, step: Step) -> str:
@@ -281,7 +329,7 @@ class _Shrinker:
             method.structure(given := request.arguments)
         except (ValueError, TypeError, KeyError):
             return f"sandbox.submit({step!r})"
-        arguments = [f"{name}={_literal(given[name])}" for name in method.signature.parameters if name in given]
+        arguments = _arguments(method, given)
         return f"sandbox.call({', '.join([f'{self._class.__name__}.{method.name}', *arguments])})"
 
     def _failure(self, steps: Sequence[Step]) -> str:

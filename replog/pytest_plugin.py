@@ -6,9 +6,15 @@ fixtures, and imports the rest of replog only when a test uses a fixture. ``-p n
 
 from __future__ import annotations
 
+import os
+import shlex
+import subprocess
+import sys
+import sysconfig
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -57,6 +63,19 @@ def _importable(machine: type[StateMachine] | str) -> str:
     return f"{machine.__module__}:{machine.__qualname__}"
 
 
+def _python_path(directory: Path) -> str:
+    """Return the shell assignment with which a command in ``directory`` imports what the tests can, or "".
+
+    pytest extends ``sys.path``, for example with the directory of each test file.
+    """
+    ask = [sys.executable, "-E", "-P", "-c", "import sys; print(*sys.path, sep='\\n')"]
+    usual = subprocess.run(ask, capture_output=True, text=True, check=False).stdout.splitlines()
+    found_anyway = {directory, Path(sysconfig.get_path("scripts")), *map(Path, usual)}
+    added = [path for path in dict.fromkeys(directory / entry for entry in sys.path) if path not in found_anyway]
+    entries = [str(path.relative_to(directory) if path.is_relative_to(directory) else path) for path in added]
+    return f"PYTHONPATH={shlex.quote(os.pathsep.join(entries))} " if entries else ""
+
+
 @pytest.fixture
 def replog_cluster() -> Iterator[Callable[..., Cluster]]:
     """Start real replica processes that stop when the test ends: ``cluster = replog_cluster(Flags)``.
@@ -79,19 +98,23 @@ def replog_cluster() -> Iterator[Callable[..., Cluster]]:
 
 
 @pytest.fixture
-def replog_sim() -> Callable[..., SimulationReport]:
+def replog_sim(pytestconfig: pytest.Config) -> Callable[..., SimulationReport]:
     """Simulate a state machine under faults, and fail the test on a violation: ``replog_sim(Flags, seeds=20)``.
 
     ``seeds`` is a number or a range. Other keyword arguments go to ``replog.sim.run_seeds``.
     """
-    from .sim import run_seeds
+    from .sim.runner import STEPS_DEFAULT, replay_command, run_seeds
 
     def simulate(machine: type[StateMachine] | str, seeds: int | range = 10, **options: Any) -> SimulationReport:
         name = _importable(machine)
         run = partial(run_seeds, state_machine=name, processes=1, violations_max=1)
         report = run(range(seeds) if isinstance(seeds, int) else seeds, **options)
         for seed, checker, sentence in report.violations:
-            again = f"replog sim --state-machine {name} --replay {seed}"
+            replicas, steps = options.get("replicas"), options.get("steps", STEPS_DEFAULT)
+            command = replay_command(
+                replicas, name, steps, changes=options.get("changes"), deploy=options.get("deploy")
+            )
+            again = f"{_python_path(pytestconfig.invocation_params.dir)}{command} {seed}"
             pytest.fail(f"seed {seed}, {checker}: {sentence}\nreplay: {again}", pytrace=False)
         return report
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import multiprocessing
 import os
+import shlex
 import signal
 import time
 import traceback
@@ -45,6 +46,8 @@ from .workload import TIMER_DELAY_MS_MAX, Findings, UsersWorkload, Workload, joi
 
 EPOCH_MS = 1_764_547_200_000
 """The Unix time at which a simulation starts. It is late enough for clocks to be years off in either direction."""
+STEPS_DEFAULT = 2_500
+"""The default of ``steps``, which a replay command leaves out."""
 SIMULATED_REPLICAS_MAX = 15
 """The largest supported cluster. Larger clusters take too long to simulate."""
 PROGRESS_STEPS_MAX = 200_000
@@ -446,6 +449,24 @@ def _check_sizes(*, seed: int = 0, replicas: int | None, steps: int) -> None:
 def replay(seed: int, say: Trace, **options: object) -> SeedResult:
     """Run one seed and pass each trace line to ``say``. ``options`` are the keyword arguments of ``run_seed``."""
     return run_seed(seed, trace=say, **options)  # type: ignore[arg-type]
+
+
+def replay_command(
+    replicas: int | None,
+    state_machine: str | None,
+    steps: int,
+    *,
+    changes: bool | None = None,
+    deploy: str | None = None,
+) -> str:
+    """Return the command that replays a seed with the same options. The caller appends the seed."""
+    words = ["replog", "sim"]
+    words += ["--replicas", str(replicas)] if replicas is not None else []
+    words += ["--state-machine", state_machine] if state_machine is not None else []
+    words += ["--deploy", deploy] if deploy is not None else []
+    words += ["--steps", str(steps)] if steps != STEPS_DEFAULT else []
+    words += ["--membership", "changing" if changes else "fixed"] if changes is not None else []
+    return shlex.join([*words, "--replay"])
 
 
 def _init_worker() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -95,6 +94,7 @@ def _run(
     is_json: bool,
 ) -> int:
     from replog.sim import run_seeds
+    from replog.sim.runner import replay_command
 
     with _progress(len(seeds)) as on_seed:
         report = run_seeds(
@@ -115,24 +115,6 @@ def _run(
         if deploy is not None:
             _print_deploy(report, deploy)
     return ExitCode.BUG if report.violations else ExitCode.OK
-
-
-def replay_command(
-    replicas: int | None,
-    state_machine: str | None,
-    steps: int,
-    *,
-    changes: bool | None = None,
-    deploy: str | None = None,
-) -> str:
-    """Return the command that replays a seed with the same options. The caller appends the seed."""
-    words = ["replog", "sim"]
-    words += ["--replicas", str(replicas)] if replicas is not None else []
-    words += ["--state-machine", state_machine] if state_machine is not None else []
-    words += ["--deploy", deploy] if deploy is not None else []
-    words += ["--steps", str(steps)] if steps != STEPS_PER_SEED else []
-    words += ["--membership", "changing" if changes else "fixed"] if changes is not None else []
-    return shlex.join([*words, "--replay"])
 
 
 def _fields(report: SimulationReport, again: str) -> dict[str, object]:

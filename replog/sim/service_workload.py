@@ -6,7 +6,7 @@ such as a negative number or an empty string, appears now and then.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from random import Random
@@ -17,7 +17,7 @@ from replog.errors import ConfigError
 from replog.service import value_codecs
 from replog.service.methods import Method
 from replog.service.service import Service
-from replog.service.value_codecs import Shape, pack
+from replog.service.value_codecs import Mismatch, Shape, pack
 
 SIMULATION_START: Final = datetime(2025, 12, 1, tzinfo=UTC)
 """The log time at which a simulation starts."""
@@ -44,8 +44,27 @@ _DEPTH_MAX: Final = 4
 _ATTEMPTS_MAX: Final = 200
 
 
+def _places(methods: Sequence[Method]) -> Iterator[tuple[str, Shape]]:
+    """Yield each key that ``values`` can have, with the type of each parameter or field that it names."""
+    for method in methods:
+        for name, shape in method.parameters.items():
+            yield name, shape
+            yield f"{method.name}.{name}", shape
+            for part in shape.walk():
+                if isinstance(part, value_codecs.Record):
+                    yield from ((field.name, field.shape) for field in part.fields)
+
+
+def _fits(value: object, shape: Shape) -> bool:
+    try:
+        shape.unstructure(value)
+    except Mismatch:
+        return False
+    return True
+
+
 class ServiceWorkload:
-    """Random calls of a service's commands and queries. It skips names that start with an underscore.
+    """Random calls of a service's commands and queries. It skips methods and parts named with a leading underscore.
 
     The simulator uses it for every ``Service``. To choose the values, return one from ``sim_workload()`` in the
     service's module.
@@ -53,17 +72,41 @@ class ServiceWorkload:
     Args:
         service: The class of the service.
         values: The values to choose from, by the name of a parameter or field, such as ``{"amount": range(1, 100)}``.
+            A value is used only where its type fits. A key such as ``"deposit.amount"`` applies to one method.
+
+    Raises:
+        ConfigError: The service has no public command, a key of ``values`` names nothing, or a value fits nowhere.
     """
 
     def __init__(self, service: type[Service], values: Mapping[str, Sequence[Any]] | None = None) -> None:
         self.name = f"{service.__module__}:{service.__qualname__}"
-        self._service, self._values = service, values or {}
+        self._service = service
         methods = service._replog_layout.methods
         public = [method for method in methods.values() if method.is_public]
         self._commands = [method for method in public if method.is_command]
         self._queries = [method for method in public if not method.is_command]
         if not self._commands:
             raise ConfigError(f"{self.name} has no public @replog.command, so there is nothing to simulate.")
+        self._values: dict[tuple[str, Shape], Sequence[Any]] = {}
+        """The given values that fit, by key and by the type of the parameter or field."""
+        places = list(dict.fromkeys(_places(public)))
+        for key, given in (values or {}).items():
+            self._add_values(key, given, [shape for name, shape in places if name == key])
+
+    def _add_values(self, key: str, given: Sequence[Any], shapes: Sequence[Shape]) -> None:
+        where = f"values[{key!r}] of the ServiceWorkload for {self.name}"
+        if not shapes:
+            raise ConfigError(f"{where} names no parameter or field of a public command or query; check the spelling.")
+        if not given:
+            raise ConfigError(f"{where} is empty; give at least one value.")
+        samples = given[:1] if isinstance(given, range) else given  # a range can be huge, and has one type
+        for value in samples:
+            if not any(_fits(value, shape) for shape in shapes):
+                expected = " or ".join(sorted({shape.name for shape in shapes}))
+                raise ConfigError(f"{where} has the wrong type: it must hold {expected}, not {value!r:.100}.")
+        for shape in shapes:
+            if fitting := [value for value in samples if _fits(value, shape)]:
+                self._values[key, shape] = given if len(fitting) == len(samples) else fitting
 
     def machine(self) -> Service:
         """Return a new instance of the service."""
@@ -82,7 +125,7 @@ class ServiceWorkload:
             method = random.choice(methods)
             try:
                 given = {
-                    name: self._named(random, name, shape, 0)
+                    name: self._named(random, (f"{method.name}.{name}", name), shape, 0)
                     for name, shape in method.parameters.items()
                     if name in method.required or random.random() < 0.5
                 }
@@ -100,8 +143,12 @@ class ServiceWorkload:
             "return replog.sim.ServiceWorkload(TheService, values={'field': [...]})."
         )
 
-    def _named(self, random: Random, name: str, shape: Shape, depth: int) -> Any:
-        return random.choice(self._values[name]) if name in self._values else self._value(random, shape, depth)
+    def _named(self, random: Random, keys: Sequence[str], shape: Shape, depth: int) -> Any:
+        """Return a given value of the first key that has one for ``shape``, or else a generated value."""
+        for key in keys:
+            if (key, shape) in self._values:
+                return random.choice(self._values[key, shape])
+        return self._value(random, shape, depth)
 
     def _value(self, random: Random, shape: Shape, depth: int) -> Any:
         def inner(part: Shape) -> Any:
@@ -124,7 +171,7 @@ class ServiceWorkload:
             case value_codecs.Record():
                 fields = [field for field in shape.fields if field.is_required or random.random() < 0.5]
                 return shape.classes[0](
-                    **{field.alias: self._named(random, field.name, field.shape, depth + 1) for field in fields}
+                    **{field.alias: self._named(random, [field.name], field.shape, depth + 1) for field in fields}
                 )
             case value_codecs.Dynamic():
                 return inner(random.choice((value_codecs.STR, value_codecs.INT)))

@@ -119,6 +119,20 @@ def decode_cursor(prefix: bytes, cursor: str | None) -> tuple[int, bytes]:
     return int(found[1]), bytes.fromhex(found[2])
 
 
+def _prefix_of(source: object) -> bytes:
+    """Return the key prefix that the argument of ``Client.watch`` stands for."""
+    prefix = getattr(source, "watch_prefix", source)
+    if not isinstance(prefix, bytes):
+        given = f"the class {source.__name__}" if isinstance(source, type) else type(prefix).__name__
+        raise TypeError(
+            "watch takes a table such as MyService.my_table, a KV such as Store.kv, or a key prefix as bytes, "
+            f"not {given}"
+        )
+    if len(prefix) > KEY_BYTES_MAX:
+        raise ValueError(f"the prefix to watch has {len(prefix):,} bytes, but a key has at most {KEY_BYTES_MAX}")
+    return payload_checked(prefix, "the prefix to watch")
+
+
 class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
     """An endless async iterator over the changes to the keys with a prefix. ``Client.watch`` creates it.
 
@@ -139,9 +153,7 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
     ) -> None:
         self._is_closed = True  # for __del__, if an argument is refused
         self._decode: Callable[[bytes, bytes | None], tuple[Any, Any]] | None = getattr(source, "decode_change", None)
-        prefix = payload_checked(getattr(source, "watch_prefix", source), "the prefix to watch")  # type: ignore[arg-type]
-        if len(prefix) > KEY_BYTES_MAX:
-            raise ValueError(f"the prefix to watch has {len(prefix):,} bytes, but a key has at most {KEY_BYTES_MAX}")
+        prefix = _prefix_of(source)
         self._state = WatchState(prefix, *decode_cursor(prefix, after))
         self._io_loop = io_loop
         self._check_usable = check_usable

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 import trio
 
 import replog
@@ -71,3 +72,17 @@ async def test_an_outage_between_two_steps_does_not_fail_the_second() -> None:
             client._io_loop.watches.end_overdue(trio.current_time() + later_s, str)
         may_serve.set()
         assert (await anext(watch)).slot == 6
+
+
+class Scores(replog.Service):
+    scores = replog.Table[str, int]()
+    by_score = scores.index(lambda score: score)
+
+
+@pytest.mark.parametrize(
+    ("source", "named"), [(Scores.by_score, "Index"), (Scores, "the class Scores"), ("scores", "str")]
+)
+async def test_a_wrong_argument_is_told_what_watch_accepts(source: Any, named: str) -> None:
+    async with replog.connect(["127.0.0.1:1"]) as client:
+        with pytest.raises(TypeError, match=f"table.*bytes.*not {named}"):
+            client.watch(source)

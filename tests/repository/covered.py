@@ -44,7 +44,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
 
 
 @attrs.frozen
-class Share:
+class CoverageCount:
     """A covered count and its total."""
 
     covered: int
@@ -63,8 +63,8 @@ class Row:
     """The measured coverage of one part."""
 
     name: str
-    statements: Share
-    branches: Share
+    statements: CoverageCount
+    branches: CoverageCount
 
     @property
     def is_enough(self) -> bool:
@@ -77,8 +77,8 @@ def rows(files: Mapping[str, Mapping[str, int]]) -> list[Row]:
     for name, paths in PARTS.items():
         counts = [counted for file, counted in files.items() if file.startswith(tuple(map(_start, paths)))]
 
-        def share(covered: str, total: str, counts: list[Mapping[str, int]] = counts) -> Share:
-            return Share(sum(one[covered] for one in counts), sum(one[total] for one in counts))
+        def share(covered: str, total: str, counts: list[Mapping[str, int]] = counts) -> CoverageCount:
+            return CoverageCount(sum(one[covered] for one in counts), sum(one[total] for one in counts))
 
         statements = share("covered_lines", "num_statements")
         found.append(Row(name, statements, share("covered_branches", "num_branches")))

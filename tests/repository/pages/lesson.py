@@ -59,7 +59,7 @@ def commands(text: str) -> Iterator[tuple[str, str]]:
         yield command, expected
 
 
-def is_as_told(expected: str, printed: str) -> bool:
+def matches_expected_output(expected: str, printed: str) -> bool:
     pattern = ".*".join(map(re.escape, expected.strip().split("...")))
     return not expected.strip() or re.fullmatch(pattern, printed.strip(), re.DOTALL) is not None
 
@@ -83,7 +83,7 @@ def missing_packages(source: str) -> set[str]:
     return {name for name in names if name not in sys.stdlib_module_names and importlib.util.find_spec(name) is None}
 
 
-class Lesson:
+class PageRunner:
     """Runs the code blocks of one page in one directory."""
 
     def __init__(self, page: Path, folder: Path) -> None:
@@ -143,7 +143,7 @@ class Lesson:
         (self._folder / name).write_text(block.text)
         if block.kind == "python":
             compile(block.text, name, "exec", dont_inherit=True)
-            if missing := missing_packages_beside(self._folder, block.text):
+            if missing := missing_external_packages(self._folder, block.text):
                 self.wanting[name] = missing
 
     def _is_wanting(self, command: str) -> bool:
@@ -164,7 +164,7 @@ class Lesson:
                 timeout=LINE_S,
                 check=False,
             )
-            if done.returncode == 0 and is_as_told(expected, _PROGRESS.sub("", done.stdout)):
+            if done.returncode == 0 and matches_expected_output(expected, _PROGRESS.sub("", done.stdout)):
                 return
             if time.monotonic() >= deadline_s:
                 raise AssertionError(
@@ -191,7 +191,7 @@ class Lesson:
             self._say(Block("console", "", 0), "replog status", "cluster ...  HEALTHY...")
 
 
-def missing_packages_beside(folder: Path, source: str) -> set[str]:
+def missing_external_packages(folder: Path, source: str) -> set[str]:
     """Return the missing packages of a module, ignoring the modules in its own directory."""
     return {name for name in missing_packages(source) if not (folder / f"{name}.py").exists()}
 
@@ -199,7 +199,7 @@ def missing_packages_beside(folder: Path, source: str) -> set[str]:
 def main() -> None:
     page, folder = Path(sys.argv[1]), Path(sys.argv[2])
     folder.mkdir()
-    lesson = Lesson(page, folder)
+    lesson = PageRunner(page, folder)
     lesson.run()
     for name, packages in lesson.wanting.items():
         print(f"not run: {name} needs {', '.join(sorted(packages))}")

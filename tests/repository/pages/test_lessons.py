@@ -10,7 +10,7 @@ import pytest
 
 from tests.repository.imports import ROOT
 
-from .lesson import Block, blocks, commands, is_as_told, missing_packages
+from .lesson import Block, blocks, commands, matches_expected_output, missing_packages
 
 QUICK = ("README.md", "docs/tutorial.md")
 GUIDES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/guide/*.md"))
@@ -54,10 +54,10 @@ def test_expected_output_is_matched_with_wildcards() -> None:
     (block,) = blocks("a\n```console\n$ ls\nx ... z\n$ true\n```\n")
     assert block == Block("console", "$ ls\nx ... z\n$ true\n", 2)
     assert list(commands(block.text)) == [("ls", "x ... z\n"), ("true", "")]
-    assert is_as_told("x ... z\n", "x\ny z\n") is False
-    assert is_as_told("x ... z\n", "x 1\n2 z\n")
-    assert is_as_told("", "anything")
-    assert not is_as_told("a", "ab")
+    assert matches_expected_output("x ... z\n", "x\ny z\n") is False
+    assert matches_expected_output("x ... z\n", "x 1\n2 z\n")
+    assert matches_expected_output("", "anything")
+    assert not matches_expected_output("a", "ab")
 
 
 def test_a_missing_package_is_reported_by_its_top_level_name() -> None:

@@ -18,7 +18,7 @@ SECTIONS: dict[str, type] = {
 }
 
 
-def shown(default: object) -> str:
+def format_default(default: object) -> str:
     """Format a default value for a reader."""
     match default:
         case attrs.NOTHING:
@@ -26,7 +26,7 @@ def shown(default: object) -> str:
         case attrs.Factory(takes_self=True):
             return "see text"
         case attrs.Factory():
-            return shown(default.factory())
+            return format_default(default.factory())
         case bool():
             return str(default).lower()
         case int():
@@ -44,7 +44,9 @@ def rows(kind: type) -> Iterator[tuple[str, str, str]]:
     for field in attrs.fields(kind):
         if kind is not ReplicaConfig or field.name not in TABLES:
             is_whole_mib = "bytes" in field.name and type(field.default) is int and field.default % 2**20 == 0
-            default = f"{field.default // 2**20:,} MiB" if is_whole_mib and field.default else shown(field.default)
+            default = (
+                f"{field.default // 2**20:,} MiB" if is_whole_mib and field.default else format_default(field.default)
+            )
             yield f"`{field.name}`", default, line(meanings.get(field.name, ""))
 
 

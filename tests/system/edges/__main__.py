@@ -20,7 +20,7 @@ from replog.local_cluster import local_cluster
 
 from .fork_server import WarmStart
 from .rows import Row, every_row
-from .stage import TIMEOUT_S, Ended, run_row, template
+from .stage import TIMEOUT_S, RowResult, run_row, template
 
 
 def main() -> int:
@@ -41,7 +41,7 @@ def main() -> int:
     return 1 if wrong else 0
 
 
-def _ended(rows: list[Row]) -> Iterator[Ended]:
+def _ended(rows: list[Row]) -> Iterator[RowResult]:
     """Start a shop cluster, run the rows concurrently (they mostly wait), and yield their results in order."""
     with ExitStack() as stack:
         folder = Path(
@@ -56,7 +56,7 @@ def _ended(rows: list[Row]) -> Iterator[Ended]:
         for _ in range(workers):
             idle.put(stack.enter_context(WarmStart(TIMEOUT_S)))
 
-        def run_one(row: Row) -> Ended:
+        def run_one(row: Row) -> RowResult:
             warm = idle.get()
             try:
                 return run_row(row, templates, folder, served, warm)
@@ -68,7 +68,7 @@ def _ended(rows: list[Row]) -> Iterator[Ended]:
         yield from pool.map(run_one, rows)
 
 
-def _line(ended: Ended) -> str:
+def _line(ended: RowResult) -> str:
     said = shown((ended.fault and f"WRONG: {ended.fault}: {ended.sentence}") or ended.sentence)
     return (
         f"{ended.code:>4}  {ended.took_s:>5.1f} s  {ended.row.area:<11}  {shown(ended.row.what)[:90]:<90}  {said[:140]}"

@@ -66,12 +66,14 @@ def main() -> None:
     for line in sys.stdin:
         child = os.fork()
         if child == 0:
-            become(*json.loads(line))
+            run_as_main(*json.loads(line))
             return
         print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
 
 
-def become(module: str, words: list[str], folder: str, variables: dict[str, str], streams: str, timeout_s: int) -> None:
+def run_as_main(
+    module: str, words: list[str], folder: str, variables: dict[str, str], streams: str, timeout_s: int
+) -> None:
     signal.alarm(timeout_s)
     for number, path in enumerate((os.devnull, f"{streams}/1", f"{streams}/2")):
         opened = os.open(path, os.O_RDWR | os.O_CREAT)

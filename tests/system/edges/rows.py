@@ -167,7 +167,7 @@ NAMED: Sequence[tuple[str, ...]] = (
 )
 
 
-def given(words: Sequence[str], value: str) -> tuple[str, ...]:
+def substitute(words: Sequence[str], value: str) -> tuple[str, ...]:
     """Substitute ``value`` for each ``@``. Attach a value that starts with a dash to its option with ``=``."""
     joined: list[str] = []
     for word in words:
@@ -181,7 +181,7 @@ def given(words: Sequence[str], value: str) -> tuple[str, ...]:
 def name_rows() -> Iterator[Row]:
     for words in NAMED:
         for what, name in BAD_NAMES.items():
-            yield Row("name", f"{' '.join(words)}: {what}", given(words, name))
+            yield Row("name", f"{' '.join(words)}: {what}", substitute(words, name))
 
 
 def shop_rows() -> Iterator[Row]:
@@ -242,7 +242,7 @@ def argument_rows() -> Iterator[Row]:
     for words, spared in NUMBERED:
         for number in BAD_NUMBERS:
             if number not in spared:
-                yield Row("argument", f"{' '.join(words)}: {number[:12]!a}", given(words, number))
+                yield Row("argument", f"{' '.join(words)}: {number[:12]!a}", substitute(words, number))
 
 
 # --- the environment ---

@@ -29,7 +29,7 @@ _SENTENCE = re.compile('^ *"?(error|refused|problem|stopped|next|not audited|dam
 
 
 @attrs.frozen
-class Ended:
+class RowResult:
     """The result of a row. ``fault`` describes the failure, and is empty if the row passed."""
 
     row: Row
@@ -55,7 +55,7 @@ def template(folder: Path) -> Path:
     return folder
 
 
-def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: WarmStart | None = None) -> Ended:
+def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: WarmStart | None = None) -> RowResult:
     """Run ``row`` in a new directory inside ``folder``.
 
     Args:
@@ -72,7 +72,7 @@ def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: War
         code, *written = _run_cold(row.start.replace("{T}", str(templates)), words, place, variables)
     out, err = (_text(stream, row.variables) for stream in written)
     sentence = next((line for line in err.splitlines() if line.strip()), "")
-    return Ended(row, code, sentence, _fault(row, code, out, err), time.monotonic() - began)
+    return RowResult(row, code, sentence, _fault(row, code, out, err), time.monotonic() - began)
 
 
 def _run_cold(start: str, words: list[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, bytes, bytes]:

@@ -20,7 +20,7 @@ from replog.storage.log.journal.file import JOURNAL_FILE
 
 from .acknowledged import Acknowledged, check_log, check_state
 from .directories import ROOT, adopt, formatted, workload
-from .workload import Said, run
+from .workload import AckReporter, run
 
 COUNT = 40
 SLOTS = 14
@@ -128,7 +128,7 @@ def _go_on(directory: Path, said: Acknowledged) -> None:
     held = open_directory(directory)
     more = directory.with_suffix(".said")
     try:
-        run(held, Said(str(more)), 4)
+        run(held, AckReporter(str(more)), 4)
     finally:
         held.close()
     now = Acknowledged.read(more.read_text())

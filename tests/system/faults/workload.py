@@ -38,7 +38,7 @@ COMPACT_SLOTS = 6
 CHECKPOINT_SLOTS = 5
 
 
-class Said:
+class AckReporter:
     """Reports each durable write as one line, in one system call."""
 
     def __init__(self, path: str) -> None:
@@ -48,14 +48,14 @@ class Said:
         os.write(self._descriptor, b"%s %d\n" % (word.encode(), number))
 
 
-def write_log(store: JournaledLogStore, said: Said, slot: int) -> None:
+def write_log(store: JournaledLogStore, said: AckReporter, slot: int) -> None:
     """Accept a slot, with an occasional promise and compaction."""
     if slot % 8 == 0 or slot == 1:
         promise = ballot_of(slot)
-        _patiently(store, LogWrite(promise, (), None))
+        _retry_if_full(store, LogWrite(promise, (), None))
         said.say("promise", promise.round)
     chosen_through = Slot(slot - CHOSEN_LAG) if slot > CHOSEN_LAG else None
-    _patiently(store, LogWrite(None, (record_of(slot),), chosen_through))
+    _retry_if_full(store, LogWrite(None, (record_of(slot),), chosen_through))
     said.say("slot", slot)
     if slot % CHECKPOINT_SLOTS == 0:
         store.checkpoint()
@@ -63,7 +63,7 @@ def write_log(store: JournaledLogStore, said: Said, slot: int) -> None:
         store.compact(Slot(slot - TAIL_SLOTS), slots_max=COMPACT_SLOTS)
 
 
-def _patiently(store: JournaledLogStore, write: LogWrite) -> None:
+def _retry_if_full(store: JournaledLogStore, write: LogWrite) -> None:
     """Retry once if the disk is full, as the log writer would."""
     try:
         store.write([write])
@@ -71,7 +71,7 @@ def _patiently(store: JournaledLogStore, write: LogWrite) -> None:
         store.write([write])
 
 
-def write_state(state: LmdbStateStore, said: Said, slot: int) -> None:
+def write_state(state: LmdbStateStore, said: AckReporter, slot: int) -> None:
     """Apply one slot, and flush every few slots."""
     state.write(dict([row_of(slot)]))
     state.put_record(b"through", b"%d" % slot)
@@ -86,7 +86,7 @@ def write_state(state: LmdbStateStore, said: Said, slot: int) -> None:
 
 
 def run(
-    directory: DataDirectory, said: Said, slots: int, limits: LogLimits = LIMITS, *, is_stopped: bool = True
+    directory: DataDirectory, said: AckReporter, slots: int, limits: LogLimits = LIMITS, *, is_stopped: bool = True
 ) -> None:
     """Run the workload. First replay the log into the state, as a starting node does."""
     store = directory.open_log(limits)
@@ -129,7 +129,7 @@ def main(words: list[str]) -> int:
     limits = JOURNALED if "--journal" in more else LIMITS
     try:
         directory = open_directory(Path(path))
-        run(directory, Said(said), int(slots), limits, is_stopped="--killed" not in more)
+        run(directory, AckReporter(said), int(slots), limits, is_stopped="--killed" not in more)
     except ReplogError as error:
         print(f"error: {error}", file=sys.stderr)
         return error.exit_code

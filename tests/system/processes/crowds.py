@@ -34,7 +34,7 @@ from replog.paxos.ballot import parse_node
 from replog.wire.client_messages import Query, Submit
 from replog.wire.codec import HEADER_BYTES, Hello, Kind, encode_frame
 
-from .load import MACHINE, has_said, said
+from .load import MACHINE, node_log_lines, wait_for_log_event
 
 BIG = "tests.system.processes.big_machine:Big"
 FILES = 1024
@@ -67,7 +67,7 @@ def connected(address: str, *, receive_bytes: int = 0) -> tuple[socket.socket, b
 
 
 @contextmanager
-def crowd_of(address: str, count: int, *frames: bytes, receive_bytes: int = 0) -> Iterator[int]:
+def open_connections(address: str, count: int, *frames: bytes, receive_bytes: int = 0) -> Iterator[int]:
     """Open connections that send the data and never read. Return how many the node accepted."""
     with ExitStack() as stack:
         welcome = 0
@@ -81,20 +81,20 @@ def crowd_of(address: str, count: int, *frames: bytes, receive_bytes: int = 0) -
         yield welcome
 
 
-def hold_crowds() -> None:
+def hold_connections() -> None:
     """Read ``ADDRESS COUNT`` lines and hold that many connections. A separate process has its own file limit."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with ExitStack() as stack:
         for line in sys.stdin:
             address, count = line.split()
-            print(stack.enter_context(crowd_of(address, int(count))), flush=True)
+            print(stack.enter_context(open_connections(address, int(count))), flush=True)
 
 
-class Holder:
-    """A process that runs ``hold_crowds``."""
+class FloodProcess:
+    """A process that runs ``hold_connections``."""
 
     def __init__(self) -> None:
-        program = "from tests.system.processes.crowds import hold_crowds; hold_crowds()"
+        program = "from tests.system.processes.crowds import hold_connections; hold_connections()"
         self._process = subprocess.Popen(
             [sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
@@ -112,7 +112,7 @@ class Holder:
 
 
 @asynccontextmanager
-async def few_files(soft: int, hard: int | None = None) -> AsyncIterator[None]:
+async def open_file_limit(soft: int, hard: int | None = None) -> AsyncIterator[None]:
     """Limit the open files of processes started in the block. Only root can restore a lowered hard limit."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard or before[1]))
@@ -126,7 +126,7 @@ async def few_files(soft: int, hard: int | None = None) -> AsyncIterator[None]:
 # --- checks of the nodes ---
 
 
-def most_memory(cluster: LocalCluster) -> int:
+def peak_memory_bytes(cluster: LocalCluster) -> int:
     """Return the highest peak memory of any node, in bytes."""
     peaks = []
     for pid in cluster.pids.values():
@@ -135,7 +135,7 @@ def most_memory(cluster: LocalCluster) -> int:
     return max(peaks)
 
 
-async def get_in(cluster: LocalCluster, payload: bytes) -> None:
+async def check_reachable(cluster: LocalCluster, payload: bytes) -> None:
     """Check that every node answers one-shot requests, and that a client can submit a command."""
     for name in cluster.nodes:
         await ask_status(cluster.endpoint(name), timeout=WAIT_S)
@@ -152,7 +152,7 @@ async def restart_one(cluster: LocalCluster) -> str:
     await cluster.start(name)
     for other in cluster.nodes:
         if parse_node(other) < parse_node(name):
-            await has_said(cluster, name, "peer_connected", other)
+            await wait_for_log_event(cluster, name, "peer_connected", other)
     return name
 
 
@@ -160,7 +160,7 @@ def host_lines(cluster: LocalCluster) -> Counter[str]:
     """Return how many lines each node has logged about connections from non-members."""
     count: Counter[str] = Counter()
     for name in cluster.nodes:
-        count[name] = sum(":" in line.get("other", "") for line in said(cluster, name))
+        count[name] = sum(":" in line.get("other", "") for line in node_log_lines(cluster, name))
     return count
 
 
@@ -169,9 +169,9 @@ def host_lines(cluster: LocalCluster) -> Counter[str]:
 
 async def idle(folder: Path, *, hard: int | None, count: int = IDLE) -> list[int]:
     """Measure how many idle clients each node holds while peers, ``status`` and another client can still connect."""
-    holder = Holder()
+    holder = FloodProcess()
     try:
-        async with few_files(FILES, hard), local_cluster(state_machine=BIG, data_dir=folder) as cluster:
+        async with open_file_limit(FILES, hard), local_cluster(state_machine=BIG, data_dir=folder) as cluster:
             held = [await trio.to_thread.run_sync(holder.hold, address, count) for address in cluster.endpoints]
             for name in cluster.nodes:
                 await ask_status(cluster.endpoint(name), timeout=WAIT_S)
@@ -192,35 +192,39 @@ async def probes(folder: Path, count: int = PROBES) -> Counter[str]:
                 socket.create_connection((host, int(port)), WAIT_S).close()
 
         await trio.to_thread.run_sync(probe)
-        await get_in(cluster, b"gets in")
+        await check_reachable(cluster, b"gets in")
         return host_lines(cluster)
 
 
-async def _beside(folder: Path, frames: Callable[[], list[bytes]], count: int, receive_bytes: int = 0) -> int:
+async def _peak_memory_under_flood(
+    folder: Path, frames: Callable[[], list[bytes]], count: int, receive_bytes: int = 0
+) -> int:
     """Return a node's peak memory under a flood of this data, and check that other clients can still connect."""
     async with local_cluster(state_machine=BIG, data_dir=folder) as cluster:
-        await get_in(cluster, b"1")
+        await check_reachable(cluster, b"1")
         with ExitStack() as stack:
 
             def gather() -> None:
-                stack.enter_context(crowd_of(cluster.endpoints[0], count, *frames(), receive_bytes=receive_bytes))
+                stack.enter_context(
+                    open_connections(cluster.endpoints[0], count, *frames(), receive_bytes=receive_bytes)
+                )
 
             await trio.to_thread.run_sync(gather)
-            await get_in(cluster, b"1")
+            await check_reachable(cluster, b"1")
             async with cluster.client(name="reads") as client:
                 assert len(await client.query(b"1000000", timeout=WAIT_S)) == 1_000_000
             assert len(cluster.pids) == len(cluster.nodes)
-            return most_memory(cluster)
+            return peak_memory_bytes(cluster)
 
 
-async def unread(folder: Path, count: int = UNREAD) -> int:
+async def unread_replies(folder: Path, count: int = UNREAD) -> int:
     question = encode_frame(Kind.CLIENT, [Query(1, True, [b"%d" % ANSWER_BYTES])])
-    return await _beside(folder, lambda: [question], count, receive_bytes=4096)
+    return await _peak_memory_under_flood(folder, lambda: [question], count, receive_bytes=4096)
 
 
-async def begun(folder: Path, count: int = BEGUN) -> int:
+async def partial_frames(folder: Path, count: int = BEGUN) -> int:
     whole = encode_frame(Kind.CLIENT, [Query(1, True, [bytes(FRAME_BYTES - 100)])])
-    return await _beside(folder, lambda: [whole[:-1]], count)
+    return await _peak_memory_under_flood(folder, lambda: [whole[:-1]], count)
 
 
 async def sessions(folder: Path, count: int = SESSIONS) -> tuple[int, bool]:
@@ -253,8 +257,8 @@ MEASUREMENTS: dict[str, Callable[[Path], Any]] = {
     f"idle: clients accepted by each node, of {IDLE:,}, soft limit {FILES:,}": lambda folder: idle(folder, hard=None),
     f"hard: clients accepted by each node, of {IDLE:,}, hard limit {FILES:,}": lambda folder: idle(folder, hard=FILES),
     f"probes: lines logged by each node of {PROBES:,} connections": probes,
-    f"unread: peak memory of a node, {UNREAD} clients that do not read {ANSWER_BYTES:,} bytes each": unread,
-    f"begun: peak memory of a node, {BEGUN} connections inside a frame of {FRAME_BYTES:,} bytes": begun,
+    f"unread: peak memory of a node, {UNREAD} clients that do not read {ANSWER_BYTES:,} bytes each": unread_replies,
+    f"begun: peak memory of a node, {BEGUN} connections inside a frame of {FRAME_BYTES:,} bytes": partial_frames,
     f"sessions open after one client opened {SESSIONS:,}, and whether another survives": sessions,
 }
 

@@ -23,33 +23,35 @@ import trio
 
 from replog import Client, LocalCluster
 
-from .load import said
+from .load import node_log_lines
 from .namespaces import Network, missing, namespace_cluster, run_inside
 
 APART_S = 1.0
 WAIT_S = 300.0
 
 
-def newest(cluster: LocalCluster, number: int, event: str, peer: int) -> float:
+def last_event_time(cluster: LocalCluster, number: int, event: str, peer: int) -> float:
     """Return the Unix time at which a node last logged this event about a peer, or 0 if it never did."""
     times = [
         datetime.fromisoformat(line["timestamp"]).timestamp()
-        for line in said(cluster, f"n{number}")
+        for line in node_log_lines(cluster, f"n{number}")
         if line["event"] == event and line["peer"] == f"n{peer}"
     ]
     return max(times, default=0.0)
 
 
-async def lose(cluster: LocalCluster, network: Network, dialler: int, dialled: int) -> tuple[float, float]:
+async def blackhole_connection(
+    cluster: LocalCluster, network: Network, dialler: int, dialled: int
+) -> tuple[float, float]:
     """Make one connection drop its packets. Return the seconds until one end noticed, and until both reconnected."""
     ends = ((dialler, dialled), (dialled, dialler))
     began_s = time.time()
     network.swallow(dialler, dialled)
     with trio.fail_after(WAIT_S):
-        while min(newest(cluster, *end[:1], "peer_connected", end[1]) for end in ends) < began_s:  # noqa: ASYNC110
+        while min(last_event_time(cluster, *end[:1], "peer_connected", end[1]) for end in ends) < began_s:  # noqa: ASYNC110
             await trio.sleep(0.02)
-    noticed_s = [newest(cluster, one, "peer_disconnected", other) for one, other in ends]
-    connected_s = [newest(cluster, one, "peer_connected", other) for one, other in ends]
+    noticed_s = [last_event_time(cluster, one, "peer_disconnected", other) for one, other in ends]
+    connected_s = [last_event_time(cluster, one, "peer_connected", other) for one, other in ends]
     await trio.sleep(APART_S)
     network.heal()
     return min(noticed_s) - began_s, max(connected_s) - began_s
@@ -74,7 +76,7 @@ async def cut(client: Client, network: Network, begin: Callable[[], None], secon
     return answered_s - healed_s
 
 
-def told(what: str, values_s: list[float]) -> None:
+def print_summary(what: str, values_s: list[float]) -> None:
     print(f"{what}: median {statistics.median(values_s):.2f} s, longest {max(values_s):.2f} s, of {len(values_s)}")
 
 
@@ -82,10 +84,13 @@ async def measure(network: Network, folder: Path, links: int, cuts: int, seconds
     async with namespace_cluster(folder, network) as cluster, cluster.client(name="dead links") as client:
         await client.submit(b"begins")
         await trio.sleep(APART_S)
-        found = [await lose(cluster, network, *pair) for pair in islice(cycle(combinations(network.numbers, 2)), links)]
+        found = [
+            await blackhole_connection(cluster, network, *pair)
+            for pair in islice(cycle(combinations(network.numbers, 2)), links)
+        ]
         if found:
-            told("dead connection detected", [noticed_s for noticed_s, _ in found])
-            told("dead connection replaced", [connected_s for _, connected_s in found])
+            print_summary("dead connection detected", [noticed_s for noticed_s, _ in found])
+            print_summary("dead connection replaced", [connected_s for _, connected_s in found])
         for what, begin in (("nodes", network.isolate), ("nodes and client", network.cut_off)):
             waits_s = []
             for number in range(1, cuts + 1):
@@ -93,7 +98,7 @@ async def measure(network: Network, folder: Path, links: int, cuts: int, seconds
                 print(f"{what} cut off, {number}/{cuts}: {waits_s[-1]:.2f} s", file=sys.stderr)
                 await trio.sleep(APART_S)
             if waits_s:
-                told(f"first answer after {what} were cut off for {seconds:.0f} s", waits_s)
+                print_summary(f"first answer after {what} were cut off for {seconds:.0f} s", waits_s)
 
 
 def main(links: int = 20, cuts: int = 3, seconds: float = 90.0) -> None:

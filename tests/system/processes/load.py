@@ -100,20 +100,20 @@ async def check(cluster: LocalCluster, *loads: Load) -> None:
                 assert not wrong, (name, wrong[:5])
 
 
-def said(cluster: LocalCluster, name: str) -> list[dict[str, Any]]:
+def node_log_lines(cluster: LocalCluster, name: str) -> list[dict[str, Any]]:
     """Return the log lines of a node."""
     lines = cluster.log_path(name).read_text().splitlines()
     return [json.loads(line) for line in lines if line.startswith("{")]
 
 
-async def has_said(cluster: LocalCluster, name: str, event: str, text: str) -> None:
+async def wait_for_log_event(cluster: LocalCluster, name: str, event: str, text: str) -> None:
     """Wait until a node has logged this event with this text in it."""
     with trio.move_on_after(DEADLINE_S):
-        while not _has_said(cluster, name, event, text):  # noqa: ASYNC110 - as above
+        while not _has_logged(cluster, name, event, text):  # noqa: ASYNC110 - as above
             await trio.sleep(0.05)
         return
-    raise AssertionError(f"{name} never said {event} with {text!r}: {said(cluster, name)[-10:]}")
+    raise AssertionError(f"{name} never said {event} with {text!r}: {node_log_lines(cluster, name)[-10:]}")
 
 
-def _has_said(cluster: LocalCluster, name: str, event: str, text: str) -> bool:
-    return any(line["event"] == event and text in str(line) for line in said(cluster, name))
+def _has_logged(cluster: LocalCluster, name: str, event: str, text: str) -> bool:
+    return any(line["event"] == event and text in str(line) for line in node_log_lines(cluster, name))

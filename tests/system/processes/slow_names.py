@@ -13,13 +13,13 @@ DOMAIN = ".test"
 _ask = socket.getaddrinfo
 
 
-def _ask_slowly(host: Any, port: Any, *words: Any, **options: Any) -> Any:
+def _slow_getaddrinfo(host: Any, port: Any, *words: Any, **options: Any) -> Any:
     if not str(host).endswith(DOMAIN):
         return _ask(host, port, *words, **options)
     time.sleep(SLOW_S)
     return _ask("127.0.0.1", port, *words, **options)
 
 
-socket.getaddrinfo = _ask_slowly
+socket.getaddrinfo = _slow_getaddrinfo
 
 __all__ = ["Ledger"]

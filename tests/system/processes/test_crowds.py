@@ -44,9 +44,9 @@ def test_connections_that_close_immediately_produce_one_log_line(tmp_path: Path)
 
 def test_clients_that_do_not_read_cost_a_bounded_amount_of_memory(tmp_path: Path) -> None:
     """Clients that never read their replies use bounded memory and do not block other clients' reads."""
-    assert trio.run(lambda: crowds.unread(tmp_path, 60)) < MEMORY_MAX
+    assert trio.run(lambda: crowds.unread_replies(tmp_path, 60)) < MEMORY_MAX
 
 
 def test_incomplete_frames_use_bounded_memory(tmp_path: Path) -> None:
     """Incomplete frames use bounded memory, because the node closes the connections with the largest backlogs."""
-    assert trio.run(lambda: crowds.begun(tmp_path, 60)) < MEMORY_MAX
+    assert trio.run(lambda: crowds.partial_frames(tmp_path, 60)) < MEMORY_MAX

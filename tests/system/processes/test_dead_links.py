@@ -10,7 +10,7 @@ import trio
 
 from replog import LocalCluster
 
-from .load import DEADLINE_S, check, has_said, load, said
+from .load import DEADLINE_S, check, load, node_log_lines, wait_for_log_event
 from .namespaces import Network, namespace_cluster, run_inside
 
 pytestmark = [pytest.mark.processes, pytest.mark.network_namespace, pytest.mark.xdist_group("processes")]
@@ -21,13 +21,13 @@ LONG_S = 8.0
 
 def peers_named(cluster: LocalCluster, number: int, event: str) -> list[str]:
     """Return the peers about which a node has logged this event, in log order."""
-    return [line["peer"] for line in said(cluster, f"n{number}") if line["event"] == event]
+    return [line["peer"] for line in node_log_lines(cluster, f"n{number}") if line["event"] == event]
 
 
 async def all_linked(cluster: LocalCluster, network: Network) -> None:
     """Wait until all nodes are connected. A node reports a silent peer only if it was connected to that peer."""
     for one, other in permutations(network.numbers, 2):
-        await has_said(cluster, f"n{one}", "peer_connected", f"n{other}")
+        await wait_for_log_event(cluster, f"n{one}", "peer_connected", f"n{other}")
 
 
 def test_a_connection_that_drops_all_packets_is_detected_and_reopened(tmp_path: Path, network: Network) -> None:
@@ -85,8 +85,8 @@ def test_a_one_way_link_failure_makes_the_receiver_close_the_connection(tmp_path
             await all_linked(cluster, network)
             async with load(cluster) as the_load:
                 network.deafen(2, to=1)
-                await has_said(cluster, "n2", "peer_silent", "n1")
-                await has_said(cluster, "n1", "peer_disconnected", "n2")
+                await wait_for_log_event(cluster, "n2", "peer_silent", "n1")
+                await wait_for_log_event(cluster, "n1", "peer_disconnected", "n2")
                 before = peers_named(cluster, 1, "peer_connected").count("n2")
                 network.heal()
                 with trio.fail_after(DEADLINE_S):

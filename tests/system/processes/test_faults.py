@@ -20,7 +20,7 @@ from replog.storage.datadir.layout import format_directory
 from replog.wire.client_messages import NodeMessage, Query, QueryAnswers
 from replog.wire.codec import Kind, decode_payload, encode_frame
 
-from .load import DEADLINE_S, MACHINE, Load, check, has_said, load, said, settled, status_of
+from .load import DEADLINE_S, MACHINE, Load, check, load, node_log_lines, settled, status_of, wait_for_log_event
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
@@ -148,7 +148,7 @@ async def test_a_rolling_restart_fails_no_client_call(tmp_path: Path) -> None:
                 await the_load.goes_on()
                 await cluster.start(name)
                 await the_load.goes_on()
-        events = [line["event"] for line in said(cluster, first)]
+        events = [line["event"] for line in node_log_lines(cluster, first)]
         assert "stopped" in events
         await check(cluster, the_load)
 
@@ -180,12 +180,12 @@ async def test_a_reformatted_node_is_rejected_by_its_peers(tmp_path: Path) -> No
         async with load(cluster) as the_load:
             victim = "n3"
             for other in ("n1", "n2"):  # each peer remembers the first incarnation that it sees
-                await has_said(cluster, other, "peer_connected", victim)
+                await wait_for_log_event(cluster, other, "peer_connected", victim)
             await cluster.stop(victim)
             reformat(cluster, victim, bytes.fromhex((tmp_path / "cluster-id").read_text()))
             await cluster.start(victim)
             for name in cluster.nodes:
-                await has_said(cluster, name, "link_refused", "n3 has another incarnation")
+                await wait_for_log_event(cluster, name, "link_refused", "n3 has another incarnation")
             await the_load.goes_on()
         assert (await status_of(cluster, victim)).applied_through == 0
         cluster.kill(victim)
@@ -203,7 +203,7 @@ async def test_a_node_of_another_cluster_is_refused(tmp_path: Path) -> None:
             reformat(cluster, victim, b"another cluster!")
             await cluster.start(victim)
             for name in cluster.nodes:
-                await has_said(cluster, name, "link_refused", "belongs to cluster")
+                await wait_for_log_event(cluster, name, "link_refused", "belongs to cluster")
             await the_load.goes_on()
         cluster.kill(victim)
         await cluster.wait_ended(victim)

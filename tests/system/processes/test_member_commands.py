@@ -18,7 +18,7 @@ from replog.joining.membership_changes import adding, removing, submit_change
 from replog.ports import free_ports
 from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY
-from tests.unit.cli.conftest import Done, Replog
+from tests.unit.cli.conftest import CommandResult, Replog
 from tests.unit.cli.conftest import replog as replog
 from tests.unit.storage.log.test_corruption import flip, tamper
 
@@ -34,7 +34,7 @@ class Operator:
         self._endpoints = ",".join(cluster.endpoints)
         self._replog = replog
 
-    async def __call__(self, *words: str) -> Done:
+    async def __call__(self, *words: str) -> CommandResult:
         with trio.fail_after(DEADLINE_S):
             return await trio.to_thread.run_sync(self._replog, *words, "--endpoints", self._endpoints)
 

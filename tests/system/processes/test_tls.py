@@ -15,7 +15,7 @@ from replog import LocalCluster, TlsOptions, connect, local_cluster
 from replog.errors import Unavailable
 from replog.pki.ca import Authority
 
-from .load import DEADLINE_S, MACHINE, check, load, said
+from .load import DEADLINE_S, MACHINE, check, load, node_log_lines
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
@@ -61,7 +61,7 @@ async def read_again(cluster: LocalCluster, times: int) -> None:
     for name in cluster.nodes:
         cluster.kill(name, signal.SIGHUP)
         with trio.fail_after(DEADLINE_S):
-            while sum(line["event"] == "certificates_renewed" for line in said(cluster, name)) < times:  # noqa: ASYNC110
+            while sum(line["event"] == "certificates_renewed" for line in node_log_lines(cluster, name)) < times:  # noqa: ASYNC110
                 await trio.sleep(0.02)
 
 
@@ -86,4 +86,6 @@ async def test_the_ca_is_rotated_under_load(tmp_path: Path) -> None:
                     await client.query(b"total", timeout=0.5)
         assert dict(cluster.pids) == pids
         await check(cluster, the_load)
-        assert json.dumps("tls_reload_failed") not in json.dumps([said(cluster, name) for name in cluster.nodes])
+        assert json.dumps("tls_reload_failed") not in json.dumps(
+            [node_log_lines(cluster, name) for name in cluster.nodes]
+        )

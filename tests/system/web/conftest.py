@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from .visiting import Town, open_town
+from .visiting import ShopSite, open_site
 
 
 @pytest.fixture
-async def town(tmp_path: Path) -> Town:
-    return await open_town(tmp_path)
+async def site(tmp_path: Path) -> ShopSite:
+    return await open_site(tmp_path)

@@ -78,7 +78,7 @@ class Line:
 
 
 @dataclass
-class Crowd:
+class LoadResults:
     """The combined results of all simulated shoppers. ``paid`` holds the orders acknowledged as paid."""
 
     port: int
@@ -161,9 +161,9 @@ class Crowd:
         }
 
 
-def crowd(port: int, arguments: argparse.Namespace) -> Crowd:
+def run_shoppers(port: int, arguments: argparse.Namespace) -> LoadResults:
     """Run all shoppers in their own event loop. This is the entry point of a separate process."""
-    found = Crowd(port, arguments.seconds)
+    found = LoadResults(port, arguments.seconds)
     if arguments.orders:
         asyncio.run(found.run(64, found.order, 4))
     elif arguments.pages:
@@ -230,6 +230,6 @@ if __name__ == "__main__":
     parser.add_argument("--port", type=int, default=0, help=argparse.SUPPRESS)
     chosen = parser.parse_args()
     if chosen.port:
-        print(json.dumps(crowd(chosen.port, chosen).summary()))
+        print(json.dumps(run_shoppers(chosen.port, chosen).summary()))
     else:
         sys.exit(trio.run(main, chosen))

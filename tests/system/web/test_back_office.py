@@ -25,21 +25,21 @@ from shop_sm.order_status import Status
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
 
 from .test_parts import CARD, Bank, paid_order, settle
-from .visiting import PASSWORD, Town, Visit, open_town
+from .visiting import PASSWORD, FakeBrowser, ShopSite, open_site
 
 NO_ADDRESS = {"lines": [{"sku": "sencha", "quantity": 1}]}
 MARCH_MS = 1_677_700_000_000
 
 
-async def listed(merchant: Visit, **query: str) -> list[str]:
+async def listed(merchant: FakeBrowser, **query: str) -> list[str]:
     page = await merchant.get(f"/desk/orders?{urlencode(query)}")
     return re.findall(r'<td><a href="/desk/orders/[^"]*">([^<]*)<', page.text)
 
 
 @pytest.mark.parametrize("version", [1, 2])
 async def test_the_merchant_finds_any_order(tmp_path: Path, version: int) -> None:
-    town = await open_town(tmp_path, version=version)
-    ann, bob, merchant = await town.customer("Ann Smith"), await town.customer("Bob"), await town.merchant()
+    site = await open_site(tmp_path, version=version)
+    ann, bob, merchant = await site.customer("Ann Smith"), await site.customer("Bob"), await site.merchant()
     first = (await paid_order(ann)).rpartition("/")[2]
     second = (await bob.send("POST", "/api/orders", json=NO_ADDRESS)).json["order"]
     for step in ("shipment", "delivery"):
@@ -61,9 +61,9 @@ async def test_a_refund_needs_confirmation_and_is_paid_once(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Each confirmation names the amount that is then refunded, and a second submission refunds nothing more."""
-    town = await open_town(tmp_path, provider=(bank := Bank()))
-    town.log.shop.do(OpenFeed())
-    ann, merchant = await town.customer(), await town.merchant()
+    site = await open_site(tmp_path, provider=(bank := Bank()))
+    site.log.shop.do(OpenFeed())
+    ann, merchant = await site.customer(), await site.merchant()
     cancelled, returned = [(await ann.send("POST", "/api/orders", json=NO_ADDRESS)).location[4:] for _ in range(2)]
     for where in (cancelled, returned):
         await ann.send("POST", f"/api{where}/payment", json=CARD)
@@ -74,22 +74,22 @@ async def test_a_refund_needs_confirmation_and_is_paid_once(
         (merchant, f"/desk{returned}/return", "?reference=r-1&units=1&units-sencha=1", 1_523),
         (merchant, f"/desk{returned}/shipping-refund", "", 583),
     ):
-        kept, submitted = bank.kept, town.log.submitted
+        kept, submitted = bank.kept, site.log.submitted
         page = await visit.get(path + query)
         assert f"€{minor / 100:.2f} will be refunded to the card" in page.words
-        assert town.log.submitted == submitted
+        assert site.log.submitted == submitted
         for _ in range(2):
             assert (await visit.post(path, **page.fields(path))).location == path.rpartition("/")[0]
-        await settle(town)
+        await settle(site)
         assert kept - bank.kept == minor
     assert (await ann.get(returned)).words.startswith("Returned")
     assert "Mark as delivered" not in (await merchant.get(f"/desk{returned}")).words
     assert (await merchant.send("POST", f"/api{returned}/shipping-refund")).json["total_minor"] == bank.kept == 0
-    assert town.log.shop.violations() == []
+    assert site.log.shop.violations() == []
 
 
-async def test_a_manual_refund_is_recorded_for_the_confirmed_amount(town: Town) -> None:
-    shop, merchant, path = town.log.shop, await town.merchant(), "/desk/orders/o-1/refund"
+async def test_a_manual_refund_is_recorded_for_the_confirmed_amount(site: ShopSite) -> None:
+    shop, merchant, path = site.log.shop, await site.merchant(), "/desk/orders/o-1/refund"
     shop.do(PlaceOrder("o-1", "m-1", [Wanted("sencha", 2)]))
     shop.do(PayOrder("o-1", 2_560, "EUR", "transfer-1"))
     shop.do(CancelLines("o-1", "part", [Wanted("sencha", 1)]))
@@ -101,14 +101,14 @@ async def test_a_manual_refund_is_recorded_for_the_confirmed_amount(town: Town) 
     assert shop.totals().currencies[0].refund_due_minor == 0
 
 
-async def test_the_payment_page_requires_an_address(town: Town) -> None:
-    ann = await town.customer()
+async def test_the_payment_page_requires_an_address(site: ShopSite) -> None:
+    ann = await site.customer()
     where = (await ann.send("POST", "/api/orders", json=NO_ADDRESS)).location[4:]
     assert "Card number" not in (await ann.get(where)).words
     assert (await ann.post(f"{where}/pay", attempt="1", **CARD)).status == 422
     assert (await ann.post(f"{where}/address", ship_to=" \u200b")).status == 422
-    assert (await (await town.customer("Eve")).post(f"{where}/address", ship_to="Rome")).status == 404
-    assert not town.payments("authorised")
+    assert (await (await site.customer("Eve")).post(f"{where}/address", ship_to="Rome")).status == 404
+    assert not site.payments("authorised")
     assert (await ann.post(f"{where}/address", ship_to="Ann, Totnes")).location == where
     assert (await ann.post(f"{where}/pay", attempt="1", **CARD)).location == where
     assert (await ann.send("PUT", f"/api{where}/address", json={"ship_to": "Ann, Bath"})).status == 200
@@ -117,8 +117,8 @@ async def test_the_payment_page_requires_an_address(town: Town) -> None:
 
 
 async def test_version_1_hides_and_refuses_features_that_need_an_upgrade(tmp_path: Path) -> None:
-    town = await open_town(tmp_path, version=1)
-    ann, merchant = await town.customer(), await town.merchant()
+    site = await open_site(tmp_path, version=1)
+    ann, merchant = await site.customer(), await site.merchant()
     where = (await ann.send("POST", "/api/orders", json=NO_ADDRESS)).location[4:]
     assert (await ann.post(f"{where}/pay", **(await ann.get(where)).fields(f"{where}/pay"))).location == where
     page = await merchant.get(f"/desk{where}")
@@ -130,8 +130,8 @@ async def test_version_1_hides_and_refuses_features_that_need_an_upgrade(tmp_pat
     assert (await merchant.send("POST", f"/api{where}/shipping-refund")).json["code"] == "NeedsUpgrade"
 
 
-async def test_imported_history_is_listed_but_not_packed_or_sold(town: Town) -> None:
-    shop, merchant = town.log.shop, await town.merchant()
+async def test_imported_history_is_listed_but_not_packed_or_sold(site: ShopSite) -> None:
+    shop, merchant = site.log.shop, await site.merchant()
     apron = ImportedLine("APRON/S", 2, 2_900, "Linen apron")
     shop.do(ImportOrder("#2001", "m-1", [apron, apron], "EUR", MARCH_MS, 600, Status.SHIPPED, discount_minor=200))
     shop.do(ImportOrder("2023/7?", "", [apron], "EUR", MARCH_MS, status=Status.PAID))
@@ -141,7 +141,7 @@ async def test_imported_history_is_listed_but_not_packed_or_sold(town: Town) -> 
     assert (await merchant.get("/desk/products")).fields("/desk/products")["currency"] == "EUR"
     desk = await merchant.get("/desk")
     assert ("1 order to pack" in desk.words, "SKU APRON/S" in desk.words, "#2001" in desk.words) == (True, True, False)
-    assert "apron" not in (await town.visit().get("/")).words
+    assert "apron" not in (await site.visit().get("/")).words
     for url in ("/desk/orders/%232001", "/orders/%232001"):
         words = (await merchant.get(url)).words
         assert "2 Mar 2023" in words
@@ -154,9 +154,9 @@ async def test_imported_history_is_listed_but_not_packed_or_sold(town: Town) -> 
 
 
 @pytest.mark.parametrize("sku", ["JUG 01/W", "CRÈME-1", "50%25=a;b", "#1?/stock"])
-async def test_a_product_with_an_imported_sku_is_sold_and_edited(town: Town, sku: str) -> None:
-    town.log.shop.do(ImportProduct(PutProduct(sku, "Jug", 1_299, "EUR"), stock=7))
-    guest, merchant = town.visit(), await town.merchant()
+async def test_a_product_with_an_imported_sku_is_sold_and_edited(site: ShopSite, sku: str) -> None:
+    site.log.shop.do(ImportProduct(PutProduct(sku, "Jug", 1_299, "EUR"), stock=7))
+    guest, merchant = site.visit(), await site.merchant()
     (where,) = re.findall(r'href="(/products/[^"]*)"', (await guest.get("/?q=jug")).text)
     await guest.post("/cart", **(await guest.get(where)).fields("/cart"))
     await guest.post("/sign-in", name="Ann", password=PASSWORD, new="yes")
@@ -168,9 +168,9 @@ async def test_a_product_with_an_imported_sku_is_sold_and_edited(town: Town, sku
     assert (product["sku"], product["on_hand"], product["price_minor"]) == (sku, 4, 1_400)
 
 
-async def test_account_names_and_login_limits_are_case_insensitive(town: Town) -> None:
-    await town.customer("Ann@example.org")
-    visit = town.visit()
+async def test_account_names_and_login_limits_are_case_insensitive(site: ShopSite) -> None:
+    await site.customer("Ann@example.org")
+    visit = site.visit()
     assert (await visit.post("/sign-in", name="ann@example.org", password="another one", new="yes")).status == 409
     assert (await visit.post("/sign-in", name="ANN@example.org", password=PASSWORD)).status == 303
     for _ in range(ATTEMPTS_MAX):
@@ -178,8 +178,8 @@ async def test_account_names_and_login_limits_are_case_insensitive(town: Town) -
     assert (await visit.post("/sign-in", name="aNn@example.org", password="wrong horse")).status == 429
 
 
-async def test_a_new_password_ends_the_other_sessions(town: Town) -> None:
-    ann, other = await town.customer(), town.visit()
+async def test_a_new_password_ends_the_other_sessions(site: ShopSite) -> None:
+    ann, other = await site.customer(), site.visit()
     other.cookies = dict(ann.cookies)
     assert (await ann.post("/account", password="wrong horse", new_password="battery staple")).status == 401
     assert (await ann.post("/account", password=PASSWORD, new_password="short")).status == 422
@@ -189,9 +189,9 @@ async def test_a_new_password_ends_the_other_sessions(town: Town) -> None:
     assert (await other.post("/sign-in", name="Ann", password="battery staple")).status == 303
 
 
-async def test_prices_show_the_added_tax_and_shipping(town: Town) -> None:
+async def test_prices_show_the_added_tax_and_shipping(site: ShopSite) -> None:
     for url in ("/", "/products/sencha"):
-        assert "excl. 19% tax, plus €4.90 shipping (free from €50.00)" in (await town.visit().get(url)).words
+        assert "excl. 19% tax, plus €4.90 shipping (free from €50.00)" in (await site.visit().get(url)).words
 
 
 @pytest.mark.parametrize(
@@ -204,8 +204,8 @@ async def test_prices_show_the_added_tax_and_shipping(town: Town) -> None:
         ("/desk/products/sencha", {"picture_url": "x" * 501}),
     ],
 )
-async def test_errors_name_no_internal_field(town: Town, url: str, changes: dict[str, str]) -> None:
-    merchant = await town.merchant()
+async def test_errors_name_no_internal_field(site: ShopSite, url: str, changes: dict[str, str]) -> None:
+    merchant = await site.merchant()
     form = (await merchant.get(url.removesuffix("/terms"))).fields(url)
     answer = await merchant.post(url, **form | changes)
     assert (answer.status, "_" in answer.words) == (422, False)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from .visiting import Town
+from .visiting import ShopSite
 
 ODD_NUMBERS = [
     "",
@@ -23,10 +23,10 @@ ODD_NUMBERS = [
 
 
 @pytest.mark.parametrize("number", ODD_NUMBERS, ids=lambda number: number[:12] or "nothing")
-async def test_a_malformed_number_gets_422_and_the_expected_format(town: Town, number: str) -> None:
+async def test_a_malformed_number_gets_422_and_the_expected_format(site: ShopSite, number: str) -> None:
     """The cart, stock and tax forms reject a malformed number with 422 and show the expected format."""
-    merchant, guest = await town.merchant(), town.visit()
-    before = dict(town.log.shop.store.scan(b"p", b"w"))
+    merchant, guest = await site.merchant(), site.visit()
+    before = dict(site.log.shop.store.scan(b"p", b"w"))
     for visit, url, form in [
         (merchant, "/cart", {"quantity:sencha": number}),
         (guest, "/cart", {"quantity:sencha": number}),
@@ -36,12 +36,12 @@ async def test_a_malformed_number_gets_422_and_the_expected_format(town: Town, n
         answer = await visit.send("POST", url, form=form)
         assert answer.status == 422, url
         assert "; write " in answer.words
-    assert dict(town.log.shop.store.scan(b"p", b"w")) == before
+    assert dict(site.log.shop.store.scan(b"p", b"w")) == before
 
 
-async def test_a_tax_rate_keeps_four_decimals_and_refuses_a_fifth(town: Town) -> None:
+async def test_a_tax_rate_keeps_four_decimals_and_refuses_a_fifth(site: ShopSite) -> None:
     """A tax percentage keeps four decimals (parts per million). A fifth decimal is refused rather than truncated."""
-    merchant = await town.merchant()
+    merchant = await site.merchant()
     form = {"currency": "EUR", "shipping": "0", "free_from": ""}
     assert (await merchant.post("/desk/terms", **form, tax="7.7001")).status == 303
     assert (await merchant.post("/desk/terms", **form, tax="7.70015")).status == 422

@@ -12,7 +12,7 @@ from shop_sm.web.api.dispatch import BODY_BYTES_MAX, Operation
 from shop_sm.web.api.endpoints import OPERATIONS
 from shop_sm.web.api.openapi import describe
 
-from .visiting import Answer, Town, Visit
+from .visiting import Answer, FakeBrowser, ShopSite
 
 ODD_TEXTS = ["", "a" * 300, "\0", "ä€", "../..", "%00", "o'1", "-1", "1e9", "null", "tea\n", "🫖", "a b", "sencha", "~"]
 ODD_VALUES: list[Any] = [None, True, -1, 0, 2**70, 1.5, "", "x" * 70_000, [], [[]], {}, {"a": {}}, [None], "sencha", 1]
@@ -29,12 +29,12 @@ def check(answer: Answer) -> None:
         assert problem["detail"]
 
 
-async def test_a_404_page_has_security_headers_and_does_not_redirect(town: Town) -> None:
+async def test_a_404_page_has_security_headers_and_does_not_redirect(site: ShopSite) -> None:
     """A 404 page has the usual security headers and does not redirect, whatever the ``Host`` header says."""
     names = ("content-security-policy", "x-content-type-options", "referrer-policy")
-    expected = [(await town.visit().get("/")).headers[name] for name in names]
+    expected = [(await site.visit().get("/")).headers[name] for name in names]
     for path in ("/nothing", "/cart/", "/products/"):
-        answer = await town.visit().send("GET", path, host="evil.example")
+        answer = await site.visit().send("GET", path, host="evil.example")
         assert answer.status == 404
         assert "location" not in answer.headers
         assert [answer.headers[name] for name in names] == expected
@@ -57,17 +57,17 @@ async def test_a_404_page_has_security_headers_and_does_not_redirect(town: Town)
     ],
     ids=lambda value: repr(value[:24]) if isinstance(value, bytes) else None,
 )
-async def test_an_invalid_body_gets_the_matching_4xx_status(town: Town, raw: bytes, status: int) -> None:
+async def test_an_invalid_body_gets_the_matching_4xx_status(site: ShopSite, raw: bytes, status: int) -> None:
     """A body that is malformed, too large, too deeply nested or wrongly typed gets the matching 4xx status."""
-    ann = await town.customer()
+    ann = await site.customer()
     answer = await ann.send("POST", "/api/orders", raw=raw, content_type="application/json")
     check(answer)
     assert answer.status == status, answer.text
 
 
-async def test_invalid_request_lines_and_headers_cause_no_server_error(town: Town) -> None:
+async def test_invalid_request_lines_and_headers_cause_no_server_error(site: ShopSite) -> None:
     """Invalid keys, content types, paths, methods, tokens and query strings cause no server error."""
-    ann = await town.customer()
+    ann = await site.customer()
     order = {"lines": [{"sku": "sencha", "quantity": 1}]}
     check(await ann.send("POST", "/api/orders", json=order, idempotency_key="a b" * 99))
     assert (await ann.send("POST", "/api/orders", raw=b"a=1", content_type="text/plain")).status == 415
@@ -92,19 +92,19 @@ async def test_invalid_request_lines_and_headers_cause_no_server_error(town: Tow
         check(await ann.get(f"/api/orders?{query}"))
 
 
-async def test_random_requests_cause_no_server_error_and_keep_invariants(town: Town) -> None:
+async def test_random_requests_cause_no_server_error_and_keep_invariants(site: ShopSite) -> None:
     """Random requests with unusual values cause no server error and leave the shop's invariants intact."""
     rng = random.Random(5)
-    merchant, ann = await town.merchant(), await town.customer()
+    merchant, ann = await site.merchant(), await site.customer()
     for _ in range(2_000):
         operation = rng.choice(OPERATIONS)
         if operation.path in ("/api/customers", "/api/sessions"):
             continue  # these hash a password or end the session
         check(await ask_oddly(rng.choice([ann, merchant]), operation, rng))
-    assert town.log.shop.violations() == []
+    assert site.log.shop.violations() == []
 
 
-async def ask_oddly(visit: Visit, operation: Operation, rng: random.Random) -> Answer:
+async def ask_oddly(visit: FakeBrowser, operation: Operation, rng: random.Random) -> Answer:
     path = operation.path
     for name in ("{sku}", "{order}"):
         path = path.replace(name, rng.choice(ODD_TEXTS).replace("/", "").replace("?", "").replace("#", "") or "x")
@@ -129,27 +129,27 @@ def test_the_openapi_document_is_consistent() -> None:
 
 
 @pytest.mark.parametrize("url", ["/cart", "/api/orders", "/api/cart/sencha", "/static/shop.css"])
-async def test_an_unsupported_method_gets_405_with_an_allow_header(town: Town, url: str) -> None:
+async def test_an_unsupported_method_gets_405_with_an_allow_header(site: ShopSite, url: str) -> None:
     """For pages and the API alike, an unsupported method gets 405 with an ``Allow`` header."""
-    answer = await town.visit().send("BREW", url)
+    answer = await site.visit().send("BREW", url)
     assert answer.status == 405
     assert {"GET", "PUT"} & set(answer.headers["allow"].split(", "))
     assert "is not a page" not in answer.text
 
 
-async def test_a_truncated_request_body_places_no_order(town: Town) -> None:
+async def test_a_truncated_request_body_places_no_order(site: ShopSite) -> None:
     """If the client disconnects in the middle of the body, the request gets 400 and places no order."""
-    ann = await town.customer()
+    ann = await site.customer()
     order = b'{"lines": [{"sku": "sencha", "quantity": 1}]}'
     answer = await ann.send("POST", "/api/orders", raw=order, is_whole=False, content_type="application/json")
     assert (answer.status, answer.json["code"]) == (400, "NotWhole")
     assert (await ann.send("POST", "/cart", form={"quantity:sencha": "1"}, is_whole=False)).status == 400
-    assert town.log.shop.totals().currencies == []
+    assert site.log.shop.totals().currencies == []
 
 
-async def test_content_type_is_case_insensitive_and_multipart_gets_415(town: Town) -> None:
+async def test_content_type_is_case_insensitive_and_multipart_gets_415(site: ShopSite) -> None:
     """The content type is case-insensitive. A multipart body gets 415 rather than being read as an empty form."""
-    ann = await town.customer()
+    ann = await site.customer()
     order = b'{"lines": [{"sku": "sencha", "quantity": 1}]}'
     assert (await ann.send("POST", "/api/orders", raw=order, content_type="Application/JSON")).status == 201
     parts = b'--x\r\nContent-Disposition: form-data; name="quantity:sencha"\r\n\r\n2\r\n--x--'
@@ -157,6 +157,6 @@ async def test_content_type_is_case_insensitive_and_multipart_gets_415(town: Tow
     assert answer.status == 415
 
 
-async def test_a_head_request_for_the_event_stream_completes(town: Town) -> None:
+async def test_a_head_request_for_the_event_stream_completes(site: ShopSite) -> None:
     """``HEAD /events`` completes with an empty body, although the ``GET`` stream never ends."""
-    assert (await (await town.merchant()).send("HEAD", "/events")).body == b""
+    assert (await (await site.merchant()).send("HEAD", "/events")).body == b""

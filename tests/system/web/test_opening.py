@@ -12,10 +12,10 @@ from shop_sm import Shop, replicas
 from shop_sm.web import app
 from shop_sm.web.app import Shopfront, WebOptions
 from shop_sm.web.services.payments import TestProvider
-from tests.unit.node.stage import stage
+from tests.unit.node.stage import running_cluster
 from tests.unit.shop_sm.test_replicas import OlderShop
 
-from .visiting import Visit
+from .visiting import FakeBrowser
 
 
 async def test_the_shop_returns_503_until_all_replicas_support_its_commands(
@@ -32,9 +32,9 @@ async def test_the_shop_returns_503_until_all_replicas_support_its_commands(
     async def tell(message: Any) -> None:
         told.append(message["type"])
 
-    async with stage(tmp_path, count=1, machine=lambda _number: OlderShop()) as cluster:
+    async with running_cluster(tmp_path, count=1, machine=lambda _number: OlderShop()) as cluster:
         front = Shopfront(WebOptions(cluster.endpoints, "s" * 40, TestProvider()))
-        visit = Visit(front)
+        visit = FakeBrowser(front)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(front, {"type": "lifespan"}, hear.receive, tell)
             await say.send({"type": "lifespan.startup"})

@@ -29,12 +29,12 @@ from shop_sm.web.services.payments import FIRST_ATTEMPT, TestProvider, reference
 from shop_sm.web.services.retrying_client import RetryingShop
 from tests.unit.shop_sm.memory_log import Receipt
 
-from .visiting import PASSWORD, Answer, Town, Visit, open_town
+from .visiting import PASSWORD, Answer, FakeBrowser, ShopSite, open_site
 
 ADDRESS = "Ann, 12 Mill Lane, Totnes"
 
 
-async def to_the_check_out(visit: Visit, name: str = "Ann") -> Answer:
+async def to_the_check_out(visit: FakeBrowser, name: str = "Ann") -> Answer:
     """Fill a cart as a guest, create an account, and return the checkout page."""
     await visit.post("/cart", **{"quantity:sencha": "2"})
     answer = await visit.post("/cart", **{"quantity:kyusu": "1", "checkout": "yes"})
@@ -46,29 +46,29 @@ async def to_the_check_out(visit: Visit, name: str = "Ann") -> Answer:
     return await visit.get("/checkout")
 
 
-async def buy(visit: Visit) -> Answer:
+async def buy(visit: FakeBrowser) -> Answer:
     """Place an order as a new customer and return the payment page."""
     page = await to_the_check_out(visit)
     placed = await visit.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
     return await visit.get(placed.location)
 
 
-def order_of(town: Town, page: Answer) -> OrderAnswer:
+def order_of(site: ShopSite, page: Answer) -> OrderAnswer:
     name = page.text.partition("/orders/")[2].partition("/")[0]
-    order = town.log.shop.ask(OrderQuery(name))
+    order = site.log.shop.ask(OrderQuery(name))
     assert isinstance(order, OrderAnswer), order
     return order
 
 
-def orders(town: Town) -> int:
-    return sum(one.orders for one in town.log.shop.totals().currencies)
+def orders(site: ShopSite) -> int:
+    return sum(one.orders for one in site.log.shop.totals().currencies)
 
 
-async def test_a_guest_cart_becomes_the_customers_cart_at_sign_up(town: Town) -> None:
+async def test_a_guest_cart_becomes_the_customers_cart_at_sign_up(site: ShopSite) -> None:
     """A guest's cookie cart becomes the customer's cart at sign-up, and the order empties it."""
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    order = order_of(town, page)
+    order = order_of(site, page)
     assert [(line.sku, line.quantity) for line in order.lines] == [("sencha", 2), ("kyusu", 1)]
     assert order.ship_to == ADDRESS
     pay = f"/orders/{order.order}/pay"
@@ -77,9 +77,9 @@ async def test_a_guest_cart_becomes_the_customers_cart_at_sign_up(town: Town) ->
     assert "Your cart is empty" in (await visit.get("/cart")).text
 
 
-async def test_login_merges_carts_and_keeps_the_larger_quantity(town: Town) -> None:
+async def test_login_merges_carts_and_keeps_the_larger_quantity(site: ShopSite) -> None:
     """Logging in merges the guest cart into the customer's cart, keeping the larger quantity of each product."""
-    home, train = await town.customer(), town.visit()
+    home, train = await site.customer(), site.visit()
     await home.post("/cart", **{"quantity:sencha": "3", "quantity:matcha": "1"})
     await train.post("/cart", **{"quantity:sencha": "1", "quantity:matcha": "2", "quantity:kyusu": "1"})
     await train.post("/sign-in", name="Ann", password=PASSWORD)
@@ -87,9 +87,9 @@ async def test_login_merges_carts_and_keeps_the_larger_quantity(town: Town) -> N
     assert {line["sku"]: line["quantity"] for line in cart["lines"]} == {"sencha": 3, "matcha": 2, "kyusu": 1}
 
 
-async def test_resubmitted_forms_give_one_order_and_one_payment(town: Town) -> None:
+async def test_resubmitted_forms_give_one_order_and_one_payment(site: ShopSite) -> None:
     """Submitting the checkout and payment forms repeatedly gives one order and one payment."""
-    visit = town.visit()
+    visit = site.visit()
     page = await to_the_check_out(visit)
     form = page.fields("/checkout") | {"ship_to": ADDRESS}
     places = {(await visit.post("/checkout", **form)).location for _ in range(3)}
@@ -98,20 +98,20 @@ async def test_resubmitted_forms_give_one_order_and_one_payment(town: Town) -> N
     for _ in range(3):
         await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
     assert (await visit.post("/checkout", **form)).location == where
-    assert orders(town) == 1
-    assert len(town.payments()) == 1
+    assert orders(site) == 1
+    assert len(site.payments()) == 1
 
 
 @pytest.mark.parametrize("is_midnight_between", [False, True])
 async def test_the_same_checkout_in_two_tabs_places_one_order(
-    town: Town, monkeypatch: pytest.MonkeyPatch, is_midnight_between: bool
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, is_midnight_between: bool
 ) -> None:
     """Two tabs that submit the same checkout place one order.
 
     The second tab is redirected to that order. If the date changed between the two page loads, it reports the changed
     cart instead.
     """
-    visit = town.visit()
+    visit = site.visit()
     first = (await to_the_check_out(visit)).fields("/checkout")
     if is_midnight_between:
         monkeypatch.setattr("time.strftime", lambda *_: "991231")
@@ -122,13 +122,13 @@ async def test_the_same_checkout_in_two_tabs_places_one_order(
         assert "Your cart was changed in another window" in answer.words
     else:
         assert answer.location == where
-    assert orders(town) == 1
+    assert orders(site) == 1
 
 
 @pytest.mark.parametrize("changes", [{}, {"quantity:sencha": "3", "quantity:kyusu": "2"}])
-async def test_an_outdated_cart_page_cannot_refill_an_ordered_cart(town: Town, changes: dict[str, str]) -> None:
+async def test_an_outdated_cart_page_cannot_refill_an_ordered_cart(site: ShopSite, changes: dict[str, str]) -> None:
     """An outdated cart page in a second tab cannot refill the cart that the first tab's order emptied."""
-    ann = await town.customer()
+    ann = await site.customer()
     await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
     first, second = [(await ann.get("/cart")).fields("/cart") | {"checkout": "yes"} for _ in range(2)]
     for _ in range(2):  # a retry after a lost response
@@ -139,28 +139,28 @@ async def test_an_outdated_cart_page_cannot_refill_an_ordered_cart(town: Town, c
     assert "Your cart was changed in another window" in answer.words
     assert "Your cart is empty" in answer.words
     assert (await ann.get("/checkout")).location == "/cart"
-    assert orders(town) == 1
+    assert orders(site) == 1
 
 
-async def test_an_outdated_page_cannot_pay_a_cancelled_order(town: Town) -> None:
+async def test_an_outdated_page_cannot_pay_a_cancelled_order(site: ShopSite) -> None:
     """Paying a cancelled order from an outdated page authorises no payment and shows the order's status."""
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    where = f"/orders/{order_of(town, page).order}"
+    where = f"/orders/{order_of(site, page).order}"
     await visit.post(f"{where}/cancel")
     answer = await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
     assert answer.status == 409
     assert "is “Cancelled”" in answer.words
     assert "You have not been charged" in answer.words
-    assert not town.payments("authorised")
+    assert not site.payments("authorised")
 
 
-async def test_a_customers_cart_form_redirects_to_login_after_logout(town: Town) -> None:
+async def test_a_customers_cart_form_redirects_to_login_after_logout(site: ShopSite) -> None:
     """A customer's cart form that is submitted after logout redirects to the login page.
 
     If it filled a guest cart instead, the next login would restore the items that were already ordered.
     """
-    ann = await town.customer()
+    ann = await site.customer()
     await ann.post("/cart", **{"quantity:sencha": "2", "quantity:kyusu": "1"})
     older = (await ann.get("/cart")).fields("/cart") | {"checkout": "yes"}
     await ann.post("/checkout", **(await ann.get("/checkout")).fields("/checkout"), ship_to=ADDRESS)
@@ -170,17 +170,17 @@ async def test_a_customers_cart_form_redirects_to_login_after_logout(town: Town)
     assert "Your cart is empty" in (await ann.get("/cart")).words
 
 
-async def test_a_client_cannot_choose_its_order_id(town: Town) -> None:
+async def test_a_client_cannot_choose_its_order_id(site: ShopSite) -> None:
     """A client cannot choose its order id, because it could take the id of another customer's next order."""
-    visit = town.visit()
+    visit = site.visit()
     form = (await to_the_check_out(visit)).fields("/checkout") | {"order": "251224-ABCDEFGHIJ", "ship_to": ADDRESS}
     assert (await visit.post("/checkout", **form)).status == 422
-    assert orders(town) == 0
+    assert orders(site) == 0
 
 
-async def test_a_resubmitted_checkout_reports_that_the_new_address_is_not_used(town: Town) -> None:
+async def test_a_resubmitted_checkout_reports_that_the_new_address_is_not_used(site: ShopSite) -> None:
     """Resubmitting the checkout with another address keeps the original order, and the page says so."""
-    visit = town.visit()
+    visit = site.visit()
     form = (await to_the_check_out(visit)).fields("/checkout")
     first = await visit.post("/checkout", **form, ship_to=ADDRESS)
     second = await visit.post("/checkout", **form, ship_to="Ann, 3 New Street, Rome")
@@ -188,12 +188,12 @@ async def test_a_resubmitted_checkout_reports_that_the_new_address_is_not_used(t
     page = await visit.get(second.location)
     assert "without your later changes" in page.words
     assert ADDRESS in page.words
-    assert orders(town) == 1
+    assert orders(site) == 1
 
 
-async def test_the_cart_page_explains_why_checkout_is_refused(town: Town) -> None:
+async def test_the_cart_page_explains_why_checkout_is_refused(site: ShopSite) -> None:
     """A cart with a withdrawn product or mixed currencies cannot be checked out, and the cart page explains why."""
-    shop, visit = town.log.shop, town.visit()
+    shop, visit = site.log.shop, site.visit()
     for command in (PutProduct("import", "Canned tea", 500, "USD"), AdjustStock("import", 5, "x")):
         shop.do(command)
     form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": ADDRESS}
@@ -206,12 +206,12 @@ async def test_the_cart_page_explains_why_checkout_is_refused(town: Town) -> Non
     assert (await visit.get("/checkout")).location == "/cart"
     assert (await visit.post("/checkout", **form | {"ship_to": ""})).location == "/cart"
     assert "different currencies" in (await visit.get("/cart")).words
-    assert orders(town) == 0
+    assert orders(site) == 0
 
 
-async def test_pressing_enter_in_a_quantity_field_removes_no_item(town: Town) -> None:
+async def test_pressing_enter_in_a_quantity_field_removes_no_item(site: ShopSite) -> None:
     """Enter in a quantity field submits the form's first button, so that button must not remove an item."""
-    visit = town.visit()
+    visit = site.visit()
     await visit.post("/cart", **{"quantity:kyusu": "1", "quantity:sencha": "2"})
     page = await visit.get("/cart")
     button = re.search(
@@ -223,9 +223,9 @@ async def test_pressing_enter_in_a_quantity_field_removes_no_item(town: Town) ->
     assert (shown["quantity:kyusu"], shown["quantity:sencha"]) == ("1", "5")
 
 
-async def test_an_overlong_address_is_refused_and_stays_in_the_form(town: Town) -> None:
+async def test_an_overlong_address_is_refused_and_stays_in_the_form(site: ShopSite) -> None:
     """An address over the byte limit, here in two-byte letters, is refused, and the page keeps the typed text."""
-    visit = town.visit()
+    visit = site.visit()
     form = (await to_the_check_out(visit)).fields("/checkout") | {"ship_to": "\u044f" * 251}
     answer = await visit.post("/checkout", **form)
     assert answer.status == 422
@@ -234,11 +234,11 @@ async def test_an_overlong_address_is_refused_and_stays_in_the_form(town: Town) 
 
 
 @pytest.mark.parametrize(("length", "fit"), [(4, 100), (60, 61)])
-async def test_a_full_guest_cart_refuses_another_item(town: Town, length: int, fit: int) -> None:
+async def test_a_full_guest_cart_refuses_another_item(site: ShopSite, length: int, fit: int) -> None:
     """A full guest cart refuses another item, because a browser would silently drop an oversized cookie."""
-    visit = town.visit()
+    visit = site.visit()
     for number in range(fit + 1):
-        town.log.shop.do(PutProduct(f"{number:0{length}}", "P", 100, "EUR"))
+        site.log.shop.do(PutProduct(f"{number:0{length}}", "P", 100, "EUR"))
     for number in range(fit):
         assert (await visit.post("/cart", **{f"quantity:{number:0{length}}": "1"})).status == 303
     before = dict(visit.cookies)
@@ -248,9 +248,9 @@ async def test_a_full_guest_cart_refuses_another_item(town: Town, length: int, f
     assert visit.cookies == before
 
 
-async def test_a_guest_item_is_added_once_the_customers_cart_has_room(town: Town) -> None:
+async def test_a_guest_item_is_added_once_the_customers_cart_has_room(site: ShopSite) -> None:
     """A guest item that does not fit into the customer's cart at login is listed, and is added once there is room."""
-    ann, guest, shop = await town.customer(), town.visit(), town.log.shop
+    ann, guest, shop = await site.customer(), site.visit(), site.log.shop
     for number in range(LINES_MAX):
         shop.do(PutProduct(f"p-{number}", "P", 100, "EUR"))
         assert (await ann.send("PUT", f"/api/cart/p-{number}", json={"quantity": 1})).status == 200
@@ -264,43 +264,43 @@ async def test_a_guest_item_is_added_once_the_customers_cart_has_room(town: Town
     assert (len(lines), lines["sencha"], lines["p-7"]) == (LINES_MAX, 2, 3)
 
 
-async def test_adding_an_invalid_sku_to_a_guest_cart_returns_404(town: Town) -> None:
+async def test_adding_an_invalid_sku_to_a_guest_cart_returns_404(site: ShopSite) -> None:
     """A guest who adds an invalid SKU to the cart gets 404, as a customer does."""
     for sku in ("\N{TEAPOT}", "a/b=3", "a\r\nset-cookie: x=1"):
-        assert (await town.visit().post("/cart", **{f"quantity:{sku}": "1"})).status == 404
+        assert (await site.visit().post("/cart", **{f"quantity:{sku}": "1"})).status == 404
 
 
-async def test_two_tabs_pay_once(town: Town) -> None:
+async def test_two_tabs_pay_once(site: ShopSite) -> None:
     """Two tabs submit the same payment attempt id, so the card is authorised and captured once."""
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    order = order_of(town, page)
+    order = order_of(site, page)
     pay = f"/orders/{order.order}/pay"
     other = await visit.get(f"/orders/{order.order}")
     await visit.post(pay, **page.fields(pay))
     await visit.post(pay, **other.fields(pay))
-    assert len(town.payments("authorised")) == len(town.payments()) == 1
+    assert len(site.payments("authorised")) == len(site.payments()) == 1
 
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_lost_replies_cause_no_duplicate_order_or_payment(tmp_path: Path, seed: int) -> None:
     """A purchase gives one order and one payment although 30 % of commands fail, half of them after being applied."""
-    town = await open_town(tmp_path, trouble=0.3)
-    town.log.rng.seed(seed)
-    visit = town.visit()
+    site = await open_site(tmp_path, trouble=0.3)
+    site.log.rng.seed(seed)
+    visit = site.visit()
     page = await buy(visit)
-    order = order_of(town, page)
+    order = order_of(site, page)
     pay = f"/orders/{order.order}/pay"
     for _ in range(2):
         assert (await visit.post(pay, **page.fields(pay))).status == 303
-    assert orders(town) == 1
-    assert len(town.payments()) == 1
-    assert town.log.shop.violations() == []
+    assert orders(site) == 1
+    assert len(site.payments()) == 1
+    assert site.log.shop.violations() == []
 
 
-async def test_checkout_is_refused_after_a_price_change(town: Town) -> None:
+async def test_checkout_is_refused_after_a_price_change(site: ShopSite) -> None:
     """Checkout is refused if the price changed after the page was shown, and it names a product that sold out."""
-    visit, merchant = town.visit(), await town.merchant()
+    visit, merchant = site.visit(), await site.merchant()
     page = await to_the_check_out(visit)
     new = {"name": "Sencha", "price_minor": 1, "currency": "EUR"}
     await merchant.send("PUT", "/api/products/sencha", json=new)
@@ -311,34 +311,34 @@ async def test_checkout_is_refused_after_a_price_change(town: Town) -> None:
     await merchant.send("POST", "/api/products/kyusu/adjustments", json={"delta": -3, "reference": "broken"})
     answer = await visit.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)
     assert "Side-handled teapot, brick clay is sold out" in answer.text
-    assert orders(town) == 0
+    assert orders(site) == 0
 
 
-async def test_checkout_is_refused_after_a_currency_change(town: Town) -> None:
+async def test_checkout_is_refused_after_a_currency_change(site: ShopSite) -> None:
     """Checkout is refused if the currency changed after the page was shown, even if the amount is the same."""
-    visit, shop = town.visit(), town.log.shop
+    visit, shop = site.visit(), site.log.shop
     shop.do(SetTerms("EUR", 0))
     page = await to_the_check_out(visit)
     for sku, price_minor in (("sencha", 1_280), ("kyusu", 5_800)):
         shop.do(PutProduct(sku, sku, price_minor, "GBP"))
     answer = await visit.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
-    assert (answer.status, orders(town)) == (409, 0)
+    assert (answer.status, orders(site)) == (409, 0)
     line = {"lines": [{"sku": "sencha", "quantity": 1}], "total_minor": 1_280, "currency": "EUR"}
-    ann = await town.customer("Another Ann")
+    ann = await site.customer("Another Ann")
     assert (await ann.send("POST", "/api/orders", json=line)).json["code"] == "PriceChanged"
     assert (await ann.send("POST", "/api/orders", json=line | {"currency": "GBP"})).status == 201
 
 
-async def test_checkout_is_refused_after_a_product_is_renamed(town: Town) -> None:
+async def test_checkout_is_refused_after_a_product_is_renamed(site: ShopSite) -> None:
     """Checkout is refused if a product was renamed after the page was shown. An order keeps the confirmed name."""
-    ann, merchant, shop = await town.customer(), await town.merchant(), town.log.shop
+    ann, merchant, shop = await site.customer(), await site.merchant(), site.log.shop
     blue, pink = (PutProduct("mug~blue", f"Morning mug, {colour}", 1_900, "EUR") for colour in ("blue", "pink"))
     shop.do(blue)
     await ann.post("/cart", **{"quantity:mug~blue": "1"})
     page = await ann.get("/checkout")
     shop.do(pink)
     answer = await ann.post("/checkout", **page.fields("/checkout"), ship_to=ADDRESS)
-    assert (answer.status, orders(town)) == (409, 0)
+    assert (answer.status, orders(site)) == (409, 0)
     assert "Morning mug, pink has changed, so your order was not placed" in answer.words
     where = (await ann.post("/checkout", **answer.fields("/checkout"), ship_to=ADDRESS)).location
     await ann.post(f"{where}/pay", **(await ann.get(where)).fields(f"{where}/pay"))
@@ -349,28 +349,28 @@ async def test_checkout_is_refused_after_a_product_is_renamed(town: Town) -> Non
     assert [line["name"] for line in (await ann.get(f"/api{where}")).json["lines"]] == ["Morning mug, pink"]
 
 
-async def test_a_declined_card_may_be_followed_by_another(town: Town) -> None:
+async def test_a_declined_card_may_be_followed_by_another(site: ShopSite) -> None:
     """After a declined card, the page says that nothing was charged, and its form starts a new attempt."""
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    pay = f"/orders/{order_of(town, page).order}/pay"
+    pay = f"/orders/{order_of(site, page).order}/pay"
     declined = await visit.post(pay, **page.fields(pay) | {"card": "4000000000000002"})
     assert declined.status == 402
     assert "You have not been charged" in declined.text
     assert (await visit.post(pay, **declined.fields(pay))).status == 303
-    assert len(town.payments()) == 1
+    assert len(site.payments()) == 1
 
 
-async def test_a_card_is_accepted_beyond_the_limit_of_recorded_attempts(town: Town) -> None:
+async def test_a_card_is_accepted_beyond_the_limit_of_recorded_attempts(site: ShopSite) -> None:
     """An order records a limited number of payment attempts. Beyond the limit, the page reuses one of them."""
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    pay = f"/orders/{order_of(town, page).order}/pay"
+    pay = f"/orders/{order_of(site, page).order}/pay"
     for _ in range(PAYMENTS_TRIED_MAX + 3):
         page = await visit.post(pay, **page.fields(pay) | {"card": "4000000000000002"})
         assert page.status == 402, page.words
     assert (await visit.post(pay, **page.fields(pay))).status == 303
-    assert len(town.payments()) == 1
+    assert len(site.payments()) == 1
 
 
 async def test_a_provider_timeout_offers_a_retry_of_the_same_attempt(tmp_path: Path) -> None:
@@ -380,7 +380,7 @@ async def test_a_provider_timeout_offers_a_retry_of_the_same_attempt(tmp_path: P
         async def authorise(self, reference: str, amount_minor: int, currency: str, card: str) -> str:
             raise TimeoutError
 
-    visit = (await open_town(tmp_path, provider=Silent())).visit()
+    visit = (await open_site(tmp_path, provider=Silent())).visit()
     page = await buy(visit)
     pay = re.findall(r'action="(/orders/[^"]*/pay)"', page.text)[0]
     form = page.fields(pay) | {"attempt": "another"}
@@ -391,36 +391,36 @@ async def test_a_provider_timeout_offers_a_retry_of_the_same_attempt(tmp_path: P
 
 
 async def test_the_error_page_of_a_failed_payment_links_to_the_order(
-    town: Town, monkeypatch: pytest.MonkeyPatch
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If a payment's command fails, the error page links to the order.
 
     The error page cannot resend the card number, and the previous page may belong to a cart that is now empty.
     """
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    where = f"/orders/{order_of(town, page).order}"
+    where = f"/orders/{order_of(site, page).order}"
     monkeypatch.setattr("shop_sm.web.pages.storefront.WITHIN_S", 0.01)
     for error, status in ((Unavailable, 503), (OutcomeUnknown, 504)):
 
         async def failing(payload: bytes, *, timeout: float, error: type[Exception] = error) -> Receipt:  # noqa: ASYNC109
             raise error("no leader")
 
-        monkeypatch.setattr(town.log, "submit", failing)
+        monkeypatch.setattr(site.log, "submit", failing)
         answer = await visit.post(f"{where}/pay", **page.fields(f"{where}/pay"))
         assert answer.status == status
         assert f'href="{where}"' in answer.text
 
 
 @pytest.mark.parametrize("url", ["/desk?to_ship=zz", "/desk?on_the_way=1", "/desk?low=%FF", "/orders?cursor=%C3%A9"])
-async def test_a_malformed_paging_cursor_still_shows_the_list(town: Town, url: str) -> None:
+async def test_a_malformed_paging_cursor_still_shows_the_list(site: ShopSite, url: str) -> None:
     """A malformed paging cursor in a URL shows the list instead of causing a server error."""
-    assert (await (await town.merchant()).get(url)).status == 200
+    assert (await (await site.merchant()).get(url)).status == 200
 
 
-async def test_cross_site_forms_are_rejected(town: Town) -> None:
+async def test_cross_site_forms_are_rejected(site: ShopSite) -> None:
     """CSRF protection rejects a cross-site form, detected by either ``Sec-Fetch-Site`` or ``Origin``."""
-    visit = town.visit()
+    visit = site.visit()
     visit.headers["sec-fetch-site"] = "cross-site"
     assert (await visit.post("/cart", **{"quantity:sencha": "2"})).status == 403
     del visit.headers["sec-fetch-site"]
@@ -430,29 +430,29 @@ async def test_cross_site_forms_are_rejected(town: Town) -> None:
 
 
 @pytest.mark.parametrize("where", ["//evil.example", "https://evil.example", "/\\evil.example", "javascript:x"])
-async def test_login_cannot_redirect_to_another_site(town: Town, where: str) -> None:
+async def test_login_cannot_redirect_to_another_site(site: ShopSite, where: str) -> None:
     """The login's ``next`` parameter cannot redirect to another site."""
-    answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes", next=where)
+    answer = await site.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes", next=where)
     assert answer.location == "/"
 
 
-async def test_pages_enforce_access_control_and_escape_names(town: Town) -> None:
+async def test_pages_enforce_access_control_and_escape_names(site: ShopSite) -> None:
     """A customer cannot see the merchant's pages or another customer's order, and names are HTML-escaped."""
-    visit = town.visit()
+    visit = site.visit()
     page = await buy(visit)
-    order = order_of(town, page).order
-    eve = town.visit()
+    order = order_of(site, page).order
+    eve = site.visit()
     await eve.post("/sign-in", name="<script>alert(1)</script>", password=PASSWORD, new="yes")
     assert (await eve.get(f"/orders/{order}")).status == 404
     assert (await eve.get("/desk")).status == 403
     assert "<script>alert" not in (await eve.get("/")).text
-    assert (await town.visit().get("/desk")).location == "/sign-in?next=/desk"
-    assert "Page not found" in (await town.visit().get("/nothing")).text
+    assert (await site.visit().get("/desk")).location == "/sign-in?next=/desk"
+    assert "Page not found" in (await site.visit().get("/nothing")).text
 
 
-async def test_the_merchant_manages_products_stock_orders_and_terms(town: Town) -> None:
+async def test_the_merchant_manages_products_stock_orders_and_terms(site: ShopSite) -> None:
     """The merchant adds a product, adds stock once despite a double click, ships an order and sets tax and shipping."""
-    visit, merchant = town.visit(), await town.merchant()
+    visit, merchant = site.visit(), await site.merchant()
     new = {"sku": "kettle", "name": "Kettle", "price": "49.50", "currency": "EUR", "picture_url": ""}
     where = (await merchant.post("/desk/products", **new)).location
     taken = await merchant.post("/desk/products", **new | {"name": "Another kettle", "revision": "0"})
@@ -461,10 +461,10 @@ async def test_the_merchant_manages_products_stock_orders_and_terms(town: Town) 
     stock = page.fields(f"{where}/stock") | {"delta": "4", "reason": "first delivery"}
     for _ in range(2):
         await merchant.post(f"{where}/stock", **stock)
-    assert town.log.shop.stock("kettle") == (4, 0, 0)
+    assert site.log.shop.stock("kettle") == (4, 0, 0)
     assert "first delivery" in (await merchant.get(where)).text
     page = await buy(visit)
-    order = order_of(town, page).order
+    order = order_of(site, page).order
     await visit.post(f"/orders/{order}/pay", **page.fields(f"/orders/{order}/pay"))
     desk = await merchant.get("/desk")
     assert "1 order to pack" in desk.text
@@ -479,11 +479,11 @@ async def test_the_merchant_manages_products_stock_orders_and_terms(town: Town) 
 
 
 async def test_the_504_page_repeats_the_form_for_an_idempotent_retry(
-    town: Town, monkeypatch: pytest.MonkeyPatch
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The 504 page repeats the form with its reference, so a retry applies the stock adjustment only once."""
-    merchant, where, submit = await town.merchant(), "/desk/products/sencha", town.log.submit
-    before = town.log.shop.stock("sencha")[0]
+    merchant, where, submit = await site.merchant(), "/desk/products/sencha", site.log.submit
+    before = site.log.shop.stock("sencha")[0]
     page = (await merchant.get(where)).fields(f"{where}/stock")
 
     async def losing(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
@@ -492,18 +492,18 @@ async def test_the_504_page_repeats_the_form_for_an_idempotent_retry(
 
     monkeypatch.setattr("shop_sm.web.pages.request_handling.WITHIN_S", 0.01)
     with monkeypatch.context() as patched:
-        patched.setattr(town.log, "submit", losing)
+        patched.setattr(site.log, "submit", losing)
         answer = await merchant.post(f"{where}/stock", **page | {"delta": "10", "reason": 'a "gift"'})
     assert answer.status == 504
     assert "Try again" in answer.words
     form = answer.fields(f"{where}/stock")
     assert form == page | {"delta": "10", "reason": 'a "gift"'}
     assert (await merchant.post(f"{where}/stock", **form)).location == where
-    assert town.log.shop.stock("sencha")[0] == before + 10
+    assert site.log.shop.stock("sencha")[0] == before + 10
 
 
 async def test_the_sign_up_error_page_does_not_contain_the_password(
-    town: Town, monkeypatch: pytest.MonkeyPatch
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The error page for a failed sign-up does not repeat the form, so it does not contain the password."""
 
@@ -511,30 +511,30 @@ async def test_the_sign_up_error_page_does_not_contain_the_password(
         raise Unavailable("no leader")
 
     monkeypatch.setattr("shop_sm.web.services.authentication.WITHIN_S", 0.01)
-    monkeypatch.setattr(town.log, "submit", without_leader)
-    answer = await town.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes")
+    monkeypatch.setattr(site.log, "submit", without_leader)
+    answer = await site.visit().post("/sign-in", name="Ann", password=PASSWORD, new="yes")
     assert answer.status == 503
     assert "Go back and submit the form again" in answer.words
     assert PASSWORD not in answer.text
 
 
 @pytest.mark.parametrize("done", [0, 1])
-async def test_a_cart_form_is_applied_atomically(town: Town, monkeypatch: pytest.MonkeyPatch, done: int) -> None:
+async def test_a_cart_form_is_applied_atomically(site: ShopSite, monkeypatch: pytest.MonkeyPatch, done: int) -> None:
     """A cart form is applied atomically when the leader is lost after ``done`` commands, and can be resubmitted."""
-    ann, submit = await town.customer(), town.log.submit
+    ann, submit = await site.customer(), site.log.submit
     await ann.post("/cart", **{"quantity:sencha": "1", "quantity:kyusu": "1"})
     before = (await ann.get("/cart")).fields("/cart")
     form = before | {"quantity:sencha": "2", "quantity:kyusu": "3"}
-    until = town.log.submitted + done
+    until = site.log.submitted + done
 
     async def without_leader(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
-        if town.log.submitted >= until:
+        if site.log.submitted >= until:
             raise Unavailable("no leader")
         return await submit(payload, timeout=timeout)
 
     monkeypatch.setattr("shop_sm.web.pages.request_handling.WITHIN_S", 0.01)
     with monkeypatch.context() as patched:
-        patched.setattr(town.log, "submit", without_leader)
+        patched.setattr(site.log, "submit", without_leader)
         answer = await ann.post("/cart", **form)
     if answer.status == 503:
         assert "Nothing was done" in answer.words
@@ -545,9 +545,9 @@ async def test_a_cart_form_is_applied_atomically(town: Town, monkeypatch: pytest
     assert (after["quantity:sencha"], after["quantity:kyusu"]) == ("2", "3")
 
 
-async def test_forms_loaded_before_an_upgrade_are_accepted(town: Town) -> None:
+async def test_forms_loaded_before_an_upgrade_are_accepted(site: ShopSite) -> None:
     """Forms loaded before an upgrade are accepted, although they lack the fields that the new release added."""
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     await ann.post("/cart", **{"quantity:sencha": "2"})
     cart = (await ann.get("/cart")).fields("/cart")
     del cart["revision"]
@@ -557,18 +557,18 @@ async def test_forms_loaded_before_an_upgrade_are_accepted(town: Town) -> None:
     where = (await ann.post("/checkout", **form)).location
     assert (await ann.post("/checkout", **form)).location == where
     order = where.removeprefix("/orders/")
-    placed = order_of(town, await ann.get(where))
-    town.log.shop.do(PayOrder(order, placed.total_minor, "EUR", "transfer-1"))
-    town.log.shop.do(ShipOrder(order))
+    placed = order_of(site, await ann.get(where))
+    site.log.shop.do(PayOrder(order, placed.total_minor, "EUR", "transfer-1"))
+    site.log.shop.do(ShipOrder(order))
     back = (await merchant.get(where)).fields(f"/desk{where}/return") | {"units-sencha": "1"}
     del back["units"]
     assert (await merchant.post(f"/desk{where}/return", **back)).location == where
-    assert town.log.shop.stock("sencha")[2] == 2
+    assert site.log.shop.stock("sencha")[2] == 2
 
 
-async def test_an_outdated_tax_and_shipping_form_gets_409(town: Town) -> None:
+async def test_an_outdated_tax_and_shipping_form_gets_409(site: ShopSite) -> None:
     """A tax and shipping form from an outdated page gets 409, so it cannot undo another merchant's change."""
-    merchant = await town.merchant()
+    merchant = await site.merchant()
     page = (await merchant.get("/desk")).fields("/desk/terms")
     for _ in range(2):  # a retry after a lost response
         assert (await merchant.post("/desk/terms", **page | {"tax": "7"})).status == 303
@@ -578,12 +578,12 @@ async def test_an_outdated_tax_and_shipping_form_gets_409(town: Town) -> None:
     assert (await merchant.get("/desk")).fields("/desk/terms")["tax"] == "7"
 
 
-async def test_a_form_for_one_currency_cannot_overwrite_anothers_terms(town: Town) -> None:
+async def test_a_form_for_one_currency_cannot_overwrite_anothers_terms(site: ShopSite) -> None:
     """A form loaded for one currency cannot overwrite another currency's existing terms; it shows them instead.
 
     Otherwise a new tax rate for dollars would also replace their shipping charge with the one for euros.
     """
-    merchant = await town.merchant()
+    merchant = await site.merchant()
     page = (await merchant.get("/desk")).fields("/desk/terms")
     dollars = {"currency": "USD", "tax": "8", "shipping": "25.00", "free_from": ""}
     for _ in range(2):
@@ -597,13 +597,13 @@ async def test_a_form_for_one_currency_cannot_overwrite_anothers_terms(town: Tow
     assert "USD : 9% tax, $25.00 shipping" in (await merchant.get("/desk")).words
 
 
-async def test_a_form_with_an_invalid_number_keeps_the_typed_values(town: Town) -> None:
+async def test_a_form_with_an_invalid_number_keeps_the_typed_values(site: ShopSite) -> None:
     """A merchant's form with an unparsable number is shown again with the typed values and the original revision."""
-    merchant, where = await town.merchant(), "/desk/products/sencha"
+    merchant, where = await site.merchant(), "/desk/products/sencha"
     new = (await merchant.get("/desk/products")).fields("/desk/products") | {"sku": "kettle", "name": "Kettle"}
     old = (await merchant.get(where)).fields(where) | {"name": "Sencha, first flush"}
     terms = (await merchant.get("/desk")).fields("/desk/terms") | {"currency": "USD", "tax": "8"}
-    town.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
+    site.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
     for url, typed, name in (
         ("/desk/products", new, "price"),
         (where, old, "price"),
@@ -618,37 +618,37 @@ async def test_a_form_with_an_invalid_number_keeps_the_typed_values(town: Town) 
     assert changed.fields(where)["name"] == "Sencha, second flush"
 
 
-async def test_withdrawing_a_product_from_an_outdated_page_gets_412(town: Town) -> None:
+async def test_withdrawing_a_product_from_an_outdated_page_gets_412(site: ShopSite) -> None:
     """Withdrawing a product from an outdated page gets 412 if the product has changed in the meantime."""
-    merchant, where = await town.merchant(), "/desk/products/sencha"
+    merchant, where = await site.merchant(), "/desk/products/sencha"
     page = (await merchant.get(where)).fields(f"{where}/withdraw")
-    town.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
+    site.log.shop.do(PutProduct("sencha", "Sencha, second flush", 980, "EUR"))
     assert (await merchant.post(f"{where}/withdraw", **page)).status == 412
     page = (await merchant.get(where)).fields(f"{where}/withdraw")
     for _ in range(2):
         assert (await merchant.post(f"{where}/withdraw", **page)).status == 303
-    assert town.log.shop.product("sencha").is_withdrawn
+    assert site.log.shop.product("sencha").is_withdrawn
 
 
-async def test_renaming_a_withdrawn_product_keeps_it_withdrawn(town: Town) -> None:
+async def test_renaming_a_withdrawn_product_keeps_it_withdrawn(site: ShopSite) -> None:
     """Renaming a withdrawn product keeps it withdrawn. Its page has a separate button to put it back on sale."""
-    merchant, where = await town.merchant(), "/desk/products/sencha"
+    merchant, where = await site.merchant(), "/desk/products/sencha"
     assert "Customers cannot order" not in (await merchant.get(where)).words
-    town.log.shop.do(WithdrawProduct("sencha"))
+    site.log.shop.do(WithdrawProduct("sencha"))
     for button, is_withdrawn in (({}, True), ({"sell": "yes"}, False)):
         page = await merchant.get(where)
         assert "Customers cannot order" in page.words
         form = page.fields(where) | {"name": f"Sencha {len(button)}"}
         assert (await merchant.post(where, **form | button)).location == where
-        assert town.log.shop.product("sencha").is_withdrawn == is_withdrawn
+        assert site.log.shop.product("sencha").is_withdrawn == is_withdrawn
 
 
-async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(town: Town) -> None:
+async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(site: ShopSite) -> None:
     """The catalogue shows the lowest price among a product's variants, and each variant's page links to all of them.
 
     A product whose SKU is the variants' common prefix counts as a variant too.
     """
-    shop, visit = town.log.shop, town.visit()
+    shop, visit = site.log.shop, site.visit()
     for command in (PutProduct("mug", "Morning mug, plain", 1_000, "EUR"), AdjustStock("mug", 99, "x")):
         shop.do(command)
     shelf = await visit.get("/")
@@ -660,9 +660,9 @@ async def test_variants_are_linked_and_the_catalogue_shows_the_lowest_price(town
 
 
 @pytest.mark.parametrize("plain", [(), ("mug",)])
-async def test_variants_are_grouped_across_page_boundaries(town: Town, plain: tuple[str, ...]) -> None:
+async def test_variants_are_grouped_across_page_boundaries(site: ShopSite, plain: tuple[str, ...]) -> None:
     """A product's variants appear once and with their combined stock, wherever the page boundary falls."""
-    shop, visit = town.log.shop, town.visit()
+    shop, visit = site.log.shop, site.visit()
     for sku in (*plain, "mug-large", "mug~red"):
         shop.do(PutProduct(sku, "Morning mug, other", 1_000, "EUR"))
     shop.do(AdjustStock("mug~blue", -shop.stock("mug~blue")[0], "broken"))
@@ -676,29 +676,29 @@ async def test_variants_are_grouped_across_page_boundaries(town: Town, plain: tu
         assert told == ["In stock"], number
 
 
-async def test_withdrawn_products_do_not_hide_products_on_sale(town: Town) -> None:
+async def test_withdrawn_products_do_not_hide_products_on_sale(site: ShopSite) -> None:
     """The storefront shows products on sale even if withdrawn products fill the first pages of the catalogue."""
     for number in range(60):
-        town.log.shop.do(PutProduct(f"2023-{number}", "Old", 100, "EUR"))
-        town.log.shop.do(WithdrawProduct(f"2023-{number}"))
-    assert "Matcha bowl" in (await town.visit().get("/")).words
+        site.log.shop.do(PutProduct(f"2023-{number}", "Old", 100, "EUR"))
+        site.log.shop.do(WithdrawProduct(f"2023-{number}"))
+    assert "Matcha bowl" in (await site.visit().get("/")).words
 
 
-async def test_reloading_the_demo_catalogue_keeps_the_merchants_changes(town: Town) -> None:
+async def test_reloading_the_demo_catalogue_keeps_the_merchants_changes(site: ShopSite) -> None:
     """Loading the demo catalogue again keeps the merchant's prices, terms and withdrawals."""
-    shop = town.log.shop
+    shop = site.log.shop
     changes = (PutProduct("matcha", "Matcha", 1_990, "EUR"), WithdrawProduct("oolong"), SetTerms("EUR", 70_000))
     for command in changes:
         shop.do(command)
     before = dict(shop.store.scan(b"", None))
-    await load_demo_catalogue(RetryingShop(town.log))
+    await load_demo_catalogue(RetryingShop(site.log))
     assert dict(shop.store.scan(b"", None)) == before
 
 
-async def test_order_dates_show_the_year_and_the_chart_ignores_future_days(town: Town) -> None:
+async def test_order_dates_show_the_year_and_the_chart_ignores_future_days(site: ShopSite) -> None:
     """An order's date includes the year, and an order booked on a future day does not extend the 30-day chart."""
-    shop = town.log.shop
-    merchant = await town.merchant()
+    shop = site.log.shop
+    merchant = await site.merchant()
     for name, day in (("o-1", 0), ("o-2", 60_000)):
         shop.do(PlaceOrder(name, "m-1", [Wanted("whisk", 1)], day))
         shop.do(PayOrder(name, 1_900, "EUR", f"transfer-{name}"))
@@ -708,9 +708,9 @@ async def test_order_dates_show_the_year_and_the_chart_ignores_future_days(town:
     assert len(re.findall("<rect", desk)) == 30
 
 
-async def test_right_to_left_product_names_are_isolated_with_bdi(town: Town) -> None:
+async def test_right_to_left_product_names_are_isolated_with_bdi(site: ShopSite) -> None:
     """Product names are wrapped in ``<bdi>``, so that a right-to-left name cannot reorder the quantities beside it."""
-    shop, merchant = town.log.shop, await town.merchant()
+    shop, merchant = site.log.shop, await site.merchant()
     names = {"tea": "\u05ea\u05d4", "pot": "\u05e7\u05d5\u05de\u05e7\u05d5\u05dd"}
     for sku, name in names.items():
         shop.do(PutProduct(sku, name, 100, "EUR"))
@@ -723,10 +723,10 @@ async def test_right_to_left_product_names_are_isolated_with_bdi(town: Town) -> 
         assert all(re.search(rf"<bdi[^>]*>{name}</bdi>", text) for name in wanted), url
 
 
-async def test_an_invisible_product_name_is_refused_or_listed_by_sku(town: Town) -> None:
+async def test_an_invisible_product_name_is_refused_or_listed_by_sku(site: ShopSite) -> None:
     """An invisible product name is refused. An existing one is listed by its SKU, so the merchant can rename it."""
-    merchant = await town.merchant()
-    town.log.shop.do(PutProduct("old", " ", 100, "EUR"))
+    merchant = await site.merchant()
+    site.log.shop.do(PutProduct("old", " ", 100, "EUR"))
     for url in ("/desk", "/desk/products"):
         link = re.search('href="/desk/products/old">(.*?)</a>', (await merchant.get(url)).text)
         assert link, url
@@ -740,9 +740,9 @@ async def test_an_invisible_product_name_is_refused_or_listed_by_sku(town: Town)
 
 
 @pytest.mark.parametrize("is_by_card", [False, True])
-async def test_pages_promise_an_automatic_refund_only_for_card_payments(town: Town, is_by_card: bool) -> None:
+async def test_pages_promise_an_automatic_refund_only_for_card_payments(site: ShopSite, is_by_card: bool) -> None:
     """The pages promise an automatic refund only for card payments. The merchant refunds bank transfers manually."""
-    shop, merchant = town.log.shop, await town.merchant()
+    shop, merchant = site.log.shop, await site.merchant()
     for name in ("o-1", "o-2", "o-3"):
         shop.do(PlaceOrder(name, "m-1", [Wanted("sencha", 2)]))
         shop.do(
@@ -759,9 +759,9 @@ async def test_pages_promise_an_automatic_refund_only_for_card_payments(town: To
     assert re.findall(r'href="/desk/orders/(o-\d)/refund"', desk.text) == ([] if is_by_card else ["o-1", "o-2"])
 
 
-async def test_the_stock_history_shows_the_newest_adjustments_first(town: Town) -> None:
+async def test_the_stock_history_shows_the_newest_adjustments_first(site: ShopSite) -> None:
     """The stock history shows the newest adjustments first, whatever their references, and counts the omitted ones."""
-    shop, merchant = town.log.shop, await town.merchant()
+    shop, merchant = site.log.shop, await site.merchant()
     for number in range(101):
         shop.now_ms += 1
         shop.do(AdjustStock("sencha", 1, f"note-{999 - number}", f"delivery {number}"))
@@ -771,7 +771,7 @@ async def test_the_stock_history_shows_the_newest_adjustments_first(town: Town) 
     assert "2 older adjustments" in page
 
 
-async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
+async def pages_of(visit: FakeBrowser, url: str, button: str) -> list[str]:
     """Return the text of the page at ``url`` and of each page reached by following the ``button`` link."""
     found = []
     while url:
@@ -782,9 +782,9 @@ async def pages_of(visit: Visit, url: str, button: str) -> list[str]:
     return found
 
 
-async def test_paging_links_show_every_order_and_product_once(town: Town) -> None:
+async def test_paging_links_show_every_order_and_product_once(site: ShopSite) -> None:
     """Following the paging links of each order and product list shows every entry exactly once."""
-    shop, merchant = town.log.shop, await town.merchant()
+    shop, merchant = site.log.shop, await site.merchant()
     for number in range(102):
         shop.do(PutProduct(f"low-{number:03}", f"Low {number:03}", 1, "EUR"))
         shop.do(PlaceOrder(f"o-{number:03}", "m-1", [Wanted("sencha", 1)]))
@@ -806,13 +806,13 @@ async def test_paging_links_show_every_order_and_product_once(town: Town) -> Non
 
 @pytest.mark.parametrize("searched_s", [1.0, -1.0])
 async def test_the_low_stock_search_continues_past_empty_pages(
-    town: Town, monkeypatch: pytest.MonkeyPatch, searched_s: float
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch, searched_s: float
 ) -> None:
     """The low stock search continues past empty query pages. If it runs out of time, the page says so and links on."""
     monkeypatch.setattr("shop_sm.handlers.queries.SCANNED_PER_QUERY_MAX", 2)
     monkeypatch.setattr("shop_sm.web.pages.search.SEARCHED_S", searched_s)
-    town.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))
-    first, *others = await pages_of(await town.merchant(), "/desk", "More low stock")
+    site.log.shop.do(PutProduct("zz", "The last one", 1, "EUR"))
+    first, *others = await pages_of(await site.merchant(), "/desk", "More low stock")
     assert ("The last one" in first) == (searched_s > 0) == (not others)
     assert "The last one" in [first, *others][-1]
     assert ("None found so far" in first) == bool(others)

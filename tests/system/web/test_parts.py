@@ -29,7 +29,7 @@ from shop_sm.queries import CustomerQuery
 from shop_sm.web.services.payments import FIRST_ATTEMPT, reference_of
 from tests.unit.shop_sm.memory_log import Receipt
 
-from .visiting import Town, Visit, open_town
+from .visiting import FakeBrowser, ShopSite, open_site
 
 CARD = {"card": "4242424242424242"}
 TWO_THINGS = {"lines": [{"sku": "sencha", "quantity": 2}, {"sku": "kyusu", "quantity": 1}], "ship_to": "Totnes"}
@@ -82,29 +82,29 @@ def failing(error: Exception) -> Callable[..., Awaitable[Any]]:
     return fail
 
 
-async def settle(town: Town) -> None:
+async def settle(site: ShopSite) -> None:
     """Run the feed follower for three seconds, so that it settles all pending payments."""
     with trio.move_on_after(3):
-        await town.feed.follow()
+        await site.feed.follow()
 
 
-async def paid_order(visit: Visit) -> str:
+async def paid_order(visit: FakeBrowser) -> str:
     """Place and pay an order for two teas and a pot, and return its API URL."""
     where = (await visit.send("POST", "/api/orders", json=TWO_THINGS)).location
     assert (await visit.send("POST", f"{where}/payment", json=CARD)).status == 200
     return where
 
 
-async def cancel(visit: Visit, where: str, **lines: int) -> None:
+async def cancel(visit: FakeBrowser, where: str, **lines: int) -> None:
     """Cancel the given lines of an order, or the whole order if no lines are given."""
     wanted = [{"sku": sku, "quantity": quantity} for sku, quantity in lines.items()]
     part = {"lines": wanted, "reference": "-".join(lines)} if lines else {}
     assert (await visit.send("POST", f"{where}/cancellation", json=part)).status == 200
 
 
-async def test_remaining_quantities_are_shown_after_a_partial_cancellation(town: Town) -> None:
+async def test_remaining_quantities_are_shown_after_a_partial_cancellation(site: ShopSite) -> None:
     """The merchant's dashboard, the order page and the API all show the remaining quantity of each line."""
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     where = await paid_order(ann)
     await cancel(ann, where, sencha=1, kyusu=1)
     desk = (await merchant.get("/desk")).words
@@ -122,16 +122,16 @@ async def test_cancelling_a_part_and_then_the_rest_refunds_the_amount_paid(
 ) -> None:
     """Cancelling a part and then the rest, before the part is refunded, refunds exactly the amount paid."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    town.log.shop.do(OpenFeed())
-    ann = await town.customer()
+    site = await open_site(tmp_path, provider=bank)
+    site.log.shop.do(OpenFeed())
+    ann = await site.customer()
     where = await paid_order(ann)
     await cancel(ann, where, kyusu=1)
     await cancel(ann, where)
-    await settle(town)
+    await settle(site)
     assert bank.kept == 0
     assert (await ann.get(where)).json["status"] == "refunded"
-    assert town.log.shop.totals().currencies[0].refund_due_minor == 0
+    assert site.log.shop.totals().currencies[0].refund_due_minor == 0
 
 
 async def test_a_manually_refunded_amount_is_not_refunded_again(
@@ -139,15 +139,15 @@ async def test_a_manually_refunded_amount_is_not_refunded_again(
 ) -> None:
     """If the merchant refunded a part manually, cancelling the order refunds only the remainder to the card."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    town.log.shop.do(OpenFeed())
-    ann = await town.customer()
+    site = await open_site(tmp_path, provider=bank)
+    site.log.shop.do(OpenFeed())
+    ann = await site.customer()
     where = await paid_order(ann)
     await cancel(ann, where, kyusu=1)
-    town.log.shop.do(RefundLines(where.rpartition("/")[2], "kyusu"))
+    site.log.shop.do(RefundLines(where.rpartition("/")[2], "kyusu"))
     by_hand = sum(bank.taken.values()) - (await ann.get(where)).json["total_minor"]
     await cancel(ann, where)
-    await settle(town)
+    await settle(site)
     assert bank.kept == by_hand > 0
     assert (await ann.get(where)).json["status"] == "refunded"
 
@@ -155,8 +155,8 @@ async def test_a_manually_refunded_amount_is_not_refunded_again(
 async def test_a_partial_cancellation_fails_concurrent_payments(tmp_path: Path) -> None:
     """A partial cancellation during two concurrent payments makes both fail. A retry pays the reduced total."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    ann, authorise = await town.customer(), bank.authorise
+    site = await open_site(tmp_path, provider=bank)
+    ann, authorise = await site.customer(), bank.authorise
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     statuses: list[int] = []
 
@@ -182,16 +182,16 @@ async def test_the_refund_of_a_bank_transfer_stays_due_after_cancellation(
 ) -> None:
     """The provider does not refund a cancelled order that was paid by bank transfer, so the refund stays due."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    shop = town.log.shop
+    site = await open_site(tmp_path, provider=bank)
+    shop = site.log.shop
     shop.do(OpenFeed())
-    ann = await town.customer()
+    ann = await site.customer()
     known = shop.ask(CustomerQuery(name="Ann"))
     assert isinstance(known, CustomerAnswer)
     shop.do(PlaceOrder("o-1", known.customer, [Wanted("sencha", 1)]))
     shop.do(PayOrder("o-1", 1_280, "EUR", "transfer-77"))
     shop.do(CancelOrder("o-1"))
-    await settle(town)
+    await settle(site)
     assert (await ann.get("/api/orders/o-1")).json["status"] == "refund_due"
     assert bank.kept == 0
 
@@ -202,9 +202,9 @@ async def test_a_card_authorisation_is_released_after_payment_by_bank_transfer(
 ) -> None:
     """An unrecorded card authorisation is released when the order is paid by bank transfer instead."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    shop = town.log.shop
-    ann = await town.customer()
+    site = await open_site(tmp_path, provider=bank)
+    shop = site.log.shop
+    ann = await site.customer()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     name, total_minor = where.rpartition("/")[2], (await ann.get(where)).json["total_minor"]
     reference = reference_of(name, FIRST_ATTEMPT, total_minor)
@@ -212,28 +212,28 @@ async def test_a_card_authorisation_is_released_after_payment_by_bank_transfer(
     if not are_events_forgotten:
         shop.do(OpenFeed())
     shop.do(PayOrder(name, total_minor, "EUR", "transfer-77"))
-    await settle(town)
+    await settle(site)
     if are_events_forgotten:
-        await town.feed._settle_all()
+        await site.feed._settle_all()
     assert bank.aside == {reference: 0}
     assert bank.kept == 0
 
 
-async def test_an_order_with_a_64_character_id_can_be_paid(town: Town) -> None:
+async def test_an_order_with_a_64_character_id_can_be_paid(site: ShopSite) -> None:
     """An order with a 64-character id can be paid, although the id leaves no room for an attempt in the reference."""
-    ann = await town.customer()
-    known = town.log.shop.ask(CustomerQuery(name="Ann"))
+    ann = await site.customer()
+    known = site.log.shop.ask(CustomerQuery(name="Ann"))
     assert isinstance(known, CustomerAnswer)
     for name in ("o" * 64, "o" * 63 + "p"):
-        town.log.shop.do(PlaceOrder(name, known.customer, [Wanted("sencha", 1)]))
+        site.log.shop.do(PlaceOrder(name, known.customer, [Wanted("sencha", 1)]))
         paid = await ann.send("POST", f"/api/orders/{name}/payment", json=CARD | {"attempt": "a" * 16})
         assert paid.json["status"] == "paid"
 
 
 async def test_a_zero_amount_needs_no_provider_call(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     """A free order or a free cancelled line needs no provider call, because a provider cannot authorise zero."""
-    town = await open_town(tmp_path, provider=Bank())
-    shop = town.log.shop
+    site = await open_site(tmp_path, provider=Bank())
+    shop = site.log.shop
     for command in (
         OpenFeed(),
         SetTerms("EUR", 0),
@@ -241,7 +241,7 @@ async def test_a_zero_amount_needs_no_provider_call(tmp_path: Path, autojump_clo
         AdjustStock("gift", 9, "x"),
     ):
         shop.do(command)
-    ann = await town.customer()
+    ann = await site.customer()
     where = (
         await ann.send("POST", "/api/orders", json={"lines": [{"sku": "gift", "quantity": 1}], "ship_to": "Totnes"})
     ).location
@@ -255,22 +255,22 @@ async def test_a_zero_amount_needs_no_provider_call(tmp_path: Path, autojump_clo
     there = (await ann.send("POST", "/api/orders", json=both)).location
     assert (await ann.send("POST", f"{there}/payment", json=CARD)).json["status"] == "paid"
     await cancel(ann, there, gift=1)
-    await settle(town)
+    await settle(site)
     assert "Order cancelled You have not been charged" in (await ann.get(page)).words
     assert (await ann.get(where)).json["status"] == "refunded"
     assert shop.totals().currencies[0].revenue_minor == 1_280
     assert (await ann.get(there)).json["status"] == "paid"
 
 
-async def test_a_return_submitted_twice_restocks_the_item_once(town: Town) -> None:
+async def test_a_return_submitted_twice_restocks_the_item_once(site: ShopSite) -> None:
     """The merchant records a return on the order page. Submitting the form twice restocks the item once."""
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     await ann.send("POST", f"{where}/payment", json=CARD)
     page = where.removeprefix("/api")
     assert (await merchant.send("POST", f"{where}/return", json=TWO_THINGS["lines"])).status >= 400
     await merchant.send("POST", f"{where}/shipment")
-    before = town.log.shop.stock("sencha")
+    before = site.log.shop.stock("sencha")
     assert "returned" not in (await ann.get(page)).words
     form = (await merchant.get(page)).fields(f"/desk{page}/return")
     for units, told in (
@@ -281,15 +281,15 @@ async def test_a_return_submitted_twice_restocks_the_item_once(town: Town) -> No
     form["units-sencha"] = "1"
     for _ in range(2):
         assert (await merchant.post(f"/desk{page}/return", **form)).location == page
-    assert town.log.shop.stock("sencha") == (before[0] + 1, before[1], before[2] - 1)
+    assert site.log.shop.stock("sencha") == (before[0] + 1, before[1], before[2] - 1)
     assert "1 item returned" in (await ann.get(page)).words
     assert (await ann.post(f"/desk{page}/return", **form)).status in (403, 404)
-    assert town.log.shop.violations() == []
+    assert site.log.shop.violations() == []
 
 
-async def test_recording_a_return_again_under_another_reference_gets_409(town: Town) -> None:
+async def test_recording_a_return_again_under_another_reference_gets_409(site: ShopSite) -> None:
     """If two clerks record the same return under different references, the second gets 409 and the current count."""
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     where = await paid_order(ann)
     await merchant.send("POST", f"{where}/shipment")
     page = where.removeprefix("/api")
@@ -303,13 +303,13 @@ async def test_recording_a_return_again_under_another_reference_gets_409(town: T
     assert (await ann.get(where)).json["units"] == 2
 
 
-async def test_a_partial_cancellation_or_return_needs_lines_and_a_reference(town: Town) -> None:
+async def test_a_partial_cancellation_or_return_needs_lines_and_a_reference(site: ShopSite) -> None:
     """A partial cancellation or return needs both lines and a reference.
 
     Without lines it would cancel the whole order. Without a reference, a second one would look like a retry of the
     first.
     """
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     where = await paid_order(ann)
     one = {"lines": [{"sku": "sencha", "quantity": 1}]}
     halves: list[dict[str, object]] = [{"lines": [], "reference": "p1"}, {"lines": []}, {"reference": "p1"}, {**one}]
@@ -324,9 +324,9 @@ async def test_a_partial_cancellation_or_return_needs_lines_and_a_reference(town
     assert (await ann.get(where)).json["units"] == 1
 
 
-async def test_shipping_a_cancelled_order_gets_409(town: Town) -> None:
+async def test_shipping_a_cancelled_order_gets_409(site: ShopSite) -> None:
     """Shipping an order that was cancelled during packing gets 409. Shipping a paid order twice is harmless."""
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     where, other = [f"/desk{(await paid_order(ann)).removeprefix('/api')}" for _ in range(2)]
     desk = await merchant.get("/desk")
     await cancel(ann, where.replace("/desk", "/api"))
@@ -337,9 +337,9 @@ async def test_shipping_a_cancelled_order_gets_409(town: Town) -> None:
         assert (await merchant.post(other, ship="yes", **desk.fields(other))).location == "/desk"
 
 
-async def test_shipping_after_a_partial_cancellation_needs_confirmation(town: Town) -> None:
+async def test_shipping_after_a_partial_cancellation_needs_confirmation(site: ShopSite) -> None:
     """After a partial cancellation, shipping is refused until the merchant confirms the new unit count."""
-    ann, merchant = await town.customer(), await town.merchant()
+    ann, merchant = await site.customer(), await site.merchant()
     order = await paid_order(ann)
     where = f"/desk{order.removeprefix('/api')}"
     page = (await merchant.get("/desk")).fields(where)
@@ -353,20 +353,22 @@ async def test_shipping_after_a_partial_cancellation_needs_confirmation(town: To
     assert (await merchant.send("POST", f"{order}/shipment?units=3")).json["status"] == "shipped"
 
 
-async def test_a_status_change_resent_after_a_lost_reply_succeeds(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_status_change_resent_after_a_lost_reply_succeeds(
+    site: ShopSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A status change that is resent after a lost reply succeeds, although the order already has the new status."""
-    ann, merchant, submit = await town.customer(), await town.merchant(), town.log.submit
+    ann, merchant, submit = await site.customer(), await site.merchant(), site.log.submit
     sent, dropped = await paid_order(ann), await paid_order(ann)
 
     async def losing(payload: bytes, *, timeout: float) -> Receipt:  # noqa: ASYNC109 - as the client's
-        is_first = town.log.submitted % 2 == 0
+        is_first = site.log.submitted % 2 == 0
         receipt = await submit(payload, timeout=timeout)
         if is_first:
             raise OutcomeUnknown("no answer in time")
         return receipt
 
-    town.log.submitted = 0
-    monkeypatch.setattr(town.log, "submit", losing)
+    site.log.submitted = 0
+    monkeypatch.setattr(site.log, "submit", losing)
     assert (await merchant.send("POST", f"{sent}/shipment")).json["status"] == "shipped"
     assert (await merchant.send("POST", f"{sent}/delivery")).json["status"] == "delivered"
     assert (await ann.send("POST", f"{dropped}/cancellation", json={})).json["status"] == "refund_due"
@@ -375,19 +377,19 @@ async def test_a_status_change_resent_after_a_lost_reply_succeeds(town: Town, mo
     assert (await merchant.send("POST", f"{dropped}/shipment")).json["code"] == "TransitionRefused"
 
 
-async def test_a_refunded_late_payment_is_not_shown_as_a_cancellation(town: Town) -> None:
+async def test_a_refunded_late_payment_is_not_shown_as_a_cancellation(site: ShopSite) -> None:
     """The order page distinguishes the refund of a late payment from a cancellation by the customer."""
-    ann = await town.customer()
+    ann = await site.customer()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location.removeprefix("/api")
     form = (await ann.get(where)).fields(f"{where}/pay")
-    town.log.shop.now_ms += 3_600_000
+    site.log.shop.now_ms += 3_600_000
     page = (await ann.get((await ann.post(f"{where}/pay", **form)).location)).words
     assert page.startswith("Order refunded Your payment arrived after the order was closed")
 
 
-async def test_the_pages_of_a_large_order_need_few_queries(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_pages_of_a_large_order_need_few_queries(site: ShopSite, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pages for an order with a hundred lines need only a few queries, not one per line."""
-    shop, merchant, query = town.log.shop, await town.merchant(), town.log.query
+    shop, merchant, query = site.log.shop, await site.merchant(), site.log.query
     skus = [f"sku-{number}" for number in range(100)]
     for sku in skus:
         shop.do(PutProduct(sku, f"Thing {sku}", 1, "EUR"))
@@ -401,7 +403,7 @@ async def test_the_pages_of_a_large_order_need_few_queries(town: Town, monkeypat
         asked += 1
         return await query(request, consistency=consistency, timeout=timeout)
 
-    monkeypatch.setattr(town.log, "query", counting)
+    monkeypatch.setattr(site.log, "query", counting)
     for url in ("/orders/o-1", "/desk"):
         asked = 0
         assert "Thing sku-99" in (await merchant.get(url)).words
@@ -414,15 +416,15 @@ async def test_a_failed_capture_leaves_the_order_paid_and_is_retried(
 ) -> None:
     """If the capture fails, the order is still paid. The feed follower captures it once the provider recovers."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    town.log.shop.do(OpenFeed())
-    ann, capture = await town.customer(), bank.capture
+    site = await open_site(tmp_path, provider=bank)
+    site.log.shop.do(OpenFeed())
+    ann, capture = await site.customer(), bank.capture
     bank.capture = failing(error)  # type: ignore[method-assign] - for a while
     where = await paid_order(ann)
-    await settle(town)
+    await settle(site)
     assert bank.kept == 0
     bank.capture = capture  # type: ignore[method-assign]
-    await settle(town)
+    await settle(site)
     assert bank.kept == (await ann.get(where)).json["total_minor"]
 
 
@@ -430,8 +432,8 @@ async def test_a_failed_capture_leaves_the_order_paid_and_is_retried(
 async def test_an_authorisation_that_raises_can_be_retried(tmp_path: Path, error: Exception) -> None:
     """Any exception during authorisation gives ``ProviderSilent``, and a retry of the same attempt pays the order."""
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    ann, authorise = await town.customer(), bank.authorise
+    site = await open_site(tmp_path, provider=bank)
+    ann, authorise = await site.customer(), bank.authorise
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     bank.authorise = failing(error)  # type: ignore[method-assign] - for a while
     assert (await ann.send("POST", f"{where}/payment", json=CARD)).json["code"] == "ProviderSilent"
@@ -448,8 +450,8 @@ async def test_a_rejected_capture_does_not_block_later_captures(
     """A capture that the provider rejects is logged and retried, and does not block later captures."""
     monkeypatch.setattr("shop_sm.web.services.change_feed_follower.PAGE", 2)
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    shop = town.log.shop
+    site = await open_site(tmp_path, provider=bank)
+    shop = site.log.shop
     shop.do(OpenFeed())
     shop.do(RegisterCustomer("ann", "Ann"))
     for number in range(5):
@@ -457,11 +459,11 @@ async def test_a_rejected_capture_does_not_block_later_captures(
         shop.do(PayOrder(f"o-{number}", 1_280, "EUR", f"o-{number}~1"))
         bank.aside[f"o-{number}~1"] = 1_280
     del bank.aside["o-0~1"]
-    await settle(town)
+    await settle(site)
     assert len(bank.taken) == 4
     assert "o-0" in caplog.text
     bank.aside["o-0~1"] = 1_280
-    await settle(town)
+    await settle(site)
     assert len(bank.taken) == 5
 
 
@@ -474,9 +476,9 @@ async def test_an_unrecorded_authorisation_is_released_after_a_crash(
     The customer then pays with another attempt, or cancels the order.
     """
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    town.log.shop.do(OpenFeed())
-    ann, authorise = await town.customer(), bank.authorise
+    site = await open_site(tmp_path, provider=bank)
+    site.log.shop.do(OpenFeed())
+    ann, authorise = await site.customer(), bank.authorise
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     with trio.CancelScope() as process:
 
@@ -494,7 +496,7 @@ async def test_an_unrecorded_authorisation_is_released_after_a_crash(
         assert (await ann.send("POST", f"{where}/payment", json=CARD)).json["status"] == "paid"
     else:
         await cancel(ann, where)
-    await settle(town)
+    await settle(site)
     assert sum(bank.aside.values()) == bank.kept
     assert (bank.kept > 0) == (ending == "paid")
 
@@ -508,9 +510,9 @@ async def test_retrying_a_payment_without_a_leader_authorises_the_card_once(
     However the order ends, every authorisation that did not pay it is released.
     """
     bank = Bank()
-    town = await open_town(tmp_path, provider=bank)
-    town.log.shop.do(OpenFeed())
-    ann = await town.customer()
+    site = await open_site(tmp_path, provider=bank)
+    site.log.shop.do(OpenFeed())
+    ann = await site.customer()
     where = (await ann.send("POST", "/api/orders", json=TWO_THINGS)).location
     page = where.removeprefix("/api")
 
@@ -521,20 +523,20 @@ async def test_retrying_a_payment_without_a_leader_authorises_the_card_once(
     for _ in range(3):
         form = (await ann.get(page)).fields(f"{page}/pay")
         with monkeypatch.context() as patched:
-            patched.setattr(town.log, "submit", without_leader)
+            patched.setattr(site.log, "submit", without_leader)
             assert (await ann.post(f"{page}/pay", **form)).status == 503
     assert len(bank.aside) == 1
     if ending == "cancelled":
         await cancel(ann, where)
     elif ending == "expired":
-        town.log.shop.now_ms += 3_600_000
-        town.log.shop.do(ExpireOrders())
+        site.log.shop.now_ms += 3_600_000
+        site.log.shop.do(ExpireOrders())
     else:
         if ending == "paid for less":
             await cancel(ann, where, kyusu=1)
         form = (await ann.get(page)).fields(f"{page}/pay")
         attempt = {"attempt": "2"} if ending == "paid after a card was declined" else {}
         assert (await ann.post(f"{page}/pay", **form | attempt)).location == page
-    await settle(town)
+    await settle(site)
     assert sum(bank.aside.values()) == bank.kept
     assert (bank.kept > 0) == ending.startswith("paid")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from .visiting import Town
+from .visiting import ShopSite
 
 TEA = {"lines": [{"sku": "sencha", "quantity": 2}]}
 SENCHA = "/api/products/sencha"
@@ -34,19 +34,19 @@ DEARER = {"name": "Sencha", "price_minor": 1_380, "currency": "EUR"}
     ],
 )
 async def test_preconditions_on_a_product(
-    town: Town, method: str, headers: dict[str, str], of_read: int, of_write: int
+    site: ShopSite, method: str, headers: dict[str, str], of_read: int, of_write: int
 ) -> None:
-    merchant = await town.merchant()
+    merchant = await site.merchant()
     tag = (await merchant.get(SENCHA)).headers["etag"]
     merchant.headers |= {name.replace("_", "-"): value.replace("TAG", tag) for name, value in headers.items()}
     answer = await merchant.send(method, SENCHA, json=DEARER if method == "PUT" else None)
     is_write = method in ("PUT", "DELETE")
     assert answer.status == (of_write if is_write else of_read)
-    assert town.log.shop.product("sencha").revision == 1 + (is_write and of_write == 200)
+    assert site.log.shop.product("sencha").revision == 1 + (is_write and of_write == 200)
 
 
-async def test_preconditions_on_a_missing_product(town: Town) -> None:
-    merchant, where = await town.merchant(), "/api/products/kettle"
+async def test_preconditions_on_a_missing_product(site: ShopSite) -> None:
+    merchant, where = await site.merchant(), "/api/products/kettle"
     for method in ("GET", "DELETE"):
         assert (await merchant.send(method, where, if_match='"1.0"')).status == 404
     assert (await merchant.send("PUT", "/api/cart/kettle", json={"quantity": 1}, if_match='"x"')).status == 404
@@ -60,21 +60,21 @@ async def test_preconditions_on_a_missing_product(town: Town) -> None:
     "url",
     ["/api/products", "/api/orders", "/api/cart", "/api/openapi.json", "/static/shop.css", "/pictures/tin-2f6b4f.svg"],
 )
-async def test_other_get_routes_support_conditional_requests(town: Town, url: str) -> None:
-    ann = await town.customer()
+async def test_other_get_routes_support_conditional_requests(site: ShopSite, url: str) -> None:
+    ann = await site.customer()
     tag = (await ann.get(url)).headers["etag"]
     unchanged = await ann.send("GET", url, if_none_match=tag)
     assert (unchanged.status, unchanged.body, unchanged.headers["etag"]) == (304, b"", tag)
     assert (await ann.send("GET", url, if_match='"other"')).status == 412
 
 
-async def test_no_write_ignores_if_match(town: Town) -> None:
-    ann = await town.customer()
+async def test_no_write_ignores_if_match(site: ShopSite) -> None:
+    ann = await site.customer()
     tag = (await ann.get("/api/cart")).headers["etag"]
     for quantity, status in ((1, 200), (1, 200), (2, 412)):
         assert (await ann.send("PUT", "/api/cart/sencha", json={"quantity": quantity}, if_match=tag)).status == status
     assert (await ann.send("POST", "/api/orders", json=TEA, if_match=tag)).status == 412
-    assert town.log.shop.totals().currencies == []
+    assert site.log.shop.totals().currencies == []
 
 
 @pytest.mark.parametrize(
@@ -86,8 +86,8 @@ async def test_no_write_ignores_if_match(town: Town) -> None:
         ("k" * 255, "k" * 255),
     ],
 )
-async def test_any_printable_idempotency_key_places_one_order(town: Town, key: str, same: str) -> None:
-    ann = await town.customer()
+async def test_any_printable_idempotency_key_places_one_order(site: ShopSite, key: str, same: str) -> None:
+    ann = await site.customer()
     first, second, other = [
         await ann.send("POST", "/api/orders", json=TEA, idempotency_key=one) for one in (key, same, key[:-1] + "!")
     ]
@@ -98,14 +98,14 @@ async def test_any_printable_idempotency_key_places_one_order(town: Town, key: s
 
 
 @pytest.mark.parametrize("key", ["k" * 256, "a\nb", '"a"\n"b"', '"open', "caf\xe9"])
-async def test_an_invalid_or_repeated_idempotency_key_is_refused(town: Town, key: str) -> None:
-    answer = await (await town.customer()).send("POST", "/api/orders", json=TEA, idempotency_key=key)
+async def test_an_invalid_or_repeated_idempotency_key_is_refused(site: ShopSite, key: str) -> None:
+    answer = await (await site.customer()).send("POST", "/api/orders", json=TEA, idempotency_key=key)
     assert (answer.status, answer.json["code"]) == (400, "InvalidKey")
-    assert town.log.shop.totals().currencies == []
+    assert site.log.shop.totals().currencies == []
 
 
-async def test_the_openapi_document_has_headers_statuses_and_events(town: Town) -> None:
-    document = (await town.visit().get("/api/openapi.json")).json
+async def test_the_openapi_document_has_headers_statuses_and_events(site: ShopSite) -> None:
+    document = (await site.visit().get("/api/openapi.json")).json
     product = document["paths"]["/api/products/{sku}"]
     for operation in product.values():
         assert {"If-Match", "If-None-Match"} <= {one["name"] for one in operation["parameters"]}

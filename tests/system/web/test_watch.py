@@ -22,7 +22,7 @@ from shop_sm.web.services.change_feed_follower import Feed
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
-from tests.unit.node.stage import stage
+from tests.unit.node.stage import running_cluster
 
 from .processes import PATIENCE_S, captured
 
@@ -40,7 +40,10 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
 async def test_an_idle_feed_waits_for_the_watch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_watch, "EVENT_POLL_INTERVAL_S", 3_600.0)
     ledger, wakeups = tmp_path / "ledger", 0
-    async with stage(tmp_path, count=1, machine=lambda _number: Shop()) as cluster, connect(cluster.endpoints) as log:
+    async with (
+        running_cluster(tmp_path, count=1, machine=lambda _number: Shop()) as cluster,
+        connect(cluster.endpoints) as log,
+    ):
         shop, wait = ShopClient(log), event_watch.watch_events(log)
         await load_demo_catalogue(RetryingShop(log))
         await shop.register_customer("ann", "Ann")
@@ -65,7 +68,7 @@ async def test_a_web_process_expires_orders_until_version_2(tmp_path: Path, monk
     monkeypatch.setattr(shop_version, "CHECK_INTERVAL_S", 0.05)
     version = shop_version.ShopVersion()
     async with (
-        stage(tmp_path, count=1, machine=lambda _number: ShopVersion1()) as cluster,
+        running_cluster(tmp_path, count=1, machine=lambda _number: ShopVersion1()) as cluster,
         connect(cluster.endpoints) as log,
     ):
         shop = ShopClient(log)
@@ -106,7 +109,7 @@ async def test_the_webhooks_command_stops_at_410_and_replays(tmp_path: Path) -> 
     (tmp_path / "secret").write_text("whsec_" + "A" * 32)
     (tmp_path / "nodes").mkdir()
     async with (
-        stage(tmp_path / "nodes", count=1, machine=lambda _number: Shop()) as cluster,
+        running_cluster(tmp_path / "nodes", count=1, machine=lambda _number: Shop()) as cluster,
         connect(cluster.endpoints) as log,
     ):
         shop = ShopClient(log)

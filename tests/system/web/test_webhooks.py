@@ -29,7 +29,7 @@ from shop_sm.web.services.retrying_client import RetryingShop
 from shop_sm.web.services.webhook_requests import Failure, parse_retry_after, post, signed_headers, signing_keys
 from shop_sm.web.services.webhook_sender import EndpointGone, WebhookSender, fingerprint_of
 
-from .visiting import Town
+from .visiting import ShopSite
 
 SECRET = b"s" * 32
 ENCODED = base64.b64encode(SECRET).decode()
@@ -53,18 +53,18 @@ class Endpoint:
         return self.respond(event["number"])
 
 
-def sender_with_events(town: Town, folder: Path, endpoint: Endpoint, count: int) -> WebhookSender:
-    town.log.shop.do(OpenFeed())
+def sender_with_events(site: ShopSite, folder: Path, endpoint: Endpoint, count: int) -> WebhookSender:
+    site.log.shop.do(OpenFeed())
     for number in range(1, count + 1):
-        town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
-    return WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], folder / "state", send=endpoint)
+        site.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
+    return WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], folder / "state", send=endpoint)
 
 
 async def test_a_failing_event_is_retried_for_days_and_can_be_replayed(
-    town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
+    site: ShopSite, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     endpoint = Endpoint(lambda number: Failure("500", 500) if number == 2 else None)
-    sender = sender_with_events(town, tmp_path, endpoint, 3)
+    sender = sender_with_events(site, tmp_path, endpoint, 3)
     sender.dead_letters.write_text('{"problem": "50')  # the disk was full once
     assert await sender.deliver_some() == 3
     assert endpoint.numbers == [1, *[2] * 28, 3]
@@ -82,10 +82,10 @@ async def test_a_failing_event_is_retried_for_days_and_can_be_replayed(
     ("text", "numbers"), [("2", [2]), ("2-3", [2, 3]), ("2-", [2, 3, 4, 5]), ("4-6", None), ("6-", None)]
 )
 async def test_a_range_is_replayed(
-    town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, numbers: list[int] | None
+    site: ShopSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, numbers: list[int] | None
 ) -> None:
     monkeypatch.setattr("shop_sm.web.services.webhook_sender.EVENTS_A_PAGE", 3)
-    sender, span = sender_with_events(town, tmp_path, endpoint := Endpoint(), 5), parse_replay(text)
+    sender, span = sender_with_events(site, tmp_path, endpoint := Endpoint(), 5), parse_replay(text)
     assert span is not None
     if numbers is None:
         with pytest.raises(ConfigError, match="holds events 1 to 5"):
@@ -102,11 +102,11 @@ def test_an_invalid_range_is_refused(text: str) -> None:
 
 
 async def test_retry_after_delays_the_next_request(
-    town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
+    site: ShopSite, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """``Retry-After`` also delays the next event, after the failing event's last attempt."""
     endpoint = Endpoint(lambda number: Failure("429", 429, 120.0) if number == 1 else None)
-    await attrs.evolve(sender_with_events(town, tmp_path, endpoint, 2), tries=2).deliver_some()
+    await attrs.evolve(sender_with_events(site, tmp_path, endpoint, 2), tries=2).deliver_some()
     assert endpoint.numbers == [1, 1, 2]
     assert all(120 <= after - before <= 132 for before, after in pairwise(endpoint.times_s))
 
@@ -119,9 +119,9 @@ def test_retry_after_is_a_number_or_a_date(text: str, seconds: float) -> None:
     assert parse_retry_after(text, 100.0) == seconds
 
 
-async def test_410_disables_the_url_and_loses_no_event(town: Town, tmp_path: Path) -> None:
+async def test_410_disables_the_url_and_loses_no_event(site: ShopSite, tmp_path: Path) -> None:
     endpoint = Endpoint(lambda number: Failure("410", 410) if number == 2 else None)
-    sender = sender_with_events(town, tmp_path, endpoint, 3)
+    sender = sender_with_events(site, tmp_path, endpoint, 3)
     with pytest.raises(EndpointGone):
         await sender.deliver_forever()
     assert endpoint.numbers == [1, 2]
@@ -133,9 +133,9 @@ async def test_410_disables_the_url_and_loses_no_event(town: Town, tmp_path: Pat
     assert other.numbers == [2, 3]
 
 
-async def test_only_the_chosen_types_are_sent(town: Town, tmp_path: Path) -> None:
-    sender = attrs.evolve(sender_with_events(town, tmp_path, endpoint := Endpoint(), 2), types=["customer.*"])
-    town.log.shop.do(RegisterCustomer("ann", "Ann"))
+async def test_only_the_chosen_types_are_sent(site: ShopSite, tmp_path: Path) -> None:
+    sender = attrs.evolve(sender_with_events(site, tmp_path, endpoint := Endpoint(), 2), types=["customer.*"])
+    site.log.shop.do(RegisterCustomer("ann", "Ann"))
     assert (await sender.deliver_some(), endpoint.numbers) == (3, [3])
 
 
@@ -144,7 +144,7 @@ def test_the_fingerprint_in_an_existing_state_file_stays_valid() -> None:
 
 
 async def test_the_sender_stops_if_its_position_does_not_match_the_shop(
-    town: Town, tmp_path: Path, autojump_clock: trio.testing.MockClock
+    site: ShopSite, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The sender stops with ``ConfigError`` if its saved position does not match the shop's events.
 
@@ -157,9 +157,9 @@ async def test_the_sender_stops_if_its_position_does_not_match_the_shop(
         got.append(json.loads(body)["data"]["subject"])
 
     state = tmp_path / "state"
-    courier = WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], state, send=receive)
-    town.log.shop.do(OpenFeed())
-    town.log.shop.do(AdjustStock("sencha", 1, "d-1"))
+    courier = WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], state, send=receive)
+    site.log.shop.do(OpenFeed())
+    site.log.shop.do(AdjustStock("sencha", 1, "d-1"))
     assert await courier.deliver_some() == 1
     assert await courier.deliver_some() == 0
     number, mark = state.read_text().split()
@@ -241,30 +241,30 @@ def test_a_secret_file_is_read_in_several_encodings_and_with_crlf(tmp_path: Path
     assert read_secret(tmp_path / "secret") == f"whsec_{ENCODED}"
 
 
-async def test_the_sender_rejects_an_unusable_state_file_before_sending(town: Town, tmp_path: Path) -> None:
+async def test_the_sender_rejects_an_unusable_state_file_before_sending(site: ShopSite, tmp_path: Path) -> None:
     """``begin`` rejects an invalid or unusable state file before any event is sent."""
     state = tmp_path / "state"
     state.write_text("yesterday")
     with pytest.raises(ConfigError, match="must hold an event number, not 'yesterday'"):
-        WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], state).begin()
+        WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], state).begin()
     with pytest.raises(ConfigError, match="is not a regular file"):
-        WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], Path("/dev/null")).begin()
+        WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], Path("/dev/null")).begin()
     with pytest.raises(OSError, match="No such file"):
-        WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "nowhere" / "state").begin()
+        WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], tmp_path / "nowhere" / "state").begin()
 
 
 async def test_events_no_longer_retained_are_recorded_as_a_dead_letter(
-    town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: ShopSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the shop no longer retains some undelivered events, the sender records the gap as a dead letter."""
     for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
-    town.log.shop.do(OpenFeed())
+    site.log.shop.do(OpenFeed())
     for number in range(1, 9):
-        town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
+        site.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
     (tmp_path / "state").write_text("2")
     courier = WebhookSender(
-        RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "state", send=lambda url, body, headers: None
+        RetryingShop(site.log), "http://other.test", [SECRET], tmp_path / "state", send=lambda url, body, headers: None
     )
     assert await courier.deliver_some() == 3
     assert json.loads(courier.dead_letters.read_text())["problem"] == "events 3 to 5 are no longer retained"
@@ -273,23 +273,23 @@ async def test_events_no_longer_retained_are_recorded_as_a_dead_letter(
 
 @pytest.mark.parametrize("is_new_to_the_shop", [False, True])
 async def test_only_an_existing_sender_reports_a_gap_before_its_first_delivery(
-    town: Town, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new_to_the_shop: bool
+    site: ShopSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_new_to_the_shop: bool
 ) -> None:
     """A sender that already followed the shop reports events lost before its first delivery. A new sender does not."""
     for module in ("model.context", "handlers.queries"):
         monkeypatch.setattr(f"shop_sm.{module}.EVENTS_KEPT", 3)
-    town.log.shop.do(OpenFeed())
+    site.log.shop.do(OpenFeed())
     got: list[str] = []
 
     def receive(url: str, body: bytes, headers: dict[str, str]) -> None:
         got.append(headers["webhook-id"])
 
-    courier = WebhookSender(RetryingShop(town.log), "http://other.test", [SECRET], tmp_path / "state", send=receive)
+    courier = WebhookSender(RetryingShop(site.log), "http://other.test", [SECRET], tmp_path / "state", send=receive)
     courier.begin()
     if not is_new_to_the_shop:
         assert await courier.deliver_some() == 0
     for number in range(1, 9):
-        town.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
+        site.log.shop.do(AdjustStock("sencha", number, f"d-{number}"))
     courier.begin()
     assert await courier.deliver_some() == 3
     assert got == ["event-6", "event-7", "event-8"]

@@ -71,7 +71,7 @@ class Answer:
 
 
 @dataclass
-class Visit:
+class FakeBrowser:
     """A simulated browser with its own cookies."""
 
     app: ASGIApp
@@ -160,7 +160,7 @@ def _scope(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
 
 
 @dataclass
-class Town:
+class ShopSite:
     """A test shop and its web application, with a merchant account and a stocked catalogue."""
 
     log: MemoryLog
@@ -168,10 +168,10 @@ class Town:
     ledger: Path
     feed: Feed
 
-    def visit(self) -> Visit:
-        return Visit(self.app)
+    def visit(self) -> FakeBrowser:
+        return FakeBrowser(self.app)
 
-    async def customer(self, name: str = "Ann") -> Visit:
+    async def customer(self, name: str = "Ann") -> FakeBrowser:
         """Create an account and return a client with its API token and session cookie."""
         visit = self.visit()
         answer = await visit.send("POST", "/api/customers", json={"name": name, "password": PASSWORD})
@@ -180,7 +180,7 @@ class Town:
         visit.headers["authorization"] = f"Bearer {answer.json['token']}"
         return visit
 
-    async def merchant(self) -> Visit:
+    async def merchant(self) -> FakeBrowser:
         self.log.shop.do_bytes(encode_command(SignUp("m-1", "merchant", QUICK.hash(PASSWORD), is_merchant=True)))
         visit = self.visit()
         answer = await visit.send("POST", "/api/sessions", json={"name": "merchant", "password": PASSWORD})
@@ -194,9 +194,9 @@ class Town:
         return {one["reference"] for one in map(json.loads, lines) if one["what"] == what}
 
 
-async def open_town(
+async def open_site(
     folder: Path, trouble: float = 0.0, provider: PaymentProvider | None = None, version: int = 2
-) -> Town:
+) -> ShopSite:
     log = MemoryLog(ShopUnderTest(version=version))
     shop = RetryingShop(log)
     await load_demo_catalogue(shop)
@@ -206,6 +206,6 @@ async def open_town(
     authenticator = Authenticator(shop, "a secret of this test")
     authenticator.hasher = QUICK
     feed = Feed(shop, provider)
-    return Town(
+    return ShopSite(
         log, web_app(Service(shop, authenticator, provider, ShopVersion(version)), feed, is_https=False), ledger, feed
     )

@@ -101,7 +101,7 @@ def _time_of_an_addition() -> float:
 _addition_s = _time_of_an_addition()
 
 
-def _bring_clocks() -> None:
+def _install_timers() -> None:
     begin = Driver.__init__
 
     def remembered(driver: Driver, *arguments: Any, **named: Any) -> None:
@@ -124,7 +124,7 @@ def _load(endpoints: list[str], seconds: float) -> subprocess.Popen[bytes]:
     return subprocess.Popen(load, stdout=subprocess.DEVNULL)
 
 
-async def _spent(cluster: replog.LocalCluster) -> dict[str, dict[str, float]]:
+async def _measured_times(cluster: replog.LocalCluster) -> dict[str, dict[str, float]]:
     """Return the measured times by node. ``cpu`` is the CPU time of the whole process."""
     return {name: json.loads((await ask_query(cluster.endpoint(name), b"")).reply) for name in cluster.nodes}
 
@@ -132,14 +132,14 @@ async def _spent(cluster: replog.LocalCluster) -> dict[str, dict[str, float]]:
 async def _scrape_s(cluster: replog.LocalCluster, name: str) -> float:
     """Return the CPU time that one HTTP request for ``/metrics`` costs the node."""
     address = (await ask_status(cluster.endpoint(name))).admin_address
-    idle_s = (await _spent(cluster))[name]["cpu"]
+    idle_s = (await _measured_times(cluster))[name]["cpu"]
     await trio.sleep(1.0)
-    began_s = (await _spent(cluster))[name]["cpu"]
+    began_s = (await _measured_times(cluster))[name]["cpu"]
     began_at_s = trio.current_time()
     for _ in range(SCRAPES):
         await trio.to_thread.run_sync(lambda: urllib.request.urlopen(f"http://{address}/metrics").read())
     seconds = trio.current_time() - began_at_s
-    return ((await _spent(cluster))[name]["cpu"] - began_s - seconds * (began_s - idle_s)) / SCRAPES
+    return ((await _measured_times(cluster))[name]["cpu"] - began_s - seconds * (began_s - idle_s)) / SCRAPES
 
 
 async def main() -> None:
@@ -151,10 +151,10 @@ async def main() -> None:
         scrape_s = await _scrape_s(cluster, leader)
         with _load(cluster.endpoints, WARM_UP_S + SPAN_S * (SPANS + 1)) as callers:
             await trio.sleep(WARM_UP_S)
-            before = await _spent(cluster)
+            before = await _measured_times(cluster)
             for _ in range(SPANS):
                 await trio.sleep(SPAN_S)
-                after = await _spent(cluster)
+                after = await _measured_times(cluster)
                 cpu_s = sum(after[name]["cpu"] - before[name]["cpu"] for name in after)
                 for part in spent_s:
                     part_s = {name: after[name][part] - before[name][part] for name in after}
@@ -174,4 +174,4 @@ async def main() -> None:
 if __name__ == "__main__":
     trio.run(main)
 else:
-    _bring_clocks()
+    _install_timers()

@@ -15,7 +15,7 @@ import trio
 
 from replog.node.monitoring.status_provider import metrics, told
 from replog.node.server import Node
-from tests.unit.node.stage import stage
+from tests.unit.node.stage import running_cluster
 
 KEYS = 100_000
 SESSIONS = 300
@@ -38,7 +38,7 @@ def show(node: Node, what: str) -> None:
 
 async def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
-        async with stage(Path(folder), count=1) as cluster, cluster.client() as client:
+        async with running_cluster(Path(folder), count=1) as cluster, cluster.client() as client:
             node = cluster[1].node
             await client.submit(b"a")
             print("| a node with | /metrics | its part of /status.json | of /history.json |\n|---|---|---|---|")

@@ -26,7 +26,7 @@ SECOND_MS = 1_000
 KEY = session_key(b"s" * 16)
 
 
-class Life:
+class ReplicaHistory:
     """One replica's log and state. Each call applies one slot and advances log time by a second."""
 
     def __init__(self, folder: Path, began_later_ms: int = 0) -> None:
@@ -63,9 +63,9 @@ class Life:
         self.applier = Applier(Ledger(), self.store)
 
 
-def lived(folder: Path, commands: int = 3, began_later_ms: int = 0) -> Life:
+def sample_history(folder: Path, commands: int = 3, began_later_ms: int = 0) -> ReplicaHistory:
     """Open a session and apply some commands, one per slot."""
-    life = Life(folder, began_later_ms)
+    life = ReplicaHistory(folder, began_later_ms)
     life.open()
     for number in range(1, commands + 1):
         life.slot(life.commands(number, b"a"))
@@ -73,7 +73,7 @@ def lived(folder: Path, commands: int = 3, began_later_ms: int = 0) -> Life:
 
 
 def save(
-    life: Life, path: Path, *, made_at_ms: int = MADE_AT_MS, change: Callable[[bytes], bytes] = bytes
+    life: ReplicaHistory, path: Path, *, made_at_ms: int = MADE_AT_MS, change: Callable[[bytes], bytes] = bytes
 ) -> BackupFacts:
     """Write a backup of the replica's state."""
     life.flush()

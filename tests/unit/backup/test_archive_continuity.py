@@ -14,7 +14,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.values import Batch, encode_value
 from tests.unit.node.machines import Ledger
 
-from .saved import CLUSTER, lived, save
+from .saved import CLUSTER, sample_history, save
 
 
 def write_archive(folder: Path, log: Mapping[Slot, bytes], digests: Mapping[Slot, str]) -> None:
@@ -36,7 +36,7 @@ def test_a_restore_refuses_the_archive_of_another_log(quick_path: Path) -> None:
 
     Two clusters with the same name have the same id, so the id cannot tell their archives apart.
     """
-    life = lived(quick_path / "life")
+    life = sample_history(quick_path / "life")
     path = quick_path / "a.backup"
     facts = save(life, path)
     life.slot(life.commands(4, b"a"))
@@ -51,7 +51,7 @@ def test_a_restore_refuses_the_archive_of_another_log(quick_path: Path) -> None:
 
 def test_a_digest_mismatch_error_names_both_possible_causes(quick_path: Path) -> None:
     """If the replayed digest differs, the error names both causes: another state machine, or another log."""
-    life = lived(quick_path / "life")
+    life = sample_history(quick_path / "life")
     path = quick_path / "a.backup"
     save(life, path)
     life.slot(life.commands(4, b"a"))

@@ -14,12 +14,12 @@ from replog.storage.files.header import PAGE_BYTES
 from replog.storage.state.backup_file import BackupFile, BackupWriter
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-from .saved import lived, save
+from .saved import sample_history, save
 
 
 def test_a_backup_round_trips_all_rows_and_internal_records(quick_path: Path) -> None:
     """Loading a backup restores every row and every internal record, at the slot in its header."""
-    life = lived(quick_path / "state")
+    life = sample_history(quick_path / "state")
     facts = save(life, quick_path / "one.backup")
     store = LmdbStateStore.open(quick_path / "again", map_step_bytes=2**20)
     with BackupFile(quick_path / "one.backup") as backup:
@@ -34,7 +34,7 @@ def test_a_backup_round_trips_all_rows_and_internal_records(quick_path: Path) ->
 def test_a_flipped_bit_or_wrong_file_length_is_detected(quick_path: Path) -> None:
     """A flipped bit in the header, its padding or the state is detected. So is a truncated or extended file."""
     path = quick_path / "one.backup"
-    save(lived(quick_path / "state"), path)
+    save(sample_history(quick_path / "state"), path)
     sound = path.read_bytes()
     told = len(sound[:PAGE_BYTES].rstrip())
     for place in [*range(told + 2), *range(told, PAGE_BYTES, 997), *range(PAGE_BYTES - 1, len(sound))]:
@@ -56,7 +56,7 @@ def test_a_flipped_bit_or_wrong_file_length_is_detected(quick_path: Path) -> Non
 def test_a_corrupt_backup_is_not_restored(quick_path: Path) -> None:
     """Loading a corrupt backup raises ``Damaged`` and installs nothing in the store."""
     path = quick_path / "one.backup"
-    save(lived(quick_path / "state"), path, change=lambda data: data)
+    save(sample_history(quick_path / "state"), path, change=lambda data: data)
     damaged = bytearray(path.read_bytes())
     damaged[-1] ^= 1
     path.write_bytes(damaged)

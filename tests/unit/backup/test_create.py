@@ -14,10 +14,10 @@ from replog.errors import Unavailable
 from replog.wire.client_messages import StatePiece
 from tests.unit.cli.fake_nodes import fake_cluster
 
-from .saved import Life, lived
+from .saved import ReplicaHistory, sample_history
 
 
-def state_of(life: Life) -> StatePiece:
+def state_of(life: ReplicaHistory) -> StatePiece:
     """Return the replica's snapshot as one chunk, as a node would send it."""
     life.flush()
     snapshot = life.store.open_snapshot()
@@ -33,7 +33,7 @@ def test_a_backup_includes_an_acknowledged_slot_not_yet_known_as_chosen(quick_pa
 
     All nodes have just started and know of three slots. The fourth was acknowledged, and the new leader recovers it.
     """
-    life = lived(quick_path / "state", commands=2)
+    life = sample_history(quick_path / "state", commands=2)
     states = [state_of(life)]
     life.slot(life.commands(3, b"acknowledged"))
     states.append(state_of(life))
@@ -67,7 +67,7 @@ def test_a_backup_times_out_without_a_leader(quick_path: Path, monkeypatch: pyte
 def test_a_backup_skips_a_node_that_does_not_catch_up(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup skips a node that does not catch up, and tries disconnected nodes last, even a learner."""
     monkeypatch.setattr(create, "READY_S", 0.3)
-    life = lived(quick_path / "state", commands=2)
+    life = sample_history(quick_path / "state", commands=2)
     state = state_of(life)
     life.store.close()
     through = state.applied_through

@@ -26,7 +26,7 @@ from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.unit.storage.log.test_space import small_disk
 
-from .saved import CLUSTER, SECOND_MS, lived, save
+from .saved import CLUSTER, SECOND_MS, sample_history, save
 
 N3 = NodeId(3)
 ALONE = Membership(version=1, voters=(N3,))
@@ -36,7 +36,7 @@ BALLOT = Ballot(1, N3)
 @pytest.fixture
 def backup(quick_path: Path) -> Path:
     """Return a backup at slot 4."""
-    life = lived(quick_path / "other")
+    life = sample_history(quick_path / "other")
     save(life, quick_path / "one.backup")
     life.store.close()
     return quick_path / "one.backup"
@@ -57,11 +57,11 @@ def logged(
     node: NodeId = N3,
     first: int = 1,
 ) -> Path:
-    """Format a data directory that has no state and the log of ``lived``, from slot ``first`` on.
+    """Format a data directory that has no state and the log of ``sample_history``, from slot ``first`` on.
 
     ``later_ms`` shifts the log times, which makes it the log of another cluster with the same id.
     """
-    life = lived(path.with_name(f"life of {path.name}"), commands, later_ms)
+    life = sample_history(path.with_name(f"life of {path.name}"), commands, later_ms)
     life.store.close()
     records = tuple(
         AcceptedSlot(slot, BALLOT, crc32c(value), value) for slot, value in life.log.items() if slot >= first
@@ -86,7 +86,7 @@ def test_install_replaces_the_state_and_compacts_the_log(quick_path: Path, backu
     """The backup replaces a missing, different or corrupt state, and the log is compacted through its slot."""
     directory = logged(quick_path / "n3")
     if state != "none":
-        life = lived(directory / "state", commands=9)
+        life = sample_history(directory / "state", commands=9)
         life.flush()
         life.store.close()
     if state == "damaged":
@@ -109,7 +109,7 @@ def test_a_refused_install_keeps_the_state(quick_path: Path, backup: Path) -> No
     with pytest.raises(Refused, match="belongs to"):
         install_backup(backup, formatted(quick_path / "other_cluster", bytes(16)))
     directory = logged(quick_path / "n3")
-    life = lived(directory / "state", commands=9)
+    life = sample_history(directory / "state", commands=9)
     save(life, quick_path / "own.backup")
     life.store.close()
     running = open_directory(directory)
@@ -139,7 +139,7 @@ def test_a_backup_of_another_cluster_with_the_same_name_is_refused(
 
 def test_a_backup_of_a_later_and_longer_log_is_refused(quick_path: Path) -> None:
     """The genesis reveals another cluster's backup even when its log times are plausible."""
-    life = lived(quick_path / "other", commands=15, began_later_ms=3_600 * SECOND_MS)
+    life = sample_history(quick_path / "other", commands=15, began_later_ms=3_600 * SECOND_MS)
     save(life, quick_path / "other.backup")
     life.store.close()
     with pytest.raises(Refused, match=r"differs from .* at slot"):
@@ -156,7 +156,7 @@ def test_with_an_empty_log_install_checks_the_genesis_of_the_state(
     wrote it, the install is refused as well.
     """
     directory = logged(quick_path / "n3", commands=1)
-    life = lived(directory / "state", commands=1, began_later_ms=SECOND_MS)
+    life = sample_history(directory / "state", commands=1, began_later_ms=SECOND_MS)
     if not is_told:
         life.store.put_record(GENESIS_KEY, None)
     life.flush()
@@ -214,7 +214,7 @@ def test_a_full_disk_leaves_no_partial_state(quick_path: Path, backup: Path, lef
     """If the disk fills up at any stage, the install is refused and leaves no partial state that would use space."""
     with small_disk(quick_path / "disk", "16m") as disk:
         directory = logged(disk / "n3")
-        life = lived(directory / "state", commands=9)
+        life = sample_history(directory / "state", commands=9)
         life.flush()
         life.store.close()
         free_bytes = shutil.disk_usage(disk).free

@@ -16,7 +16,7 @@ from replog.storage.datadir.layout import open_directory
 from replog.storage.state.backup_file import BackupFile
 
 from .interruption import killed_at_each_step
-from .saved import lived, save
+from .saved import sample_history, save
 
 
 def refusal_of(directory: Path) -> str:
@@ -31,7 +31,7 @@ def refusal_of(directory: Path) -> str:
 def test_a_killed_restore_cannot_start_a_node_and_can_be_repeated(quick_path: Path) -> None:
     """No node starts from a partly restored directory, and repeating the command completes the restore."""
     backup, directory = quick_path / "one.backup", quick_path / "n1"
-    life = lived(quick_path / "state")
+    life = sample_history(quick_path / "state")
     save(life, backup)
     life.store.close()
     restore = partial(restore_backup, backup, directory, node=NodeId(1), founders=(NodeId(1),))
@@ -50,14 +50,14 @@ def test_a_killed_restore_cannot_start_a_node_and_can_be_repeated(quick_path: Pa
 
 def test_a_killed_backup_leaves_no_partial_file_under_its_final_name(quick_path: Path) -> None:
     """A backup appears under its final name only when it is complete."""
-    life = lived(quick_path / "state")
+    life = sample_history(quick_path / "state")
     life.flush()
     life.store.close()
     path = quick_path / "saved" / "one.backup"
     path.parent.mkdir()
 
     def take() -> None:
-        save(lived(quick_path / "again" / str(len(list((quick_path / "again").iterdir())))), path)
+        save(sample_history(quick_path / "again" / str(len(list((quick_path / "again").iterdir())))), path)
 
     (quick_path / "again").mkdir()
     steps = 0

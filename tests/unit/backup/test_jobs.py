@@ -24,7 +24,7 @@ from replog.errors import Lacking, Refused
 from replog.storage.state.backup_file import BackupFile
 from tests.unit.cli.conftest import Replog, replog
 
-from .saved import lived, save
+from .saved import sample_history, save
 
 __all__ = ["replog"]
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
@@ -41,7 +41,7 @@ async def until(holds: Callable[[], object]) -> None:
 
 @pytest.fixture
 def backup(quick_path: Path) -> Path:
-    life = lived(quick_path / "state")
+    life = sample_history(quick_path / "state")
     save(life, quick_path / "one.backup")
     life.store.close()
     return quick_path / "one.backup"

@@ -13,9 +13,9 @@ from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.cluster_fingerprint_file import GENESIS_FILE, note_genesis
 from replog.storage.datadir.inspection import read_genesis_of
-from tests.unit.node.machines import Ledger, Older
+from tests.unit.node.machines import Ledger, OlderLedger
 
-from .saved import SECOND_MS, lived, save
+from .saved import SECOND_MS, sample_history, save
 from .test_archive_continuity import write_archive
 from .test_install import log_of, logged
 from .test_salvage import FIVE
@@ -32,8 +32,8 @@ def left(quick_path: Path) -> Path:
 
 
 def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
-    """Write a backup of ``lived`` at ``slot``."""
-    life = lived(path.with_name(f"life of {path.name}"), slot - 1, later_ms)
+    """Write a backup of ``sample_history`` at ``slot``."""
+    life = sample_history(path.with_name(f"life of {path.name}"), slot - 1, later_ms)
     save(life, path)
     life.store.close()
     return path
@@ -51,7 +51,7 @@ def test_recovery_replays_the_surviving_slots_on_the_backup(
     again = verify_recovered(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
     assert again == (stood, replayed)
     assert (replayed.commands, replayed.failed) == (through - slot, 0)
-    life = lived(quick_path / "whole", through - 1)
+    life = sample_history(quick_path / "whole", through - 1)
     assert (stood.applied_through, stood.digest) == (through, life.applier.digest)
     life.store.close()
 
@@ -62,16 +62,16 @@ def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path
     Without them, a state that lacks acknowledged writes could pass as complete.
     """
     plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
-    life = lived(quick_path / "whole", 7)
+    life = sample_history(quick_path / "whole", 7)
     write_archive(quick_path / "log", life.log, {Slot(8): life.applier.digest.hex()})
     life.store.close()
     given = {"sessions": SessionOptions(), "archive": quick_path / "log"}
     with pytest.raises(Refused, match="after slot 8 the replayed state differs from the replicas' state"):
-        recover(plan, quick_path / "new", make_machine=Older, **given)
+        recover(plan, quick_path / "new", make_machine=OlderLedger, **given)
     _, _, replayed = recover(plan, quick_path / "new", make_machine=Ledger, **given)
     assert (replayed.compared_through, replayed.is_doubtful) == (8, False)
     with pytest.raises(Refused, match="after slot 8"):
-        verify_recovered(plan, quick_path / "new", make_machine=Older, **given)
+        verify_recovered(plan, quick_path / "new", make_machine=OlderLedger, **given)
 
 
 def test_recovery_refuses_an_archive_without_segments_of_the_cluster(quick_path: Path, left: Path) -> None:

@@ -16,9 +16,9 @@ from replog.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State
 from tests.unit.apply.accounts import Accounts
-from tests.unit.cli.conftest import Done, Replog, replog
+from tests.unit.cli.conftest import CommandResult, Replog, replog
 
-from .saved import CLUSTER, Life, save
+from .saved import CLUSTER, ReplicaHistory, save
 
 __all__ = ["replog"]
 
@@ -49,7 +49,7 @@ class Failing(Accounts):
 
 def history(folder: Path, *, digests: str = "header") -> None:
     """Write a backup at slot 2 and an archive up to slot 5 or 6. The command ``d`` is the second of slot 4."""
-    life = Life(folder / "state")
+    life = ReplicaHistory(folder / "state")
     life.applier = Applier(Accounts(), life.store)
     life.open()
     life.slot(ActivateCluster(10), life.commands(1, b"a"))
@@ -68,7 +68,7 @@ def history(folder: Path, *, digests: str = "header") -> None:
     life.store.close()
 
 
-def rehearse(replog: Replog, folder: Path, machine: str, *more: object) -> Done:
+def rehearse(replog: Replog, folder: Path, machine: str, *more: object) -> CommandResult:
     name = machine if ":" in machine else f"{__name__}:{machine}"
     files = (folder / "saved.backup", "--archive", folder / "archive")
     return replog("upgrade", "rehearse", *files, "--state-machine", name, *more)

@@ -11,7 +11,7 @@ from replog.backup import retention
 from replog.backup.retention import StoredBackup, list_backups, parse_keep, partial_of, place_of, surplus
 from replog.errors import ConfigError
 
-from .saved import lived, save
+from .saved import sample_history, save
 
 NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
 
@@ -70,7 +70,7 @@ def test_a_backup_from_a_fast_clock_displaces_no_newer_backup() -> None:
 
 def test_a_damaged_backup_displaces_no_intact_one(tmp_path: Path) -> None:
     """A truncated, empty or corrupt backup does not count as kept, so it displaces no intact one."""
-    life = lived(tmp_path / "state", 200)
+    life = sample_history(tmp_path / "state", 200)
     paths = [place_of(tmp_path, int((NOON - timedelta(hours=hours)).timestamp() * 1000), 9) for hours in range(5)]
     for path in paths:
         save(life, path)
@@ -87,7 +87,7 @@ def test_a_damaged_backup_displaces_no_intact_one(tmp_path: Path) -> None:
 
 def test_a_good_backup_is_read_once_however_many_are_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Retention reads each backup at most once, because a backup may be 100 GB behind a slow link."""
-    life = lived(tmp_path / "state")
+    life = sample_history(tmp_path / "state")
     paths = [place_of(tmp_path, int((NOON - timedelta(days=days)).timestamp() * 1000), 9) for days in range(5)]
     for path in paths:
         save(life, path)
@@ -121,7 +121,7 @@ def test_a_missing_destination_is_created_as_a_directory(tmp_path: Path) -> None
 
 def test_a_backup_with_a_custom_name_is_listed_but_never_pruned(tmp_path: Path) -> None:
     """A backup with a custom name is listed but never pruned."""
-    life = lived(tmp_path / "state", 10)
+    life = sample_history(tmp_path / "state", 10)
     save(life, named := tmp_path / "before-the-move.backup")
     for days in range(3):
         save(life, place_of(tmp_path, int((NOON - timedelta(days=days)).timestamp() * 1000), 9))

@@ -18,7 +18,7 @@ from replog.paxos.values import NO_OP, STAMPS_SLOTS, Batch, encode_value
 from replog.storage.datadir.cluster_fingerprint_file import note_genesis
 from replog.storage.state.interface import MEMBERSHIP_KEY
 
-from .saved import SECOND_MS, lived
+from .saved import SECOND_MS, sample_history
 from .test_install import BALLOT, log_of, logged
 
 FIVE = Membership(version=1, voters=tuple(map(NodeId, range(1, 6))))
@@ -79,7 +79,7 @@ def test_the_genesis_in_a_state_distinguishes_two_clusters(quick_path: Path) -> 
         both.append(
             logged(quick_path / f"n{node}", membership=FIVE, node=NodeId(node), commands=commands, later_ms=later_ms)
         )
-    life = lived(both[1] / "state", commands=30, began_later_ms=3_600 * SECOND_MS)
+    life = sample_history(both[1] / "state", commands=30, began_later_ms=3_600 * SECOND_MS)
     life.flush()
     life.store.close()
     with log_of(both[1]) as log:
@@ -154,7 +154,7 @@ def test_the_states_membership_is_used_if_newer_than_the_logs(quick_path: Path) 
     That is the case until the next start after a state came from a backup or a peer.
     """
     directory = logged(quick_path / "n1", membership=PAIR, node=NodeId(1))
-    life = lived(directory / "state", commands=30)
+    life = sample_history(directory / "state", commands=30)
     life.store.put_record(MEMBERSHIP_KEY, encode_value(TRIO))
     life.flush()
     life.store.close()
@@ -173,7 +173,7 @@ def test_a_quorum_without_a_usable_state_needs_recovery(
         with log_of(path) as log:
             log.install_floor(Slot(6), PAIR)
     if state is not None:
-        life = lived(both[0] / "state", commands=state - 1)
+        life = sample_history(both[0] / "state", commands=state - 1)
         life.flush()
         life.store.close()
     if through is None:

@@ -14,7 +14,7 @@ from replog.cli_kit import run
 
 
 @attrs.frozen
-class Done:
+class CommandResult:
     """The exit code, stdout and stderr of a finished command."""
 
     code: int
@@ -28,7 +28,7 @@ class Done:
         return fields
 
 
-Replog = Callable[..., Done]
+Replog = Callable[..., CommandResult]
 
 
 @pytest.fixture
@@ -38,11 +38,11 @@ def replog(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr("sys.argv", ["replog"])
 
-    def run_replog(*words: object) -> Done:
+    def run_replog(*words: object) -> CommandResult:
         capsys.readouterr()
         tokens = [str(word) for word in words]
         code = run(build_app(tokens), tokens)
         output = capsys.readouterr()
-        return Done(int(code), output.out, output.err)
+        return CommandResult(int(code), output.out, output.err)
 
     return run_replog

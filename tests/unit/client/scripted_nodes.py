@@ -18,10 +18,10 @@ from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 CLUSTER = bytes(range(16))
 SESSION = 2**20
 
-Script = Callable[["Visit"], Awaitable[None]]
+Script = Callable[["ScriptedConnection"], Awaitable[None]]
 
 
-class Visit:
+class ScriptedConnection:
     """One connection of a client to a scripted node."""
 
     def __init__(self, node: ScriptedNode, link: Link, hello: Hello) -> None:
@@ -89,7 +89,7 @@ class ScriptedNode:
                 nursery.start_soon(link.drain_forever)
                 with suppress(LinkClosed):
                     ((_, payload), *_) = await link.receive()
-                    await self._script(Visit(self, link, decode_payload(Kind.HELLO, payload, Hello)))
+                    await self._script(ScriptedConnection(self, link, decode_payload(Kind.HELLO, payload, Hello)))
                 nursery.cancel_scope.cancel()
         finally:
             link.close()

@@ -44,7 +44,7 @@ class Recorder(StateMachine):
         return view.get(b"n/" + request, b"0")
 
 
-class Bench:
+class SessionHarness:
     """A client session and the log that it writes to.
 
     The test decides whether each submission is committed (``order``), refused (``refuse``) or dropped. Replies arrive

@@ -26,7 +26,7 @@ from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import Slot
 from replog.wire.client_messages import Entries, Follow, LogEntry, Submit
 
-from .scripted_nodes import ScriptedNode, Visit, scripted_nodes
+from .scripted_nodes import ScriptedConnection, ScriptedNode, scripted_nodes
 from .test_finding_the_leader import leads
 
 NOBODY = ["127.0.0.1:9"]
@@ -36,27 +36,27 @@ NEVER_REDIALS = ClientOptions(dial_timeout_s=DEADLINE_S, hung_after_s=DEADLINE_S
 awaited, and the warning about it fails whichever test runs at the next garbage collection."""
 
 
-async def opens_and_hangs(visit: Visit) -> None:
+async def opens_and_hangs(connection: ScriptedConnection) -> None:
     """Open the client's session, but answer nothing else."""
-    visit.welcome()
+    connection.welcome()
     while True:
-        for message in await visit.heard():
+        for message in await connection.heard():
             if isinstance(message, Submit) and isinstance(decode_submission(message.submission), OpenSession):
-                visit.answer(message)
+                connection.answer(message)
 
 
-async def leads_and_is_followed(visit: Visit) -> None:
+async def leads_and_is_followed(connection: ScriptedConnection) -> None:
     """Act as a leader that also serves a log of one slot to ``follow``."""
-    visit.welcome()
+    connection.welcome()
     while True:
-        for message in await visit.heard():
+        for message in await connection.heard():
             if isinstance(message, Follow):
-                visit.say(Entries([LogEntry(Slot(1), b"")]))
-            visit.answer(message)
+                connection.say(Entries([LogEntry(Slot(1), b"")]))
+            connection.answer(message)
 
 
 @asynccontextmanager
-async def one_node(script: Callable[[Visit], Any] = leads) -> AsyncIterator[ScriptedNode]:
+async def one_node(script: Callable[[ScriptedConnection], Any] = leads) -> AsyncIterator[ScriptedNode]:
     async with scripted_nodes(script) as (node,):
         yield node
 
@@ -283,11 +283,11 @@ async def test_closing_the_client_fails_a_follow_in_its_handshake() -> None:
     """Closing the client fails a ``follow`` that is still in its handshake and has no connection to close."""
     is_greeted = trio.Event()
 
-    async def greets_late(visit: Visit) -> None:
+    async def greets_late(connection: ScriptedConnection) -> None:
         is_greeted.set()
         await trio.sleep(0.1)
-        visit.welcome()
-        await visit.serve()
+        connection.welcome()
+        await connection.serve()
 
     async def follow(client: replog.Client) -> None:
         with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
@@ -426,7 +426,7 @@ async def test_calls_fail_after_the_clients_own_task_is_cancelled() -> None:
 
     is_dialled = threading.Event()
 
-    async def never_greets(_visit: Visit) -> None:
+    async def never_greets(_visit: ScriptedConnection) -> None:
         is_dialled.set()
         await trio.sleep_forever()
 
@@ -622,13 +622,13 @@ async def test_closing_a_blocking_client_fails_the_calls_of_other_threads() -> N
     errors: list[BaseException] = []
     are_all_sent = threading.Event()
 
-    async def hangs_on_commands(visit: Visit) -> None:
-        visit.welcome()
+    async def hangs_on_commands(connection: ScriptedConnection) -> None:
+        connection.welcome()
         while True:
-            for message in await visit.heard():
+            for message in await connection.heard():
                 sent = decode_submission(message.submission) if isinstance(message, Submit) else None
                 if not isinstance(sent, Commands):
-                    visit.answer(message)
+                    connection.answer(message)
                 elif sent.first_sequence + len(sent.payloads) > 5:
                     are_all_sent.set()
 

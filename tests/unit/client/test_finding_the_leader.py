@@ -12,60 +12,60 @@ from replog.errors import OutcomeUnknown, Unavailable
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Ping, Pong
 
-from .scripted_nodes import CLUSTER, Script, Visit, scripted_nodes
+from .scripted_nodes import CLUSTER, Script, ScriptedConnection, scripted_nodes
 
 TIMEOUT_S = 20.0
 
 
-async def leads(visit: Visit) -> None:
-    visit.welcome()
-    await visit.serve()
+async def leads(connection: ScriptedConnection) -> None:
+    connection.welcome()
+    await connection.serve()
 
 
-async def says_nothing(visit: Visit) -> None:
+async def says_nothing(connection: ScriptedConnection) -> None:
     await trio.sleep_forever()
 
 
-async def greets_and_hangs(visit: Visit) -> None:
-    visit.welcome()
+async def greets_and_hangs(connection: ScriptedConnection) -> None:
+    connection.welcome()
     await trio.sleep_forever()
 
 
-async def speaks_nonsense(visit: Visit) -> None:
-    visit.link.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-    await visit.heard()
+async def speaks_nonsense(connection: ScriptedConnection) -> None:
+    connection.link.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+    await connection.heard()
 
 
-async def speaks_nonsense_later(visit: Visit) -> None:
-    visit.welcome()
-    await visit.heard()
-    visit.link.write(b"\xa7\x01\x05\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00?")
-    await visit.heard()
+async def speaks_nonsense_later(connection: ScriptedConnection) -> None:
+    connection.welcome()
+    await connection.heard()
+    connection.link.write(b"\xa7\x01\x05\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00?")
+    await connection.heard()
 
 
-async def hangs_up(visit: Visit) -> None:
-    visit.welcome()
-    await visit.heard()
+async def hangs_up(connection: ScriptedConnection) -> None:
+    connection.welcome()
+    await connection.heard()
 
 
-async def knows_no_leader(visit: Visit) -> None:
-    visit.welcome()
+async def knows_no_leader(connection: ScriptedConnection) -> None:
+    connection.welcome()
     while True:
-        for message in await visit.heard():
+        for message in await connection.heard():
             if not isinstance(message, Ping):
-                visit.say(NotLeader(NodeId(0), ""))
+                connection.say(NotLeader(NodeId(0), ""))
 
 
-async def refuses(visit: Visit) -> None:
-    visit.welcome(refusal="this is another cluster")
+async def refuses(connection: ScriptedConnection) -> None:
+    connection.welcome(refusal="this is another cluster")
 
 
 def points_to(number: int) -> Script:
-    async def script(visit: Visit) -> None:
-        visit.welcome()
-        await visit.heard()
-        target = visit.node.all_nodes[number - 1]
-        visit.say(NotLeader(NodeId(number), target.address))
+    async def script(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        await connection.heard()
+        target = connection.node.all_nodes[number - 1]
+        connection.say(NotLeader(NodeId(number), target.address))
         await trio.sleep_forever()
 
     return script
@@ -115,23 +115,23 @@ async def test_the_client_keeps_waiting_for_a_slow_node_that_answers_pings() -> 
     """The client keeps waiting for a node that answers pings, and resends nothing."""
     is_late = trio.Event()
 
-    async def answers_late(visit: Visit) -> None:
-        visit.welcome()
+    async def answers_late(connection: ScriptedConnection) -> None:
+        connection.welcome()
         kept = []
         pings = 0
         while pings < 3:
-            for message in await visit.heard():
+            for message in await connection.heard():
                 if isinstance(message, Ping):
                     pings += 1
-                    visit.say(Pong(message.nonce))
+                    connection.say(Pong(message.nonce))
                 elif is_late.is_set():
                     kept.append(message)
                 else:
-                    visit.answer(message)
+                    connection.answer(message)
                     is_late.set()
         for message in kept:
-            visit.answer(message)
-        await visit.serve()
+            connection.answer(message)
+        await connection.serve()
 
     async with scripted_nodes(answers_late) as (node,), connect([node.address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
@@ -150,12 +150,12 @@ async def test_the_client_backs_off_in_a_redirect_loop() -> None:
 async def test_the_client_resends_when_the_connected_node_becomes_leader() -> None:
     """If the connected node becomes leader, the client resends its request on the same connection."""
 
-    async def comes_to_lead(visit: Visit) -> None:
-        visit.welcome()
-        await visit.heard()
-        visit.say(NotLeader(NodeId(0), ""))
-        visit.say(NotLeader(NodeId(1), visit.node.address))
-        await visit.serve()
+    async def comes_to_lead(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        await connection.heard()
+        connection.say(NotLeader(NodeId(0), ""))
+        connection.say(NotLeader(NodeId(1), connection.node.address))
+        await connection.serve()
 
     async with scripted_nodes(comes_to_lead) as (node,), connect([node.address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
@@ -166,12 +166,12 @@ async def test_later_handshakes_carry_the_cluster_id_from_the_first() -> None:
     """Later handshakes carry the cluster id from the first one, so a node of another cluster can refuse them."""
     hellos = []
 
-    async def leads_for_a_while(visit: Visit) -> None:
-        hellos.append(visit.hello)
-        visit.welcome()
+    async def leads_for_a_while(connection: ScriptedConnection) -> None:
+        hellos.append(connection.hello)
+        connection.welcome()
         for _ in range(2):
-            for message in await visit.heard():
-                visit.answer(message)
+            for message in await connection.heard():
+                connection.answer(message)
 
     async with scripted_nodes(leads_for_a_while) as (node,), connect([node.address], name="me") as client:
         for _ in range(3):

@@ -25,7 +25,7 @@ from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NotLeader, Ping, Pong, RequestRefused
 from replog.wire.codec import Kind, Welcome, encode_frame
 
-from .scripted_nodes import Script, Visit, scripted_nodes
+from .scripted_nodes import Script, ScriptedConnection, scripted_nodes
 
 KEY = session_key(b"0" * 16)
 QUICK = ClientOptions(ping_after_s=0.05, hung_after_s=0.1, timeout_s=1.0)
@@ -34,30 +34,30 @@ QUICK = ClientOptions(ping_after_s=0.05, hung_after_s=0.1, timeout_s=1.0)
 def tells(*slots: int, then: str = "waits") -> Script:
     """Return a script that sends these slots to ``follow``, then answers pings, hangs or disconnects."""
 
-    async def script(visit: Visit) -> None:
-        visit.welcome()
+    async def script(connection: ScriptedConnection) -> None:
+        connection.welcome()
         while True:
-            for message in await visit.heard():
+            for message in await connection.heard():
                 if isinstance(message, Follow) and message.credit == CREDIT_SLOTS:
                     wanted = [slot for slot in slots if slot >= message.from_slot]
-                    visit.say(Entries([LogEntry(Slot(slot), NO_OP) for slot in wanted]))
+                    connection.say(Entries([LogEntry(Slot(slot), NO_OP) for slot in wanted]))
                 elif isinstance(message, Ping) and then == "waits":
-                    visit.say(Pong(message.nonce))
+                    connection.say(Pong(message.nonce))
             if then == "ends":
                 return
 
     return script
 
 
-async def has_dropped_it(visit: Visit) -> None:
-    visit.welcome()
-    await visit.heard()
-    visit.say(Entries([], Slot(41)))
-    await visit.heard()
+async def has_dropped_it(connection: ScriptedConnection) -> None:
+    connection.welcome()
+    await connection.heard()
+    connection.say(Entries([], Slot(41)))
+    await connection.heard()
 
 
-async def greets(visit: Visit) -> None:
-    visit.welcome()
+async def greets(connection: ScriptedConnection) -> None:
+    connection.welcome()
     await trio.sleep_forever()
 
 
@@ -91,11 +91,11 @@ async def test_follow_resumes_on_another_node_after_a_hang_disconnect_or_gap(fir
 async def test_the_follow_timeout_grows_for_a_consistently_slow_node() -> None:
     """The timeout grows for a node that is always slow. With a fixed timeout, no entry would ever arrive."""
 
-    async def is_far_away(visit: Visit) -> None:
-        visit.welcome()
-        await visit.heard()
+    async def is_far_away(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        await connection.heard()
         await trio.sleep(3 * QUICK.hung_after_s)
-        visit.say(Entries([LogEntry(Slot(1), NO_OP)]))
+        connection.say(Entries([LogEntry(Slot(1), NO_OP)]))
         await trio.sleep_forever()
 
     async with (
@@ -110,8 +110,8 @@ async def test_through_outages_reports_an_outage_once_and_resumes() -> None:
     """``through_outages`` reports an outage once and then resumes. An archiver must outlive an outage."""
     told: list[str] = []
 
-    async def comes_back(visit: Visit) -> None:
-        await (tells(1) if told else greets)(visit)
+    async def comes_back(connection: ScriptedConnection) -> None:
+        await (tells(1) if told else greets)(connection)
 
     async with (
         scripted_nodes(comes_back) as (node,),
@@ -142,14 +142,14 @@ async def test_through_outages_stops_when_the_log_or_client_is_closed() -> None:
 async def test_follow_leaves_a_node_that_knows_no_leader() -> None:
     """``follow`` leaves a node that knows no leader: it answers pings, but may be partitioned from the others."""
 
-    async def is_cut_off(visit: Visit) -> None:
-        visit.welcome()
+    async def is_cut_off(connection: ScriptedConnection) -> None:
+        connection.welcome()
         while True:
-            for message in await visit.heard():
+            for message in await connection.heard():
                 if isinstance(message, Follow) and message.credit == CREDIT_SLOTS:
-                    visit.say(Entries([LogEntry(Slot(1), NO_OP)]), NotLeader(NodeId(0), ""))
+                    connection.say(Entries([LogEntry(Slot(1), NO_OP)]), NotLeader(NodeId(0), ""))
                 elif isinstance(message, Ping):
-                    visit.say(Pong(message.nonce))
+                    connection.say(Pong(message.nonce))
 
     async with scripted_nodes(is_cut_off, tells(1, 2, 3), is_cut_off) as nodes:
         assert await read_slots([node.address for node in nodes], 3) == [1, 2, 3]
@@ -158,14 +158,14 @@ async def test_follow_leaves_a_node_that_knows_no_leader() -> None:
 def has_log(entries: dict[int, bytes], gone_through: int = 0) -> Script:
     """Return a script that sends these entries, or reports compaction through ``gone_through``, and disconnects."""
 
-    async def script(visit: Visit) -> None:
-        visit.welcome()
-        for message in await visit.heard():
+    async def script(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        for message in await connection.heard():
             if isinstance(message, Follow) and message.from_slot <= gone_through:
-                visit.say(Entries([], Slot(gone_through)))
+                connection.say(Entries([], Slot(gone_through)))
             elif isinstance(message, Follow):
                 found = [LogEntry(Slot(slot), value) for slot, value in entries.items() if slot >= message.from_slot]
-                visit.say(Entries(found))
+                connection.say(Entries(found))
 
     return script
 
@@ -178,8 +178,8 @@ async def test_follow_raises_cluster_replaced_if_the_last_read_entry_changed() -
     first = has_log({1: encoded(OpenSession(KEY)), 2: encoded(b"old")})
     scripts = iter([first, has_log({1: encoded(OpenSession(KEY)), 2: encoded(b"new"), 3: NO_OP})])
 
-    async def begun_anew(visit: Visit) -> None:
-        await next(scripts)(visit)
+    async def begun_anew(connection: ScriptedConnection) -> None:
+        await next(scripts)(connection)
 
     async with scripted_nodes(begun_anew) as (node,):
         with pytest.raises(ClusterReplaced, match="slot 2 has changed"):
@@ -189,12 +189,12 @@ async def test_follow_raises_cluster_replaced_if_the_last_read_entry_changed() -
 def began_with(genesis: bytes, *slots: int) -> Script:
     """Return a script that sends a genesis and then no-op slots, which are identical in every log."""
 
-    async def script(visit: Visit) -> None:
-        visit.welcome()
-        for message in await visit.heard():
+    async def script(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        for message in await connection.heard():
             if isinstance(message, Follow):
                 found = [LogEntry(Slot(slot), NO_OP) for slot in slots if slot >= message.from_slot]
-                visit.say(Entries([], genesis=genesis), Entries(found))
+                connection.say(Entries([], genesis=genesis), Entries(found))
 
     return script
 
@@ -207,8 +207,8 @@ async def test_follow_raises_cluster_replaced_if_the_genesis_changed() -> None:
     """
     scripts = iter([began_with(b"old", 1, 2), began_with(b"new", 1, 2, 3)])
 
-    async def begun_anew(visit: Visit) -> None:
-        await next(scripts)(visit)
+    async def begun_anew(connection: ScriptedConnection) -> None:
+        await next(scripts)(connection)
 
     async with scripted_nodes(begun_anew) as (node,):
         with pytest.raises(ClusterReplaced, match="different genesis than the one read so far"):
@@ -235,13 +235,15 @@ async def test_follow_checks_a_saved_genesis_when_resuming() -> None:
 async def test_follow_raises_cluster_replaced_after_a_restore() -> None:
     """``follow`` raises ``ClusterReplaced`` as soon as a handshake says that the cluster was restored."""
 
-    async def is_restored(visit: Visit) -> None:
-        if visit.hello.cluster:
-            told = Welcome(b"new".ljust(16), 1, b"", "another one has taken its place", replaces=visit.hello.cluster)
-            visit.link.write(encode_frame(Kind.WELCOME, told))
-            await visit.heard()
+    async def is_restored(connection: ScriptedConnection) -> None:
+        if connection.hello.cluster:
+            told = Welcome(
+                b"new".ljust(16), 1, b"", "another one has taken its place", replaces=connection.hello.cluster
+            )
+            connection.link.write(encode_frame(Kind.WELCOME, told))
+            await connection.heard()
         else:
-            await tells(1, then="ends")(visit)
+            await tells(1, then="ends")(connection)
 
     async with scripted_nodes(is_restored) as (node,):
         with pytest.raises(ClusterReplaced, match="taken its place"):
@@ -254,11 +256,11 @@ async def test_a_slot_from_before_a_restore_raises_cluster_replaced_not_compacte
     After ``Compacted``, a reader would reload the state and could keep data that the restored cluster never had.
     """
 
-    async def was_restored(visit: Visit) -> None:
-        visit.welcome()
-        await visit.heard()
-        visit.say(RequestRefused(0, REPLACED, "restored from slot 7"))
-        await visit.heard()
+    async def was_restored(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        await connection.heard()
+        connection.say(RequestRefused(0, REPLACED, "restored from slot 7"))
+        await connection.heard()
 
     async with scripted_nodes(was_restored) as (node,):
         with pytest.raises(ClusterReplaced, match="restored from slot 7"):
@@ -269,8 +271,8 @@ async def test_follow_continues_after_compaction_through_the_last_read_entry() -
     """``follow`` continues if the log was compacted exactly through the last entry read, since none is missing."""
     scripts = iter([has_log({1: NO_OP, 2: NO_OP}), *[has_log({3: NO_OP}, gone_through=2)] * 2])
 
-    async def shortened(visit: Visit) -> None:
-        await next(scripts)(visit)
+    async def shortened(connection: ScriptedConnection) -> None:
+        await next(scripts)(connection)
 
     async with scripted_nodes(shortened) as (node,):
         assert await read_slots([node.address], 3) == [1, 2, 3]
@@ -299,8 +301,8 @@ async def test_follow_raises_compacted_or_unavailable_when_it_cannot_read() -> N
             client.follow(0)
 
 
-async def hangs(visit: Visit) -> None:
-    await visit.heard()
+async def hangs(connection: ScriptedConnection) -> None:
+    await connection.heard()
 
 
 async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:
@@ -359,8 +361,8 @@ async def test_iteration_resumes_after_a_cancelled_anext() -> None:
     """After a cancelled ``anext``, iteration resumes after the last delivered entry. A closed log yields nothing."""
     scripts = iter([tells(1, 2), tells(1, 2, 3, 4)])
 
-    async def grows(visit: Visit) -> None:
-        await next(scripts)(visit)
+    async def grows(connection: ScriptedConnection) -> None:
+        await next(scripts)(connection)
 
     async with scripted_nodes(grows) as (node,), connect([node.address], options=QUICK) as client:
         entries = client.follow(1)
@@ -402,9 +404,9 @@ async def test_short_polls_still_report_an_outage() -> None:
 async def test_polls_cancelled_before_the_handshake_are_not_an_outage() -> None:
     """Polls that are cancelled before the handshake can finish do not count as an outage."""
 
-    async def is_far_away(visit: Visit) -> None:
+    async def is_far_away(connection: ScriptedConnection) -> None:
         await trio.sleep(0.1)
-        visit.welcome()
+        connection.welcome()
         await trio.sleep_forever()
 
     options = ClientOptions(timeout_s=0.2)

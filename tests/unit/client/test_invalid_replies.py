@@ -18,7 +18,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 
-from .scripted_nodes import Visit, scripted_nodes
+from .scripted_nodes import ScriptedConnection, scripted_nodes
 
 TIMEOUT_S = 5.0
 
@@ -30,15 +30,15 @@ async def test_an_invalid_reply_raises_unavailable(is_other_kind: bool) -> None:
     Such a reply may come from a later release.
     """
 
-    async def lies(visit: Visit) -> None:
-        visit.welcome()
+    async def lies(connection: ScriptedConnection) -> None:
+        connection.welcome()
         while True:
-            for message in await visit.heard():
+            for message in await connection.heard():
                 match message:
                     case StatusRequest() if is_other_kind:
-                        visit.say(TransferAnswer(message.request, True, ""))
+                        connection.say(TransferAnswer(message.request, True, ""))
                     case StatusRequest() | TransferRequest() | ChangeMembersRequest():
-                        visit.say(Status(message.request, b"no report"))
+                        connection.say(Status(message.request, b"no report"))
 
     async with scripted_nodes(lies) as (node,), connect([node.address]) as client:
         for call in (client.status, client.members, client.transfer_leadership):
@@ -52,15 +52,15 @@ async def test_the_client_reconnects_if_a_node_refuses_more_reads_than_were_sent
     Iterating over the 2**40 refused ids would block the program's event loop.
     """
 
-    async def refuses(visit: Visit) -> None:
-        visit.welcome()
+    async def refuses(connection: ScriptedConnection) -> None:
+        connection.welcome()
         while True:
-            for message in await visit.heard():
+            for message in await connection.heard():
                 answer: NodeMessage = QueryRefused(1, 2**40, "not_leader", "")
-                if isinstance(message, Query) and visit.node.visits == 1:
-                    visit.say(answer)
+                if isinstance(message, Query) and connection.node.visits == 1:
+                    connection.say(answer)
                 else:
-                    visit.answer(message)
+                    connection.answer(message)
 
     async with scripted_nodes(refuses) as (node,), connect([node.address]) as client:
         assert await client.query(b"a", timeout=TIMEOUT_S) == b"answer"

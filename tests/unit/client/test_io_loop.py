@@ -17,7 +17,7 @@ from replog.apply.outcomes import SubmissionRefused
 from replog.client.core.protocol import ClientProtocol
 from tests.unit.net.test_reactor import Run, run
 
-from .scripted_nodes import Script, ScriptedNode, Visit, scripted_nodes
+from .scripted_nodes import Script, ScriptedConnection, ScriptedNode, scripted_nodes
 from .test_finding_the_leader import leads
 
 __all__ = ["run"]
@@ -59,12 +59,12 @@ def test_a_cancelled_call_does_not_affect_the_rest_of_its_batch(run: Run) -> Non
 
 
 def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
-    async def refuses_twice(visit: Visit) -> None:
-        visit.welcome()
+    async def refuses_twice(connection: ScriptedConnection) -> None:
+        connection.welcome()
         for _ in range(2):
-            await visit.heard()
-            visit.say(SubmissionRefused(0, 0, "overloaded", "the queue is full"))
-        await visit.serve()
+            await connection.heard()
+            connection.say(SubmissionRefused(0, 0, "overloaded", "the queue is full"))
+        await connection.serve()
 
     async def test() -> None:
         async with replog.connect([node.address], options=PATIENT) as client:
@@ -78,13 +78,13 @@ def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
 def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> None:
     may_read = threading.Event()
 
-    async def reads_late(visit: Visit) -> None:
-        visit.welcome()
-        while not visit.node.commands:
-            for message in await visit.heard():
-                visit.answer(message)
+    async def reads_late(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        while not connection.node.commands:
+            for message in await connection.heard():
+                connection.answer(message)
         await trio.to_thread.run_sync(may_read.wait)
-        await visit.serve()
+        await connection.serve()
 
     async def test() -> None:
         options = replog.ClientOptions(

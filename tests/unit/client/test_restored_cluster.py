@@ -18,10 +18,10 @@ from replog.errors import ClusterReplaced, OutcomeUnknown
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import StatusRequest, TransferRequest
 
-from .sessions import Bench, Recorder
+from .sessions import Recorder, SessionHarness
 
 
-def restore(bench: Bench) -> None:
+def restore(bench: SessionHarness) -> None:
     """Simulate a restore: keep what was applied so far, and lose the submissions that are still in flight."""
     store = bench.applier._store
     assert bench.applier.begin_flush()
@@ -32,14 +32,14 @@ def restore(bench: Bench) -> None:
 
 
 @pytest.fixture
-def bench() -> Bench:
-    bench = Bench()
+def bench() -> SessionHarness:
+    bench = SessionHarness()
     bench.call(b"first")
     bench.run()
     return bench
 
 
-def test_pending_commands_get_a_reply_or_an_accurate_error_after_a_restore(bench: Bench) -> None:
+def test_pending_commands_get_a_reply_or_an_accurate_error_after_a_restore(bench: SessionHarness) -> None:
     """After a restore, each pending command gets its reply or an accurate error, and none runs again.
 
     ``saved`` was applied before the backup and gets its cached reply. ``late`` was sent but is not in the backup, so

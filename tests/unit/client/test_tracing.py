@@ -16,7 +16,7 @@ from replog.client import ClientOptions, connect, tracing
 from replog.client.pending_submits import Timing
 from replog.client.tracing import PARTS, parts
 from replog.errors import CommandFailed
-from tests.unit.node.stage import stage
+from tests.unit.node.stage import running_cluster
 
 TRACING = ClientOptions(tracing=True)
 
@@ -39,7 +39,7 @@ def children(spans: InMemorySpanExporter, parent: ReadableSpan) -> list[Readable
 
 async def test_a_call_span_contains_non_overlapping_child_spans(tmp_path: Path, spans: InMemorySpanExporter) -> None:
     """A call's child spans lie inside it and do not overlap, and ``status --slow`` shows its trace id."""
-    async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
+    async with running_cluster(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         await client.submit(b"opens the session")
         spans.clear()
         receipt = await client.submit(b"a")
@@ -65,7 +65,7 @@ def slot_of(slow: list, number: int) -> list:  # type: ignore[type-arg]
 
 async def test_a_failed_span_records_only_the_error_type(tmp_path: Path, spans: InMemorySpanExporter) -> None:
     """A failed span records only the error type, because the error text may be confidential."""
-    async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
+    async with running_cluster(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         with pytest.raises(CommandFailed):
             await client.submit(b"!secret")
     (call,) = [span for span in spans.get_finished_spans() if span.name == "replog.submit"]
@@ -76,7 +76,7 @@ async def test_a_failed_span_records_only_the_error_type(tmp_path: Path, spans: 
 async def test_nodes_record_no_trace_id_without_a_tracer_provider(tmp_path: Path) -> None:
     """Without a tracer provider, the nodes record no trace id."""
     assert isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
-    async with stage(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
+    async with running_cluster(tmp_path) as cluster, connect(cluster.endpoints, options=TRACING) as client:
         await client.submit(b"a")
         assert {slot.trace for member in cluster.members for slot in member.node.status().slow} == {""}
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.unit.node.stage import DEADLINE_S, stage
+from tests.unit.node.stage import DEADLINE_S, running_cluster
 
 
 async def test_code_that_parks_or_wakes_a_task_is_protected_from_keyboard_interrupt(
@@ -33,7 +33,7 @@ async def test_code_that_parks_or_wakes_a_task_is_protected_from_keyboard_interr
 
     watch("wait_task_rescheduled")
     watch("reschedule")
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a", timeout=DEADLINE_S)
         await client.query(b"", timeout=DEADLINE_S)
         await client.status(timeout=DEADLINE_S)

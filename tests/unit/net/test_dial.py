@@ -22,7 +22,7 @@ from replog.wire.client_messages import Ping, Pong
 from replog.wire.codec import Kind, Welcome, encode_frame
 from tests.unit.client.admin.test_requests import answers
 from tests.unit.client.scripted_nodes import scripted_nodes
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, ROOT_HOST, eventually, stage
+from tests.unit.node.stage import CLUSTER, DEADLINE_S, ROOT_HOST, eventually, running_cluster
 
 NAME = "three.addresses.test"
 SYN_SENT = "02"
@@ -185,7 +185,7 @@ async def test_a_node_tries_the_next_address_if_the_wrong_peer_answers(
 ) -> None:
     """A node finds its peer at the name's second address when a different node answers at the first."""
     names(FULL, ROOT_HOST)
-    async with stage(tmp_path, count=2, starts=False) as cluster, trio.open_nursery() as nursery:
+    async with running_cluster(tmp_path, count=2, starts=False) as cluster, trio.open_nursery() as nursery:
         members = {member.number: f"{NAME}:{member.port}" for member in cluster.members}
         for member in cluster.members:
             nursery.start_soon(say, socket.create_server((FULL, member.port)), WELCOME)

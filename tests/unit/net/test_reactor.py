@@ -22,7 +22,7 @@ from replog.wire.client_messages import Ping
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
 from tests.certificates import cluster_certificates
 from tests.unit.net.test_tls_links import ANYTHING, LARGE, linked
-from tests.unit.node.stage import DEADLINE_S, stage
+from tests.unit.node.stage import DEADLINE_S, running_cluster
 
 Run = Callable[[Callable[[], Awaitable[None]]], None]
 
@@ -222,7 +222,7 @@ async def test_a_forked_child_does_not_unregister_the_links_of_its_parent() -> N
 
 async def test_a_cluster_runs_without_a_pollable_selector(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         assert not trio_reactor().add_reader(0, lambda: None)
         await client.submit_many([b"a", bytes(500_000)], timeout=DEADLINE_S)
         await cluster.settled()

@@ -56,7 +56,7 @@ class Clock:
         return self.now_s
 
 
-class NearLink:
+class FakeClientLink:
     """The node's end of a client connection, whose client reads every reply immediately."""
 
     def __init__(self, number: int) -> None:
@@ -83,8 +83,8 @@ class DrivenNode:
         self.number = number
         self.store = MemoryStateStore()
         self.log = SimLogStore(bytes(16), number, number.to_bytes(16, "big"), cluster.membership)
-        self.link = NearLink(1)
-        self._others: dict[int, NearLink] = {}
+        self.link = FakeClientLink(1)
+        self._others: dict[int, FakeClientLink] = {}
         self.said: list[tuple[NodeId, Message]] = []
         self.held: list[Job] | None = None
         """The state jobs that are in flight while jobs are held."""
@@ -177,12 +177,12 @@ class DrivenNode:
     def follow(self, ways: Mapping[NodeId, Route]) -> None:
         """Ignore the routes, because all nodes are always connected."""
 
-    def find(self, client: int) -> NearLink | None:
+    def find(self, client: int) -> FakeClientLink | None:
         return self.link if client == self.link.number else self._others.get(client)
 
-    def meet(self, name: str, roles: frozenset[Role] = ALL_ROLES) -> NearLink:
+    def meet(self, name: str, roles: frozenset[Role] = ALL_ROLES) -> FakeClientLink:
         """Connect another client with the given authenticated name, or an empty name if it is unauthenticated."""
-        link = NearLink(len(self._others) + 2)
+        link = FakeClientLink(len(self._others) + 2)
         self._others[link.number] = link
         self.driver.put(ClientOpened(link.number, name, roles))
         return link

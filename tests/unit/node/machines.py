@@ -32,7 +32,7 @@ class Ledger(StateMachine):
         return view.get(request if request == b"total" else b"n/" + request[:64], b"0")
 
 
-class Older(Ledger):
+class OlderLedger(Ledger):
     """An older version of the ledger that supports fewer commands."""
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -41,7 +41,7 @@ class Older(Ledger):
         return super().apply(state, command)
 
 
-class Signed(Ledger):
+class AllDivergeLedger(Ledger):
     """A nondeterministic machine: each replica replies with its own name, so no two states agree."""
 
     def __init__(self, number: int) -> None:
@@ -51,7 +51,7 @@ class Signed(Ledger):
         return super().apply(state, command) + self._name
 
 
-class Moody(Ledger):
+class OneDivergesLedger(Ledger):
     """A nondeterministic machine in which one replica replies differently from the others."""
 
     def __init__(self, *, is_different: bool) -> None:

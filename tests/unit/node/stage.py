@@ -153,7 +153,7 @@ class Member:
         return self.node.applier.applied_through, self.node.applier.digest
 
 
-class Stage:
+class InProcessCluster:
     """All members of one cluster."""
 
     def __init__(self, members: dict[NodeId, Member], tls: Path | None = None) -> None:
@@ -213,7 +213,7 @@ class Stage:
 
 
 @asynccontextmanager
-async def stage(
+async def running_cluster(
     path: Path,
     *,
     count: int = 3,
@@ -226,7 +226,7 @@ async def stage(
     newcomers: int = 0,
     tls: Path | None = None,
     tls_mode: str = "required",
-) -> AsyncIterator[Stage]:
+) -> AsyncIterator[InProcessCluster]:
     """Run a cluster during the block. Afterwards stop its nodes, and check the exceptions that they raised.
 
     ``newcomers`` adds that many non-members, which know the founders' addresses and are not started. ``tls`` is a CA
@@ -257,7 +257,7 @@ async def stage(
                 MemoryState(),
                 nursery,
             )
-        the_stage = Stage(members, tls)
+        the_stage = InProcessCluster(members, tls)
         if starts:
             for member in the_stage.members[:count]:
                 await member.start()

@@ -28,7 +28,7 @@ from replog.wire.client_messages import Follow, Ping, Query, QueryAnswers, Statu
 from replog.wire.codec import Hello, Kind, decode_payload, encode_frame
 
 from .machines import Ledger
-from .stage import DEADLINE_S, Member, eventually, stage
+from .stage import DEADLINE_S, Member, eventually, running_cluster
 from .test_failures import Broken, broken, within
 from .transport.test_transport import is_dropped, is_serving, say_hello
 
@@ -124,7 +124,7 @@ async def test_an_exception_in_a_driver_turn_stops_the_node_without_corruption(
     error = StorageError("on purpose")
     batch = [b"a", b"b", b"c", b"d"]
     options = {"log_tail_slots": 0, "flush_interval_s": 0.005}
-    async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node=options) as cluster, cluster.client() as client:
         rounds = 0
         await client.submit_many(batch)
         victim = await cluster.leader() if is_leader else (await cluster.followers())[0]
@@ -152,7 +152,7 @@ async def test_a_partly_applied_slot_is_never_durable(tmp_path: Path, monkeypatc
     """
     batch = [b"a", b"b", b"c", b"d"]
     async with (
-        stage(tmp_path, count=1, node={"flush_interval_s": 60.0}) as cluster,
+        running_cluster(tmp_path, count=1, node={"flush_interval_s": 60.0}) as cluster,
         cluster.client() as client,
         cluster.client() as other,  # with two clients, the node's own task runs the driver turns
         trio.open_nursery() as nursery,
@@ -183,7 +183,7 @@ async def test_nothing_is_sent_when_a_write_ends_after_the_failure(
     """A log write in flight may finish after the failure, but the node never sends the messages that awaited it."""
     gate, is_writing, is_written = threading.Event(), threading.Event(), threading.Event()
     options = {"wait_for_commit_s_max": 0.0}
-    async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node=options) as cluster, cluster.client() as client:
         await client.submit(b"a", timeout=DEADLINE_S)
         victim = (await cluster.followers())[0]
         write = victim.log.write
@@ -211,7 +211,7 @@ async def test_a_flush_that_ends_after_the_failure_changes_nothing(
 ) -> None:
     """A flush in flight may finish after the failure, but the node does not act on it or compact the log."""
     gate, is_flushing = threading.Event(), threading.Event()
-    async with stage(tmp_path, node={"log_tail_slots": 0}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 0}) as cluster, cluster.client() as client:
         await client.submit(b"a")
         victim = (await cluster.followers())[0]
         flush = victim.state.flush
@@ -233,7 +233,7 @@ async def test_a_flush_that_ends_after_the_failure_changes_nothing(
 
 async def test_a_reentrant_driver_turn_fails_an_assertion(tmp_path: Path) -> None:
     """A reentrant driver turn fails an assertion, because it would see partly updated state."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         victim = await cluster.leader()
         victim.node.driver.clients.send = victim.node.turn  # type: ignore[method-assign]
         await client.submit(b"a", timeout=DEADLINE_S)
@@ -242,7 +242,7 @@ async def test_a_reentrant_driver_turn_fails_an_assertion(tmp_path: Path) -> Non
 
 async def test_an_unknown_event_stops_the_node_but_not_the_program(tmp_path: Path) -> None:
     """An unknown event from a thread stops only the node, although its handler runs in trio's own task."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a", timeout=DEADLINE_S)
         victim = (await cluster.followers())[0]
         victim.node.log_port._soon(object())  # type: ignore[arg-type]  # nothing that can happen
@@ -252,7 +252,7 @@ async def test_an_unknown_event_stops_the_node_but_not_the_program(tmp_path: Pat
 
 async def test_a_failed_node_answers_no_read(tmp_path: Path) -> None:
     """A failed node does not answer even an in-process query from the embedding program."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         victim = cluster[1]
         assert victim.node.query_between_turns(b"a") == (b"0", False, ANY)
         victim.node.fail(Broken("on purpose"))
@@ -297,7 +297,7 @@ class Wicked(Ledger):
 
 async def test_an_exception_in_a_query_does_not_stop_the_node(tmp_path: Path) -> None:
     """The node survives any exception from a query, whether the query comes over the network or in-process."""
-    async with stage(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
+    async with running_cluster(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(1, True, [b"exit", b"memory", b"disk"])]))
         answers: list[QueryAnswers] = []
@@ -312,7 +312,7 @@ async def test_an_exception_in_a_query_does_not_stop_the_node(tmp_path: Path) ->
 
 async def test_overflowing_request_ids_close_the_connection(tmp_path: Path) -> None:
     """The node closes a connection whose query has request ids that overflow 64 bits, and keeps serving."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(2**64 - 1, True, [b"?900000"] * 12)]))
         assert await is_dropped(link)
@@ -333,7 +333,7 @@ async def test_an_error_serving_a_client_closes_only_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
 ) -> None:
     """An exception while serving a client closes only that connection, and the node serves the next one."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         find, name = SERVING[part]
         monkeypatch.setattr(find(cluster[1].node), name, broken)
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
@@ -357,7 +357,7 @@ async def test_an_error_handling_a_peers_messages_closes_only_its_connection(
 
     The peers reconnect, and the cluster keeps serving in the meantime.
     """
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         victim = (await cluster.followers())[0]
         monkeypatch.setattr(victim.node.link_handler, "on_peer_messages", broken)
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
@@ -374,7 +374,7 @@ async def test_a_status_request_succeeds_without_package_metadata(
     def missing(name: str) -> str:
         raise importlib.metadata.PackageNotFoundError(name)
 
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         for name in ("version", "distribution"):
             monkeypatch.setattr(importlib.metadata, name, missing)
         assert (await client.status()).node == "n1"
@@ -408,7 +408,7 @@ def test_keyboard_interrupt_is_deferred_until_the_driver_turn_ends(tmp_path: Pat
     machine, nodes = Interrupted(), list[Node]()
 
     async def main() -> None:
-        async with stage(tmp_path, count=1, machine=lambda _number: machine) as cluster:
+        async with running_cluster(tmp_path, count=1, machine=lambda _number: machine) as cluster:
             nodes.append(cluster[1].node)
             async with cluster.client() as client:
                 await client.submit(b"a", timeout=DEADLINE_S)

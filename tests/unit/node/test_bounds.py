@@ -34,7 +34,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import HEADER_BYTES, MESSAGES_MAX, FrameError, Kind, decode_payload, encode_frame
 
-from .drivers import Drivers, NearLink
+from .drivers import Drivers, FakeClientLink
 
 
 def opening(number: int) -> Submit:
@@ -102,7 +102,7 @@ def test_the_rest_of_a_frame_is_dropped_once_its_connection_is_closed(monkeypatc
     leader = Drivers().leader()
     said = 0
 
-    def say(link: NearLink, _message: object) -> None:
+    def say(link: FakeClientLink, _message: object) -> None:
         nonlocal said
         said += 1
         link.is_closed = said >= 3
@@ -233,7 +233,7 @@ def test_total_unsent_bytes_for_all_clients_are_bounded() -> None:
     leader = cluster.leader()
     clients = leader.driver.clients
 
-    links = [NearLink(number) for number in range(2, 6)]
+    links = [FakeClientLink(number) for number in range(2, 6)]
     for number, link in enumerate(links, 1):
         clients.open(link)
         link.unsent_bytes = 1  # the client is not reading

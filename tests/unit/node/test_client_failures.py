@@ -30,7 +30,7 @@ from replog.storage.state.write_buffer import Window
 from replog.wire.client_messages import NodeMessage, NotLeader, Pong, Query, QueryAnswers, QueryRefused, Submit
 from replog.wire.codec import Kind, encode_frame
 
-from .drivers import SECRET, NearLink
+from .drivers import SECRET, FakeClientLink
 from .machines import Ledger
 
 
@@ -200,12 +200,12 @@ def test_the_text_of_an_error_is_short_and_valid(error: BaseException, bytes_max
 REPLY = Replies(7, 1, Slot(1), 0, [b"done"], [])
 
 
-def shown(clients: Clients, link: NearLink) -> None:
+def shown(clients: Clients, link: FakeClientLink) -> None:
     """Present the session's secret on this connection."""
     clients.on_submit(link, Submit(0, b"", SECRET), OpenSession(session_key(SECRET)), None)
 
 
-def told(clients: Clients, *links: NearLink) -> list[int]:
+def told(clients: Clients, *links: FakeClientLink) -> list[int]:
     """Deliver a reply for the session, and return the numbers of the connections that have received one."""
     clients.on_outcomes([(session_key(SECRET), REPLY, 0)])
     clients.send()
@@ -216,7 +216,7 @@ def told(clients: Clients, *links: NearLink) -> list[int]:
 def test_replies_go_to_a_clients_newest_connection(order: tuple[int, ...]) -> None:
     """Replies go to a client's newest connection, even if the old one delivers data or closes afterwards."""
     clients = new_clients()
-    links = {1: NearLink(1), 2: NearLink(2)}
+    links = {1: FakeClientLink(1), 2: FakeClientLink(2)}
     for link in links.values():
         clients.open(link)
     for number in order:
@@ -229,7 +229,7 @@ def test_replies_go_to_a_clients_newest_connection(order: tuple[int, ...]) -> No
 def test_replies_to_a_closed_connection_are_dropped() -> None:
     """The node drops a session's replies after a disconnect, until the client presents the secret again."""
     clients = new_clients()
-    first, second = NearLink(1), NearLink(2)
+    first, second = FakeClientLink(1), FakeClientLink(2)
     clients.open(first)
     shown(clients, first)
     clients.close(first)
@@ -247,7 +247,7 @@ def test_pending_reads_of_a_disconnected_client_are_discarded() -> None:
 
     They would otherwise hold quota until their read index is applied, which may never happen.
     """
-    clients, link = new_clients(), NearLink(1)
+    clients, link = new_clients(), FakeClientLink(1)
     clients.open(link)
     first, second = (clients.reads.begin(caller(link), Query(number, False, [b"r"]), 1.0) for number in (1, 2))
     clients.close(link)
@@ -263,7 +263,7 @@ def test_a_read_that_waits_to_be_applied_is_refused_when_its_leader_steps_down()
 
     The node may never apply that slot, for example because its disk is full.
     """
-    clients, link = new_clients(), NearLink(1)
+    clients, link = new_clients(), FakeClientLink(1)
     clients.open(link)
     clients.reads.on_confirmed(
         [ReadReady(Slot(5), (clients.reads.begin(caller(link), Query(1, False, [b"r"]), 1.0),))], 1.5

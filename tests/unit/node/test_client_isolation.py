@@ -14,7 +14,7 @@ from replog.net.link import Link
 from replog.wire.client_messages import Submit
 from replog.wire.codec import Hello, Kind, encode_frame
 
-from .stage import DEADLINE_S, Member, stage
+from .stage import DEADLINE_S, Member, running_cluster
 from .transport.test_transport import opened_session, said, say_hello, submit
 
 OWN = b"a strangers word"
@@ -34,7 +34,7 @@ async def test_a_session_cannot_be_used_or_closed_by_guessing_its_number(tmp_pat
 
     The owner's next command runs and gets its own receipt, and the session stays open.
     """
-    async with stage(tmp_path) as cluster, cluster.client() as victim:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as victim:
         leader = await cluster.leader()
         await victim.submit(b"first")
         session, key = victim._io_loop.session.number, victim._io_loop.session.identity.key
@@ -59,7 +59,7 @@ async def test_a_session_cannot_be_used_or_closed_by_guessing_its_number(tmp_pat
 
 async def test_replies_go_only_to_the_holder_of_the_session_secret(tmp_path: Path) -> None:
     """The leader refuses a client that has a session's key but not its secret. Replies go only to the owner."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         link = await stranger(leader)
         holder, _ = await say_hello(leader, Hello(b"", 0, b""))
@@ -78,7 +78,7 @@ async def test_replies_go_only_to_the_holder_of_the_session_secret(tmp_path: Pat
 
 async def test_a_deeply_nested_submission_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
     """The leader refuses a submission with a deeply nested unknown field before proposing it, and keeps serving."""
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         link = await stranger(leader)
         await client.submit(b"a")
@@ -96,7 +96,7 @@ async def test_a_deeply_nested_submission_is_refused_before_it_is_proposed(tmp_p
 
 async def test_replies_larger_than_a_frame_reach_their_client(tmp_path: Path) -> None:
     """One call receives many replies, or large ones, that together exceed a frame. The client does not reconnect."""
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"first")
         reconnects = client.reconnects
         with trio.fail_after(10 * DEADLINE_S):
@@ -113,7 +113,7 @@ async def test_a_call_with_more_commands_than_the_reply_cache_holds_completes(tm
 
     The client resends the remaining commands as it acknowledges the earlier replies.
     """
-    async with stage(tmp_path, sessions={"replies_kept_max": 100}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, sessions={"replies_kept_max": 100}) as cluster, cluster.client() as client:
         receipts = await client.submit_many([b"%d" % number for number in range(1_000)], timeout=10 * DEADLINE_S)
         assert [receipt.reply for receipt in receipts] == [b"1"] * 1_000
         assert await client.query(b"total") == b"1000"
@@ -121,7 +121,7 @@ async def test_a_call_with_more_commands_than_the_reply_cache_holds_completes(tm
 
 async def test_replies_are_split_into_frames_of_bounded_size(tmp_path: Path) -> None:
     """The node splits the replies for one client in one turn into frames of bounded size."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         link = await stranger(leader)
         session = await opened_session(link, OWN)

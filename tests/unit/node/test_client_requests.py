@@ -15,7 +15,7 @@ from replog.client import Client, Consistency, ask_status, ask_transfer, decode_
 from replog.client.admin.requests import report_backup_progress
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable
 
-from .stage import DEADLINE_S, Stage, eventually, stage
+from .stage import DEADLINE_S, InProcessCluster, eventually, running_cluster
 
 
 async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes]:
@@ -33,7 +33,7 @@ async def submit_all(client: Client, payloads: list[bytes]) -> dict[bytes, bytes
 
 async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
     """A receipt has the reply and the log position, and all replicas reach the same digest."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         first = await client.submit(b"a")
         second = await client.submit(b"a")
         assert (first.reply, second.reply) == (b"1", b"2")
@@ -43,7 +43,7 @@ async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
 
 async def test_a_single_node_cluster_commits_commands(tmp_path: Path) -> None:
     """A single node is a quorum by itself and commits commands."""
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         assert (await client.submit(b"a")).reply == b"1"
 
 
@@ -52,7 +52,7 @@ async def test_a_node_dates_a_backup_by_its_own_clock(tmp_path: Path) -> None:
 
     The node ignores a stored backup time that lies in the future, and a report for another cluster.
     """
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         (member,) = cluster.members
         cluster_id = member.node.identity.cluster.hex()
         began_ms, in_five_years_ms = time.time_ns() // 10**6, time.time_ns() // 10**6 + 5 * 365 * 86_400_000
@@ -69,7 +69,7 @@ async def test_a_node_dates_a_backup_by_its_own_clock(tmp_path: Path) -> None:
 
 async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
     """The client batches concurrent commands into few submissions, so the network cost is not per command."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"first")
         before = (await cluster.leader()).node.driver.dispatcher.submissions
         replies = await submit_all(client, [b"%d" % number for number in range(500)])
@@ -80,7 +80,7 @@ async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
 
 async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> None:
     """``submit_many`` returns receipts in order, with ascending log positions."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         receipts = await client.submit_many([b"a"] * 5_000)
         assert [receipt.reply for receipt in receipts] == [b"%d" % number for number in range(1, 5_001)]
         places = [(receipt.slot, receipt.offset) for receipt in receipts]
@@ -91,7 +91,7 @@ async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> N
 async def test_large_commands_are_split_across_frames(tmp_path: Path) -> None:
     """The client splits large commands into frames that stay within the node's size limit."""
     async with (
-        stage(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
+        running_cluster(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
         cluster.client() as client,
     ):
         await client.submit(b"first")
@@ -104,7 +104,7 @@ async def test_large_commands_are_split_across_frames(tmp_path: Path) -> None:
 async def test_concurrent_reads_are_split_across_frames(tmp_path: Path) -> None:
     """The client splits concurrent reads into frames that stay within the node's size limit."""
     async with (
-        stage(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
+        running_cluster(tmp_path, transport={"client_payload_bytes_max": 1_100_000}) as cluster,
         cluster.client() as client,
     ):
         await client.submit(b"first")
@@ -121,7 +121,7 @@ async def test_concurrent_reads_are_split_across_frames(tmp_path: Path) -> None:
 
 async def test_query_answers_arrive_even_if_together_they_exceed_the_write_buffer(tmp_path: Path) -> None:
     """Query answers arrive even if together they exceed a frame and the write buffer. One oversized answer fails."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         sizes: list[int] = []
 
         async def ask(consistency: Consistency) -> None:
@@ -138,7 +138,7 @@ async def test_query_answers_arrive_even_if_together_they_exceed_the_write_buffe
 
 async def test_a_linearizable_read_sees_an_acknowledged_command(tmp_path: Path) -> None:
     """A linearizable read from another client, connected to a follower, sees the command."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         (follower, *_) = await cluster.followers()
         async with cluster.client() as writer, cluster.client(follower.number) as reader:
             for number in range(1, 20):
@@ -148,7 +148,7 @@ async def test_a_linearizable_read_sees_an_acknowledged_command(tmp_path: Path) 
 
 async def test_a_stale_read_needs_no_leader_or_quorum(tmp_path: Path) -> None:
     """A stale read needs no leader and no quorum."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"a")
         await cluster.settled()
@@ -161,7 +161,7 @@ async def test_a_stale_read_needs_no_leader_or_quorum(tmp_path: Path) -> None:
 
 async def test_a_command_that_raises_is_rolled_back_and_returns_the_error(tmp_path: Path) -> None:
     """A command that raises is rolled back, the client gets the exception's text, and the cluster keeps serving."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed, match="ValueError: !no"):
             await client.submit(b"!no")
         assert await client.query(b"total") == b"0"
@@ -171,7 +171,7 @@ async def test_a_command_that_raises_is_rolled_back_and_returns_the_error(tmp_pa
 
 async def test_a_query_that_raises_returns_the_error(tmp_path: Path) -> None:
     """A query that raises fails with the exception's text, and later queries are answered."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         with pytest.raises(CommandFailed, match="ValueError: !no"):
             await client.query(b"!no")
         with pytest.raises(CommandFailed, match="ValueError: !no"):
@@ -181,14 +181,14 @@ async def test_a_query_that_raises_returns_the_error(tmp_path: Path) -> None:
 
 async def test_an_unknown_consistency_level_raises_value_error(tmp_path: Path) -> None:
     """The client rejects an unknown consistency level with ``ValueError``."""
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         with pytest.raises(ValueError, match="consistency"):
             await client.query(b"a", consistency="eventual")  # type: ignore[arg-type]
 
 
 async def test_a_command_above_the_limit_is_never_sent(tmp_path: Path) -> None:
     """A command of exactly the maximum size succeeds, and the client rejects one that is a byte larger."""
-    async with stage(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         assert (await client.submit(b"x" * 10_000)).reply == b"1"
         with pytest.raises(CommandTooLarge, match="10,000"):
@@ -200,7 +200,7 @@ async def test_a_command_above_the_limit_is_never_sent(tmp_path: Path) -> None:
 
 async def test_a_read_above_the_limit_is_never_sent(tmp_path: Path) -> None:
     """The client rejects an oversized query, because the node would close the connection on every retry."""
-    async with stage(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"command_bytes_max": 10_000}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         with pytest.raises(CommandTooLarge):
             await client.query(b"x" * 2_000_000)
@@ -208,7 +208,7 @@ async def test_a_read_above_the_limit_is_never_sent(tmp_path: Path) -> None:
 
 async def test_the_log_can_be_followed(tmp_path: Path) -> None:
     """``follow`` yields every slot from the first, in order and without gaps."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         receipts = [await client.submit(b"%d" % number) for number in range(300)]
         seen = []
         with trio.fail_after(DEADLINE_S):
@@ -223,7 +223,7 @@ async def test_the_log_can_be_followed(tmp_path: Path) -> None:
 
 async def test_follow_resumes_after_a_node_crashes(tmp_path: Path) -> None:
     """After a node crashes, ``follow`` resumes at the next slot without gaps or duplicates."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit_many([b"%d" % number for number in range(50)])
         slots: list[int] = []
 
@@ -244,7 +244,7 @@ async def test_follow_resumes_after_a_node_crashes(tmp_path: Path) -> None:
         assert slots == list(range(1, slots[-1] + 1))
 
 
-async def compact_all(cluster: Stage, client: Client) -> None:
+async def compact_all(cluster: InProcessCluster, client: Client) -> None:
     """Submit commands, and wait until every running node has compacted its log."""
     for number in range(30):
         await client.submit(b"%d" % number)
@@ -254,7 +254,7 @@ async def compact_all(cluster: Stage, client: Client) -> None:
 @pytest.mark.parametrize("down", [0, 1])
 async def test_following_a_compacted_slot_is_refused(tmp_path: Path, down: int) -> None:
     """The error names the first available slot. A node that is down does not make the client wait forever."""
-    async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         await compact_all(cluster, client)
         for follower in (await cluster.followers())[:down]:
             await follower.crash()
@@ -265,7 +265,7 @@ async def test_following_a_compacted_slot_is_refused(tmp_path: Path, down: int) 
 
 async def test_each_node_reports_its_own_status(tmp_path: Path) -> None:
     """Each connected node describes itself."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"a")
         await cluster.settled()
@@ -283,7 +283,7 @@ async def test_each_node_reports_its_own_status(tmp_path: Path) -> None:
 
 async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
     """Leadership moves to the named node, even if the client is connected to a follower and must be redirected."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         (target, other) = await cluster.followers()
         async with cluster.client(other.number) as asker:
             await asker.transfer_leadership(f"n{target.number}")
@@ -297,7 +297,7 @@ async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
 
 async def test_a_follower_asked_directly_refuses_a_transfer_and_names_the_leader(tmp_path: Path) -> None:
     """A transfer request to one specific follower is not redirected. The refusal names the leader."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         (follower, _other) = await cluster.followers()
         await eventually(lambda: follower.node.status().leader == f"n{leader.number}")
@@ -307,7 +307,11 @@ async def test_a_follower_asked_directly_refuses_a_transfer_and_names_the_leader
 
 async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(tmp_path: Path) -> None:
     """A transfer requested before there is a quorum completes once a leader exists and the target has started."""
-    async with stage(tmp_path, starts=False) as cluster, cluster.client(1) as client, trio.open_nursery() as nursery:
+    async with (
+        running_cluster(tmp_path, starts=False) as cluster,
+        cluster.client(1) as client,
+        trio.open_nursery() as nursery,
+    ):
         await cluster[1].start()
         nursery.start_soon(partial(client.transfer_leadership, "n3", timeout=DEADLINE_S))
         await client.status()
@@ -320,7 +324,7 @@ async def test_a_leadership_transfer_waits_for_a_leader_and_its_target(tmp_path:
 
 async def test_a_leadership_transfer_to_a_node_that_is_down_fails(tmp_path: Path) -> None:
     """A transfer to a node that is down fails with the leader's reason, and the cluster keeps serving."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         (target, _other) = await cluster.followers()
         await target.crash()
         with pytest.raises(Refused, match=f"n{target.number} has not answered lately"):
@@ -330,7 +334,7 @@ async def test_a_leadership_transfer_to_a_node_that_is_down_fails(tmp_path: Path
 
 async def test_commands_run_exactly_once_across_leader_failovers(tmp_path: Path) -> None:
     """Every command runs exactly once across leader failovers."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         done: list[bytes] = []
 
         async def submit_forever(name: str) -> None:
@@ -360,7 +364,7 @@ async def test_commands_run_exactly_once_across_leader_failovers(tmp_path: Path)
 
 async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
     """A command sent without a quorum raises ``OutcomeUnknown``. It may be applied later, but at most once."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"first")
         leader = await cluster.leader()
         for member in await cluster.followers():
@@ -377,7 +381,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
 
 async def test_unavailable_lists_each_unreachable_node(tmp_path: Path) -> None:
     """A command that was never sent raises ``Unavailable``, which lists each unreachable node and the reason."""
-    async with stage(tmp_path, starts=False) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, starts=False) as cluster, cluster.client() as client:
         with pytest.raises(Unavailable, match="definitely not done") as caught:
             await client.submit(b"a", timeout=1.0)
         for address in cluster.endpoints:
@@ -394,7 +398,7 @@ async def test_a_submission_that_does_not_fit_the_leaders_queue_is_not_applied(t
 
     If the deadline falls between a retry and its refusal, the client raises ``OutcomeUnknown`` instead.
     """
-    async with stage(tmp_path, paxos={"queue_bytes_max": 5_000}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, paxos={"queue_bytes_max": 5_000}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         errors: list[Exception] = []
         while not any(isinstance(error, Overloaded) for error in errors):
@@ -408,7 +412,7 @@ async def test_a_submission_that_does_not_fit_the_leaders_queue_is_not_applied(t
 async def test_a_busy_leader_applies_backpressure_and_keeps_connections_alive(tmp_path: Path) -> None:
     """A leader whose queue is stuck applies backpressure but keeps its connections alive, so no client reconnects."""
     options = {"queue_submissions_max": 2, "window_slots": 1, "election_rounds": 40}
-    async with stage(tmp_path, paxos=options) as cluster:
+    async with running_cluster(tmp_path, paxos=options) as cluster:
         leader = await cluster.leader()
         followers = await cluster.followers()
         async with AsyncExitStack() as clients:
@@ -436,7 +440,7 @@ async def test_a_busy_leader_applies_backpressure_and_keeps_connections_alive(tm
 
 async def test_commands_are_refused_while_all_disks_are_full(tmp_path: Path) -> None:
     """With all disks full, the cluster refuses commands but serves reads. It recovers once there is free space."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         for member in cluster.members:
             member.log.is_full = True
@@ -466,7 +470,7 @@ async def _submit_until_refused(client: Client) -> None:
 
 async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
     """A leader with a full disk gives up leadership, and the other nodes keep committing commands."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         leader = await cluster.leader()
         leader.log.is_full = True
@@ -476,7 +480,7 @@ async def test_a_leader_with_a_full_disk_hands_over(tmp_path: Path) -> None:
 
 async def test_a_full_disk_compacts_slots_kept_beyond_the_tail(tmp_path: Path) -> None:
     """A node with a full disk compacts the slots that it kept beyond the tail, even if no new command arrives."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         (keeper, *_) = await cluster.followers()
         log = keeper.log
         keeper.log.compaction_target = lambda through, **_tail: through if log.is_full else log.compacted_through

@@ -26,7 +26,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import Kind, Welcome, decode_payload, encode_frame
 
 from .machines import Ledger
-from .stage import CLUSTER, DEADLINE_S, eventually, stage
+from .stage import CLUSTER, DEADLINE_S, eventually, running_cluster
 from .transport.test_transport import hello_of, is_dropped, say_hello
 
 ANOTHER = Lineage(b"another command.")
@@ -35,13 +35,13 @@ ANOTHER = Lineage(b"another command.")
 async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: Path) -> None:
     """A recreated cluster rejects a node with the old cluster's longer log, and loses no acknowledged write."""
     (tmp_path / "before").mkdir()
-    async with stage(tmp_path / "before") as before, before.client() as client:
+    async with running_cluster(tmp_path / "before") as before, before.client() as client:
         for _ in range(30):
             await client.submit(b"a")
         await before.settled()
         await before[3].stop()
         log, state = before[3].log, before[3].state
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         await cluster[2].start()
         async with cluster.client(1, 2) as client:
@@ -60,7 +60,7 @@ async def test_a_node_repeats_its_handshake_once_it_learns_its_genesis(tmp_path:
 
     It closes the connection to a peer that then reports a different genesis.
     """
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         await cluster[2].start()
         leader = await cluster.leader()
@@ -92,7 +92,7 @@ async def test_a_node_with_an_unknown_genesis_accepts_peers_of_only_one_genesis(
 
     Otherwise it could build its log from two clusters. Once it learns its genesis, it disconnects peers that differ.
     """
-    async with stage(tmp_path, count=4, starts=False) as cluster:
+    async with running_cluster(tmp_path, count=4, starts=False) as cluster:
         await cluster[1].start()
         told = hello_of(cluster[4], lineage=UNKNOWN if is_late else ANOTHER)
         first, _ = await say_hello(cluster[1], told)
@@ -115,7 +115,7 @@ async def test_a_node_with_an_unknown_genesis_accepts_peers_of_only_one_genesis(
 async def test_a_joining_node_knows_the_genesis_before_it_has_a_log(tmp_path: Path, unused_ports: list[int]) -> None:
     """A joining node knows the genesis before it has any log, because its first peer may be of an older cluster."""
     address = f"127.0.0.1:{unused_ports[0]}"
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         async with cluster.client() as client:
             await client.submit(b"a")
             identity, _ = await join_directory(client, tmp_path / "new", address)
@@ -129,7 +129,7 @@ async def test_a_joining_node_knows_the_genesis_before_it_has_a_log(tmp_path: Pa
 
 async def test_an_empty_state_gets_the_genesis_from_the_data_directory(tmp_path: Path) -> None:
     """An empty state gets the genesis from the data directory's file, because the log may no longer start at slot 1."""
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         state = MemoryStateStore()
         copy_genesis_to_state(cluster[1].config.data_dir, state)
@@ -159,7 +159,7 @@ async def test_join_and_rejoin_refuse_another_clusters_directory(tmp_path: Path)
     """
     directory = left_of_another(tmp_path / "left", 1)
     founded_otherwise = left_of_another(tmp_path / "founded otherwise", 1, 3)
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         for bring_in in (rejoin_directory, join_directory):
             with pytest.raises(Refused, match=r"cannot join this cluster: .* begin with different commands"):
@@ -176,7 +176,7 @@ async def test_rejoin_refuses_another_clusters_directory_with_a_members_id(tmp_p
     Otherwise the operator would start a node that every peer rejects.
     """
     directory = left_of_another(tmp_path / "left", 1, 2, 3)
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         await cluster[2].start()
         async with cluster.client(1, 2) as client:

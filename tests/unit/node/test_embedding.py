@@ -32,7 +32,7 @@ from replog.storage.datadir.layout import format_directory
 from tests.loop_clock import LoopClock
 
 from .machines import Ledger
-from .stage import CLUSTER, DEADLINE_S, eventually, stage
+from .stage import CLUSTER, DEADLINE_S, eventually, running_cluster
 
 
 def config_of(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
@@ -421,7 +421,7 @@ async def test_the_client_works_under_asyncio(tmp_path: Path) -> None:
                 async with replog.connect(endpoints):
                     raise KeyError("mine")
 
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         await trio.to_thread.run_sync(asyncio.run, program(cluster.endpoints))
 
 
@@ -459,7 +459,7 @@ async def test_the_blocking_client_can_be_called_from_many_threads(tmp_path: Pat
             assert [type(result) for result in caught.value.results] == [Receipt, CommandFailed, Receipt]
             assert client.query(b"c") == b"2"
 
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         await trio.to_thread.run_sync(program, cluster.endpoints)
 
 

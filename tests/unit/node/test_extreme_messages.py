@@ -34,7 +34,7 @@ from replog.paxos.replica import Replica
 from replog.wire.client_messages import MEMBERS_MAX, ChangeMembersRequest, ClientMessage, Ping, Query
 from replog.wire.codec import FrameError, Hello, Kind, encode_frame
 
-from .stage import CLUSTER, DEADLINE_S, Member, Stage, stage
+from .stage import CLUSTER, DEADLINE_S, InProcessCluster, Member, running_cluster
 from .transport.test_transport import say_hello
 
 NUMBERS = [0, 1, -1, -(2**63), 2**31, 2**32 - 1, 2**32, 2**62, 2**63 - 1, 2**63, 2**64 - 1]
@@ -129,7 +129,7 @@ async def say_all(member: Member, hello: Hello, kind: Kind, messages: list[list[
     return ended
 
 
-async def goes_on(cluster: Stage) -> None:
+async def goes_on(cluster: InProcessCluster) -> None:
     async with cluster.client() as client:
         reply = (await client.submit(b"next", timeout=DEADLINE_S)).reply
         assert await client.query(b"next", timeout=DEADLINE_S) == reply
@@ -138,7 +138,7 @@ async def goes_on(cluster: Stage) -> None:
 @pytest.mark.parametrize("message", kinds_of(ClientMessage), ids=lambda message: message.__name__)
 async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """An extreme client message may close its connection, but the cluster still serves other clients."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         await goes_on(cluster)
         await say_all(await cluster.leader(), Hello(b"", 0, b""), Kind.CLIENT, said_by(message))
         await goes_on(cluster)
@@ -150,7 +150,7 @@ async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, messag
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)
 async def test_extreme_peer_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """The two real nodes keep serving, whatever a fake third member sends to the leader or the follower."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         await goes_on(cluster)
         await cluster[DOUBLE].crash()
         double = cluster[DOUBLE]

@@ -19,8 +19,8 @@ from replog.paxos.effects import LogWrite
 from replog.storage.log.space import LogLimits
 from replog.wire.client_messages import Ping
 
-from .machines import Moody, Signed
-from .stage import DEADLINE_S, Member, Stage, eventually, stage
+from .machines import AllDivergeLedger, OneDivergesLedger
+from .stage import DEADLINE_S, InProcessCluster, Member, eventually, running_cluster
 
 
 class Broken(Exception):
@@ -57,7 +57,7 @@ TASKS: dict[str, Callable[[Member], Any]] = {
 async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: Path, task: str) -> None:
     """An exception in any task stops the node. The others keep serving, and the node catches up after a restart."""
     options = {"log_tail_slots": 0, "idle_timeout_s": 0.1}
-    async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node=options) as cluster, cluster.client() as client:
         await client.submit(b"a")
         victim = await cluster.leader()
         TASKS[task](victim)
@@ -92,7 +92,7 @@ async def test_disk_stalled_is_logged_while_a_write_blocks_the_event_loop(
     """
     options = {"wait_for_commit_s_max": DEADLINE_S}
     async with (
-        stage(tmp_path, paxos={"disk_stall_s": 0.05}, node=options) as cluster,
+        running_cluster(tmp_path, paxos={"disk_stall_s": 0.05}, node=options) as cluster,
         cluster.client() as client,
     ):
         await client.submit(b"a", timeout=DEADLINE_S)
@@ -116,7 +116,7 @@ async def test_disk_stalled_is_logged_while_a_write_blocks_the_event_loop(
 
 async def test_a_failure_to_write_the_peers_file_stops_the_node(tmp_path: Path) -> None:
     """A node stops if it cannot write its file of known peers, because it must not forget a peer it has met (P9)."""
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         (tmp_path / "n1").mkdir()
         cluster[1].new_node()
         (tmp_path / "n1").rmdir()
@@ -128,7 +128,7 @@ async def test_a_failure_to_write_the_peers_file_stops_the_node(tmp_path: Path) 
 
 async def test_a_failure_to_open_a_snapshot_stops_the_sender(tmp_path: Path) -> None:
     """An exception while opening a snapshot stops the sending node, like an exception in any other task."""
-    async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
         await behind.crash()
         await leave_behind(cluster, client)
@@ -142,7 +142,7 @@ async def test_a_failure_to_open_a_snapshot_stops_the_sender(tmp_path: Path) -> 
 
 async def test_a_failure_to_store_a_snapshot_chunk_stops_the_receiver(tmp_path: Path) -> None:
     """An exception while storing a snapshot chunk stops the receiving node."""
-    async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
         await behind.crash()
         await leave_behind(cluster, client)
@@ -151,14 +151,14 @@ async def test_a_failure_to_store_a_snapshot_chunk_stops_the_receiver(tmp_path: 
         assert any(isinstance(inner, Broken) for inner in within(await behind.ended()))
 
 
-async def leave_behind(cluster: Stage, client: Any) -> None:
+async def leave_behind(cluster: InProcessCluster, client: Any) -> None:
     """Submit commands until every running node has compacted the start of its log."""
     for number in range(60):
         await client.submit(b"%d" % number, timeout=DEADLINE_S)
     await eventually(lambda: all(member.node.replica.compacted_through > 30 for member in cluster.running))
 
 
-async def store_as_chosen(cluster: Stage, member: Member, slot: int) -> None:
+async def store_as_chosen(cluster: InProcessCluster, member: Member, slot: int) -> None:
     """Make ``member`` record in its log that ``slot`` is chosen.
 
     A new ``chosen_through`` is not worth an fsync of its own, so a node stores it with its next write. A follower
@@ -178,7 +178,7 @@ async def store_as_chosen(cluster: Stage, member: Member, slot: int) -> None:
 async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp_path: Path, piece_bytes: int) -> None:
     """A node behind the compaction point catches up from a snapshot of one or many chunks while commands continue."""
     options = {"log_tail_slots": 2, "state_piece_bytes": piece_bytes}
-    async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node=options) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
         await behind.crash()
         await leave_behind(cluster, client)
@@ -195,7 +195,7 @@ async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp
 async def test_a_snapshot_transfer_survives_a_crash_of_its_sender(tmp_path: Path) -> None:
     """A snapshot transfer survives a crash of its sender. Some node sends the rest or a new snapshot."""
     options = {"log_tail_slots": 2, "state_piece_bytes": 50}
-    async with stage(tmp_path, node=options) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node=options) as cluster, cluster.client() as client:
         behind = (await cluster.followers())[0]
         await behind.crash()
         await leave_behind(cluster, client)
@@ -214,7 +214,7 @@ async def test_a_snapshot_transfer_survives_a_crash_of_its_sender(tmp_path: Path
 
 async def test_a_corrupt_chosen_slot_is_repaired_before_it_is_applied(tmp_path: Path) -> None:
     """A node that finds a corrupt slot while replaying its log fetches the slot from a peer and continues (P10)."""
-    async with stage(tmp_path, node={"flush_interval_s": 60.0, "scrub_interval_s": 60.0}) as cluster:
+    async with running_cluster(tmp_path, node={"flush_interval_s": 60.0, "scrub_interval_s": 60.0}) as cluster:
         async with cluster.client() as client:
             receipts = [await client.submit(b"%d" % number) for number in range(30)]
         victim = (await cluster.followers())[0]
@@ -231,7 +231,7 @@ async def test_a_corrupt_chosen_slot_is_repaired_before_it_is_applied(tmp_path: 
 
 async def test_the_scrub_repairs_a_corrupt_slot_that_nothing_reads(tmp_path: Path) -> None:
     """The scrub finds and repairs a corrupt slot that nothing reads, while the peers still have a copy."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         receipts = [await client.submit(b"%d" % number) for number in range(10)]
         victim = (await cluster.followers())[0]
         await store_as_chosen(cluster, victim, receipts[5].slot)
@@ -243,7 +243,7 @@ async def test_the_scrub_repairs_a_corrupt_slot_that_nothing_reads(tmp_path: Pat
 
 async def test_a_corrupt_promise_makes_a_node_abstain(tmp_path: Path) -> None:
     """A node with a corrupt promise stops voting and reports that in its status. The others keep serving (P9)."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         victim = (await cluster.followers())[0]
         await victim.crash()
@@ -259,9 +259,9 @@ async def test_a_corrupt_promise_makes_a_node_abstain(tmp_path: Path) -> None:
 async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Path) -> None:
     """A node whose state diverges from the majority stops and reports the slot. The others keep serving."""
     async with (
-        stage(
+        running_cluster(
             tmp_path,
-            machine=lambda number: Moody(is_different=number == 2),
+            machine=lambda number: OneDivergesLedger(is_different=number == 2),
             sessions={"digest_interval_slots": 1},
         ) as cluster,
         cluster.client() as client,
@@ -281,7 +281,7 @@ async def test_all_nodes_keep_running_and_report_when_all_digests_differ(tmp_pat
     """If all digests differ, no majority is right. Every node keeps running and reports it in its status and log."""
     with capture_logs() as logs:
         async with (
-            stage(tmp_path, machine=Signed, sessions={"digest_interval_slots": 1}) as cluster,
+            running_cluster(tmp_path, machine=AllDivergeLedger, sessions={"digest_interval_slots": 1}) as cluster,
             cluster.client() as client,
         ):
             await client.submit(b"a")
@@ -307,7 +307,7 @@ async def test_a_flush_that_lacks_space_is_retried(tmp_path: Path, error: type[R
 
     The status distinguishes a full disk from exhausted address space, so that the operator fixes the right one.
     """
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         member = (await cluster.followers())[0]
         whole_flush = member.state.flush
@@ -327,7 +327,7 @@ async def test_a_flush_that_lacks_space_is_retried(tmp_path: Path, error: type[R
 
 async def test_status_distinguishes_the_log_quota_from_a_full_disk(tmp_path: Path) -> None:
     """The status distinguishes a log at its quota from a full disk, because the disk itself still has free space."""
-    async with stage(tmp_path, count=2, starts=False) as cluster:
+    async with running_cluster(tmp_path, count=2, starts=False) as cluster:
         with_quota, without = cluster.members
         with_quota.config = attrs.evolve(with_quota.config, log=LogLimits(bytes_max=4 * 2**20))
         for member in cluster.members:
@@ -343,7 +343,7 @@ async def test_status_distinguishes_the_log_quota_from_a_full_disk(tmp_path: Pat
 
 async def test_a_graceful_stop_transfers_leadership_and_flushes(tmp_path: Path) -> None:
     """A graceful stop transfers leadership and flushes, so clients wait for no timeout and no replay is needed."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         leader = await cluster.leader()
         await leader.stop()
@@ -355,7 +355,7 @@ async def test_a_graceful_stop_transfers_leadership_and_flushes(tmp_path: Path) 
 
 async def test_acknowledged_commands_survive_a_crash_of_all_nodes(tmp_path: Path) -> None:
     """Acknowledged commands survive a crash of all nodes, because a quorum logged them even if no state was flushed."""
-    async with stage(tmp_path, node={"flush_interval_s": 60.0}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"flush_interval_s": 60.0}) as cluster, cluster.client() as client:
         for _ in range(3):
             await client.submit_many([b"a"] * 10, timeout=DEADLINE_S)
             for member in cluster.members:
@@ -371,7 +371,11 @@ async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_pat
     keys_max, commands = 8, 60
     gate = threading.Event()
     options = {"flush_interval_s": 60.0, "unflushed_keys_max": keys_max}
-    async with stage(tmp_path, node=options) as cluster, cluster.client() as client, trio.open_nursery() as nursery:
+    async with (
+        running_cluster(tmp_path, node=options) as cluster,
+        cluster.client() as client,
+        trio.open_nursery() as nursery,
+    ):
         state = (await cluster.leader()).state
         flush, answered = state.flush, 0
 

@@ -18,14 +18,14 @@ from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member
 
-from .stage import DEADLINE_S, ROOT_HOST, Stage, eventually, stage
+from .stage import DEADLINE_S, ROOT_HOST, InProcessCluster, eventually, running_cluster
 
 
 def numbers(*nodes: int) -> tuple[NodeId, ...]:
     return tuple(map(NodeId, nodes))
 
 
-async def change(cluster: Stage, voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> None:
+async def change(cluster: InProcessCluster, voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> None:
     """Keep asking the current leader for this membership until all of its members have adopted it."""
 
     def is_done() -> bool:
@@ -48,7 +48,7 @@ async def submit(client: Client, words: list[bytes]) -> None:
 
 async def test_one_node_grows_to_three(tmp_path: Path) -> None:
     """New nodes that know only the founder's address can join. The other members learn their addresses from the log."""
-    async with stage(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
+    async with running_cluster(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 5)
         for number in (2, 3):
             await cluster[number].start()
@@ -62,7 +62,7 @@ async def test_one_node_grows_to_three(tmp_path: Path) -> None:
 
 async def test_a_client_keeps_working_after_all_members_are_replaced(tmp_path: Path) -> None:
     """A client that was given only the founders keeps working after {1,2,3} -> {4,5,6} in one step (M11)."""
-    async with stage(tmp_path, count=3, newcomers=3) as cluster, cluster.client(1, 2, 3) as client:
+    async with running_cluster(tmp_path, count=3, newcomers=3) as cluster, cluster.client(1, 2, 3) as client:
         await submit(client, [b"a"] * 5)
         for number in (4, 5, 6):
             await cluster[number].start()
@@ -82,7 +82,7 @@ async def test_a_client_learns_new_members_over_its_existing_connection(tmp_path
 
     It can therefore fail over when n1 crashes, although it has never connected to another node.
     """
-    async with stage(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
+    async with running_cluster(tmp_path, count=1, newcomers=2) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
         for number in (2, 3):
             await cluster[number].start()
@@ -99,7 +99,7 @@ async def test_a_node_that_missed_a_change_catches_up_from_the_new_members(tmp_p
 
     The new members know its address and connect to it (M6).
     """
-    async with stage(tmp_path, count=3, newcomers=2) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=3, newcomers=2) as cluster, cluster.client() as client:
         await submit(client, [b"a"] * 5)
         for number in (4, 5):
             await cluster[number].start()
@@ -120,7 +120,7 @@ async def test_a_node_that_missed_a_change_catches_up_from_the_new_members(tmp_p
 
 async def test_nodes_learn_a_members_new_address_from_the_log(tmp_path: Path) -> None:
     """A membership change in the log tells every node the new address of a member that moved."""
-    async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client(2, 3) as client:
+    async with running_cluster(tmp_path, count=3, newcomers=1) as cluster, cluster.client(2, 3) as client:
         await submit(client, [b"a"])
         moved = cluster[1]
         await moved.crash()
@@ -138,7 +138,7 @@ async def test_a_removed_node_exits_and_exits_again_after_a_restart(tmp_path: Pa
 
     The leader's status lists the removed node and says that its data may be wiped (M9).
     """
-    async with stage(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
+    async with running_cluster(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"])
         await client.change_members(["n1", "n2"])
         for _ in range(2):
@@ -154,7 +154,7 @@ async def test_a_node_removed_while_it_was_down_learns_of_it_and_exits(tmp_path:
 
     Its peers have stopped connecting to it, so it must connect to the members that it knows.
     """
-    async with stage(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
+    async with running_cluster(tmp_path, count=3) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"])
         await cluster[3].crash()
         await client.change_members(["n1", "n2"], timeout=DEADLINE_S)
@@ -164,7 +164,7 @@ async def test_a_node_removed_while_it_was_down_learns_of_it_and_exits(tmp_path:
 
 async def test_the_leader_reports_a_learners_lag(tmp_path: Path) -> None:
     """The leader reports no lag for a learner that is down, and a lag of 0 once the learner has caught up."""
-    async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
+    async with running_cluster(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
         await client.change_members(["n1"], ["n2"], addresses={"n2": cluster[2].address})
         assert cluster[1].node.status().learners_behind == {}
@@ -172,7 +172,7 @@ async def test_the_leader_reports_a_learners_lag(tmp_path: Path) -> None:
         await eventually(lambda: cluster[1].node.status().learners_behind == {"n2": 0}, "it has caught up")
 
 
-async def change_address(cluster: Stage, address: str) -> None:
+async def change_address(cluster: InProcessCluster, address: str) -> None:
     def is_done() -> bool:
         for member in cluster.running:
             if member.node.replica.is_leading:
@@ -187,7 +187,7 @@ async def change_address(cluster: Stage, address: str) -> None:
 # --- membership changes through the client ---
 
 
-async def added(client: Client, cluster: Stage, *newcomers: int) -> None:
+async def added(client: Client, cluster: InProcessCluster, *newcomers: int) -> None:
     """Start the new nodes and add them as learners."""
     before = await client.members()
     for number in newcomers:
@@ -202,7 +202,7 @@ async def added(client: Client, cluster: Stage, *newcomers: int) -> None:
 
 async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
     """A client grows the cluster from one voter to three and then five. Each result describes the new membership."""
-    async with stage(tmp_path, count=1, newcomers=4) as cluster, cluster.client(1) as client:
+    async with running_cluster(tmp_path, count=1, newcomers=4) as cluster, cluster.client(1) as client:
         await submit(client, [b"a"] * 3)
         await added(client, cluster, 2, 3)
         three = await client.change_members(["n1", "n2", "n3"], timeout=DEADLINE_S)
@@ -217,7 +217,7 @@ async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
 
 async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:
     """n4 replaces the lost n3 in one change, so there are never two or four voters."""
-    async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client(1, 2) as client:
+    async with running_cluster(tmp_path, count=3, newcomers=1) as cluster, cluster.client(1, 2) as client:
         await submit(client, [b"a"] * 3)
         await cluster[3].crash()
         await added(client, cluster, 4)
@@ -231,7 +231,7 @@ async def test_an_invalid_change_is_refused_with_a_code_and_advice(tmp_path: Pat
 
     Requesting the current membership succeeds.
     """
-    async with stage(tmp_path, count=3, newcomers=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=3, newcomers=1) as cluster, cluster.client() as client:
         voters = ["n1", "n2", "n3"]
         calls: list[tuple[str, dict[str, Any]]] = [
             ("no_voters", {"voters": []}),
@@ -262,7 +262,7 @@ async def test_an_invalid_change_is_refused_with_a_code_and_advice(tmp_path: Pat
 
 async def test_one_of_two_concurrent_changes_with_the_same_if_version_is_refused(tmp_path: Path) -> None:
     """Of two concurrent changes with the same ``if_version``, the log order picks one, and the other is refused."""
-    async with stage(tmp_path, count=3) as cluster, cluster.client() as one, cluster.client() as other:
+    async with running_cluster(tmp_path, count=3) as cluster, cluster.client() as one, cluster.client() as other:
         outcomes: list[str] = []
 
         async def ask(client: Client, voters: list[str]) -> None:
@@ -282,7 +282,7 @@ async def test_one_of_two_concurrent_changes_with_the_same_if_version_is_refused
 
 async def test_of_two_directories_with_one_node_id_the_unrecorded_one_is_refused(tmp_path: Path) -> None:
     """When two directories claim the same node id, the one whose incarnation is not in the log is refused."""
-    async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1, newcomers=1) as cluster, cluster.client() as client:
         asked = partial(client.change_members, ["n1"], ["n2"], addresses={"n2": cluster[2].address}, if_version=1)
         assert (await asked(incarnations={"n2": "aa"})).incarnations["n2"] == "aa"
         assert (await asked(incarnations={"n2": "aa"})).version == 2
@@ -303,7 +303,7 @@ async def test_a_join_keeps_its_node_id_if_a_committed_change_is_reported_refuse
         await change_members(*asked, **options)
         raise ChangeRefused("the members have another version", code="other_version")
 
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         change_members = client.change_members
         monkeypatch.setattr(client, "change_members", told_as_lost)
         joined, members = await join_directory(client, directory, address)
@@ -316,7 +316,7 @@ async def test_a_join_keeps_its_node_id_if_a_committed_change_is_reported_refuse
 async def test_a_removed_node_needs_the_address_option_to_rejoin(tmp_path: Path, unused_ports: list[int]) -> None:
     """The log forgets the address of a removed node."""
     directory, address = tmp_path / "new", f"127.0.0.1:{unused_ports[0]}"
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await join_directory(client, directory, address)
         await client.change_members(["n1"])
         with pytest.raises(Refused, match="--address"):
@@ -326,7 +326,7 @@ async def test_a_removed_node_needs_the_address_option_to_rejoin(tmp_path: Path,
 
 async def test_follow_yields_a_membership_entry(tmp_path: Path) -> None:
     """``follow`` yields a membership entry with the voters, the learners and their addresses."""
-    async with stage(tmp_path, count=3) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=3) as cluster, cluster.client() as client:
         await client.change_members(["n1", "n2"], ["n3"])
         with trio.fail_after(DEADLINE_S):
             async with aclosing(client.follow()) as entries:

@@ -13,7 +13,7 @@ from replog.node.driver.peer_sender import PeerSender
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.effects import NoChange
 
-from .stage import DEADLINE_S, stage
+from .stage import DEADLINE_S, running_cluster
 
 
 async def test_join_finishes_when_the_leader_is_partitioned_while_it_proposes(
@@ -35,7 +35,7 @@ async def test_join_finishes_when_the_leader_is_partitioned_while_it_proposes(
 
     monkeypatch.setattr(PeerHandler, "change", mute_first_proposer)
     monkeypatch.setattr(PeerSender, "send", send_unless_muted)
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         address = f"127.0.0.1:{unused_ports[0]}"
         _, members = await join_directory(client, tmp_path / "new", address, timeout_s=DEADLINE_S)
     assert muted

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from .stage import MemoryState, eventually, stage
+from .stage import MemoryState, eventually, running_cluster
 
 
 @pytest.mark.parametrize("tail_slots", [2, 1000])
 async def test_a_node_rebuilds_a_deleted_state_from_its_log_or_a_snapshot(tmp_path: Path, tail_slots: int) -> None:
     """The node replays its own log if that starts at slot 1, and otherwise installs a snapshot from a peer."""
-    async with stage(tmp_path, node={"log_tail_slots": tail_slots}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": tail_slots}) as cluster, cluster.client() as client:
         for number in range(30):
             await client.submit(b"line %d" % number)
         (member, _other) = await cluster.followers()

@@ -8,11 +8,11 @@ import pytest
 
 from replog.errors import CommandFailed
 
-from .stage import stage
+from .stage import running_cluster
 
 
 async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
 
         def counts() -> list[int]:
             return sorted(member.node.log.counts["apply_failed"] for member in cluster.members)
@@ -27,7 +27,10 @@ async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:
 
 
 async def test_a_replay_does_not_log_a_failed_command_again(tmp_path: Path) -> None:
-    async with stage(tmp_path, count=1, node={"flush_interval_s": 3600}) as cluster, cluster.client() as client:
+    async with (
+        running_cluster(tmp_path, count=1, node={"flush_interval_s": 3600}) as cluster,
+        cluster.client() as client,
+    ):
         with pytest.raises(CommandFailed):
             await client.submit(b"!")
         assert cluster[1].node.log.counts["apply_failed"] == 1

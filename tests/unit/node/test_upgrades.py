@@ -21,7 +21,7 @@ from replog.wire.codec import Hello, Welcome, hello_of
 from replog.wire.version_negotiation import BASE_PROFILE, RELEASE, Profile
 from tests.unit.apply.accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
 
-from .stage import Member, Stage, eventually, stage
+from .stage import InProcessCluster, Member, eventually, running_cluster
 from .transport.test_transport import is_dropped, say_hello
 
 NEW = NEWEST_CLUSTER_VERSION
@@ -33,13 +33,13 @@ async def restart(member: Member, machine: StateMachine) -> None:
     await member.start()
 
 
-async def deploy(cluster: Stage, machine: type[StateMachine]) -> None:
+async def deploy(cluster: InProcessCluster, machine: type[StateMachine]) -> None:
     for member in cluster.running:
         await restart(member, machine())
         await cluster.linked()
 
 
-async def reached(cluster: Stage, versions: Versions) -> None:
+async def reached(cluster: InProcessCluster, versions: Versions) -> None:
     await eventually(lambda: all(member.node.applier.versions == versions for member in cluster.running))
 
 
@@ -55,12 +55,12 @@ def greeting_of(member: Member, profile: Profile | None = None, python: str = ""
     return replace(hello, profile=profile or hello.profile, terms=tuple(terms.items()))
 
 
-async def greet_all(cluster: Stage, hello: Hello) -> list[tuple[Link, Welcome]]:
+async def greet_all(cluster: InProcessCluster, hello: Hello) -> list[tuple[Link, Welcome]]:
     return [await say_hello(member, hello) for member in cluster.running]
 
 
 async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_path: Path) -> None:
-    async with stage(tmp_path, machine=lambda _: AccountsOnlyV2(), starts=False) as cluster:
+    async with running_cluster(tmp_path, machine=lambda _: AccountsOnlyV2(), starts=False) as cluster:
         for member in cluster.members[:2]:
             member.log.identity = msgspec.structs.replace(member.log.identity, founding_version=NEW)
             await member.start()
@@ -71,7 +71,7 @@ async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_p
 
 
 async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) -> None:
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         await cluster.linked()
         await cluster[3].stop()
@@ -109,7 +109,7 @@ async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(
         await cluster.linked()
         return {welcome.refusal for _, welcome in greeted}
 
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         assert all("replog upgrade finalize" in refusal for refusal in await refusals(python="cpython-399"))
         await client.finalize_upgrade()
@@ -119,7 +119,7 @@ async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(
 
 
 async def test_finalizing_disconnects_a_joining_node_of_the_previous_release(tmp_path: Path) -> None:
-    async with stage(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
+    async with running_cluster(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
         await client.submit(b"a")
         hello = replace(greeting_of(cluster[1], BASE_PROFILE), node=2, incarnation=b"j" * 16, version=2)
         link, welcome = await say_hello(cluster[1], hello)
@@ -130,7 +130,7 @@ async def test_finalizing_disconnects_a_joining_node_of_the_previous_release(tmp
 
 
 async def test_a_wire_version_mismatch_refusal_names_both_releases(tmp_path: Path) -> None:
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         link, welcome = await say_hello(cluster[1], Hello(b"", 0, b"", profile=Profile("0.9.0", 7, 8)))
         link.close()
     assert RELEASE in welcome.refusal
@@ -138,7 +138,10 @@ async def test_a_wire_version_mismatch_refusal_names_both_releases(tmp_path: Pat
 
 
 async def test_activation_needs_every_member_including_learners(tmp_path: Path) -> None:
-    async with stage(tmp_path, machine=lambda _: Accounts(), newcomers=1) as cluster, cluster.client(1, 2, 3) as client:
+    async with (
+        running_cluster(tmp_path, machine=lambda _: Accounts(), newcomers=1) as cluster,
+        cluster.client(1, 2, 3) as client,
+    ):
         await fill(client)
         with pytest.raises(Refused, match="finalize"):
             await client.activate_version(2)
@@ -166,7 +169,7 @@ async def test_activation_needs_every_member_including_learners(tmp_path: Path) 
 
 
 async def test_a_witness_needs_no_machine_version(tmp_path: Path) -> None:
-    async with stage(tmp_path, count=1, newcomers=1, machine=lambda _: Accounts()) as cluster:
+    async with running_cluster(tmp_path, count=1, newcomers=1, machine=lambda _: Accounts()) as cluster:
         await restart(cluster[1], AccountsV2())
         async with cluster.client(1) as client:
             await client.change_members(["n1"], ["n2"], addresses={"n2": cluster[2].address}, witnesses=["n2"])
@@ -181,7 +184,10 @@ async def test_a_witness_needs_no_machine_version(tmp_path: Path) -> None:
 
 
 async def test_a_paused_migration_resumes_with_corrected_code(tmp_path: Path) -> None:
-    async with stage(tmp_path, count=1, machine=lambda _: BrokenMigration()) as cluster, cluster.client() as client:
+    async with (
+        running_cluster(tmp_path, count=1, machine=lambda _: BrokenMigration()) as cluster,
+        cluster.client() as client,
+    ):
         await fill(client)
         await client.finalize_upgrade()
         for _ in range(2):
@@ -196,7 +202,10 @@ async def test_a_paused_migration_resumes_with_corrected_code(tmp_path: Path) ->
 
 
 async def test_code_that_is_too_new_stops_or_gets_a_snapshot(tmp_path: Path) -> None:
-    async with stage(tmp_path, machine=lambda _: AccountsV2(), newcomers=1) as cluster, cluster.client(1, 2) as client:
+    async with (
+        running_cluster(tmp_path, machine=lambda _: AccountsV2(), newcomers=1) as cluster,
+        cluster.client(1, 2) as client,
+    ):
         await fill(client)
         await cluster.linked()
         await client.finalize_upgrade()

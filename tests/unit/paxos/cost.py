@@ -25,7 +25,7 @@ BATCH = 256
 SUBMISSION = b"x" * 200
 
 
-class Trio:
+class ThreeReplicas:
     """Three replicas with in-memory message queues and a clock that advances one millisecond per batch."""
 
     def __init__(self) -> None:
@@ -85,7 +85,7 @@ class Trio:
 
 def measure(batches: int) -> float:
     """Return the CPU microseconds per command, averaged over ``batches`` batches."""
-    trio = Trio()
+    trio = ThreeReplicas()
     for _ in range(200):
         trio.order()
     released = trio.released

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from .cost import Trio
+from .cost import ThreeReplicas
 
 
 def test_each_batch_takes_one_slot_and_is_released_on_all_three_nodes() -> None:
     """Each batch takes one slot. Followers release it at the latest when the next batch announces that it is chosen."""
-    trio = Trio()
+    trio = ThreeReplicas()
     for _ in range(10):
         trio.order()
     assert {replica.chosen_through for replica in trio.replicas.values()} <= {10, 11}

@@ -44,7 +44,7 @@ def checked(options: PaxosOptions | None) -> PaxosOptions:
     return attrs.evolve(options or PaxosOptions(), are_invariants_checked=True)
 
 
-class Trio:
+class ThreeReplicas:
     """Three replicas on one clock; ``run`` moves time, messages and writes until nothing is left to do."""
 
     def __init__(self, starts: dict[NodeId, Recovered] | None = None, options: PaxosOptions | None = None) -> None:
@@ -113,8 +113,8 @@ class Trio:
         return leader
 
 
-class FarTrio(Trio):
-    """A Trio whose messages take ``delay_s`` each way."""
+class DelayedReplicas(ThreeReplicas):
+    """A ``ThreeReplicas`` whose messages take ``delay_s`` each way."""
 
     def __init__(self, delay_s: float, options: PaxosOptions) -> None:
         super().__init__(options=options)
@@ -132,8 +132,8 @@ class FarTrio(Trio):
         self.under_way = deque()
 
 
-class SlowTrio(Trio):
-    """A Trio with ordered connections, on which each piece of a ``Promise`` takes ``piece_s`` to transmit."""
+class SlowReplicas(ThreeReplicas):
+    """A ``ThreeReplicas`` with ordered connections, where each piece of a ``Promise`` takes ``piece_s`` to send."""
 
     def __init__(self, piece_s: float, starts: dict[NodeId, Recovered], options: PaxosOptions) -> None:
         super().__init__(starts, options)
@@ -161,7 +161,7 @@ def test_a_candidate_keeps_waiting_while_promise_chunks_arrive() -> None:
     the voters send every piece again.
     """
     held = recovered(promise=ballot(1), accepted=tuple(record(slot, ballot(1)) for slot in range(1, 31)))
-    trio = SlowTrio(0.05, dict.fromkeys(THREE.voters, held), PaxosOptions(piece_slots_max=1))
+    trio = SlowReplicas(0.05, dict.fromkeys(THREE.voters, held), PaxosOptions(piece_slots_max=1))
     trio.run(4.0)
     leader = trio.leader()
     assert trio.replicas[leader].chosen_through > 30
@@ -170,7 +170,7 @@ def test_a_candidate_keeps_waiting_while_promise_chunks_arrive() -> None:
 @pytest.mark.parametrize(("round_trip_s", "rounds"), [(0.09, 3), (0.11, 3), (0.19, 3), (0.28, 4)])
 def test_a_leader_is_stable_when_a_round_trip_exceeds_a_heartbeat_interval(round_trip_s: float, rounds: int) -> None:
     """A reply counts in the round in which it arrives, so a round trip may take more than one heartbeat interval."""
-    trio = FarTrio(round_trip_s / 2, PaxosOptions(election_rounds=rounds, resend_interval_s=0.5))
+    trio = DelayedReplicas(round_trip_s / 2, PaxosOptions(election_rounds=rounds, resend_interval_s=0.5))
     trio.run(5.0)
     leader = trio.leader()
     trio.notices.clear()
@@ -181,7 +181,7 @@ def test_a_leader_is_stable_when_a_round_trip_exceeds_a_heartbeat_interval(round
 
 def test_a_node_that_stepped_down_does_not_report_itself_as_leader() -> None:
     """A former leader names no leader until it hears one. Otherwise clients would take it for the leader again."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     replica = trio.replicas[old]
@@ -197,7 +197,7 @@ def test_a_node_that_stepped_down_does_not_report_itself_as_leader() -> None:
 
 def test_three_replicas_elect_one_leader_and_keep_it() -> None:
     """Without failures, exactly one election succeeds in 30 seconds."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(30.0)
     assert [kind for _, kind in trio.notices].count(NoticeKind.BECAME_LEADER) == 1
     assert {replica.leader for replica in trio.replicas.values()} == {trio.leader()}
@@ -205,7 +205,7 @@ def test_three_replicas_elect_one_leader_and_keep_it() -> None:
 
 def test_all_replicas_commit_a_submission_in_the_same_slot() -> None:
     """All replicas release the same values in the same slots: the barrier, then the submission."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     replica = trio.replicas[trio.leader()]
     assert replica.submit(b"order") is None
@@ -218,7 +218,7 @@ def test_all_replicas_commit_a_submission_in_the_same_slot() -> None:
 
 def test_a_follower_refuses_submissions_and_reads() -> None:
     """A follower answers ``NOT_LEADER``, which tells the caller that nothing was done."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     follower = next(replica for replica in trio.replicas.values() if not replica.is_leading)
     assert follower.submit(b"x") is Refusal.NOT_LEADER
@@ -227,7 +227,7 @@ def test_a_follower_refuses_submissions_and_reads() -> None:
 
 def test_a_crashed_leader_is_replaced_within_three_rounds_of_a_closed_link() -> None:
     """Followers suspect the leader as soon as its connection closes. A submission in flight survives the failover."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     trio.replicas[old].submit(b"x")
@@ -246,7 +246,7 @@ def test_a_crashed_leader_is_replaced_within_three_rounds_of_a_closed_link() -> 
 
 def test_leadership_is_transferred_on_request() -> None:
     """The requested node leads within 20 ms of the transfer."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     target = next(node for node in THREE.voters if node != old)
@@ -260,7 +260,7 @@ def test_an_impossible_leadership_transfer_is_refused_with_a_reason() -> None:
 
     Only the refusals for a full or unreachable target are temporary (``may_pass``).
     """
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     other = next(node for node in THREE.voters if node != old)
@@ -285,7 +285,7 @@ def test_an_impossible_leadership_transfer_is_refused_with_a_reason() -> None:
 
 def test_a_leader_with_a_stalled_disk_transfers_leadership() -> None:
     """A leader with a stalled disk is replaced, so clients wait only for ``disk_stall_s`` and an election."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     trio.stalled.add(old)
@@ -297,7 +297,7 @@ def test_a_leader_with_a_stalled_disk_transfers_leadership() -> None:
 
 def test_a_leader_with_a_stalled_disk_stays_if_followers_were_also_slow() -> None:
     """The followers are idle, but their last writes were slow too, so a transfer would not help."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(2.0)
     leader = trio.leader()
     for replica in trio.replicas.values():
@@ -313,7 +313,7 @@ def test_a_leader_with_a_stalled_disk_stays_if_followers_were_also_slow() -> Non
 
 def test_a_leader_with_a_full_disk_refuses_commands_and_is_replaced() -> None:
     """A leader with a full disk refuses new commands with ``STORAGE_FULL``, and another node takes over."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     trio.replicas[old].on_storage_full(True)
@@ -325,7 +325,7 @@ def test_a_leader_with_a_full_disk_refuses_commands_and_is_replaced() -> None:
 
 def test_a_read_waits_for_a_quorum_and_for_the_barrier() -> None:
     """The read index is at least the slot of the leader's barrier."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     leader = trio.leader()
     assert trio.replicas[leader].read(7) is None
@@ -336,7 +336,7 @@ def test_a_read_waits_for_a_quorum_and_for_the_barrier() -> None:
 
 def test_reads_are_refused_when_leadership_is_lost() -> None:
     """No read hangs at a deposed leader (pitfall 17)."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     old = trio.leader()
     trio.down.update(node for node in THREE.voters if node != old)
@@ -348,7 +348,7 @@ def test_reads_are_refused_when_leadership_is_lost() -> None:
 
 def test_a_node_that_was_down_catches_up() -> None:
     """A node that was down catches up from a peer's log, four slots at a time."""
-    trio = Trio(options=PaxosOptions(piece_slots_max=4))
+    trio = ThreeReplicas(options=PaxosOptions(piece_slots_max=4))
     trio.run(1.0)
     leader = trio.leader()
     away = next(node for node in THREE.voters if node != leader)
@@ -361,7 +361,7 @@ def test_a_node_that_was_down_catches_up() -> None:
     assert [one.value for one in trio.released[away]] == [one.value for one in trio.released[leader]]
 
 
-def alone(start: Recovered, options: PaxosOptions | None = None) -> Replica:
+def single_replica(start: Recovered, options: PaxosOptions | None = None) -> Replica:
     return Replica(
         node=N1,
         options=checked(options),
@@ -375,7 +375,7 @@ def alone(start: Recovered, options: PaxosOptions | None = None) -> Replica:
 
 def test_messages_from_non_members_are_ignored() -> None:
     """A message from outside the membership changes nothing."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(NodeId(9), Prepare(ballot(9, 9), Slot(1)))
     assert replica.take_effects().write is None
     assert replica.promise == BALLOT_ZERO
@@ -383,7 +383,7 @@ def test_messages_from_non_members_are_ignored() -> None:
 
 def test_a_single_voter_leads_and_chooses_alone() -> None:
     """A cluster of one is its own quorum; every step still waits for its own disk."""
-    replica = alone(recovered(membership=Membership(1, (N1,))))
+    replica = single_replica(recovered(membership=Membership(1, (N1,))))
     now_s = 0.0
     while not replica.is_leading:
         now_s += 0.05
@@ -430,25 +430,25 @@ def test_a_new_leaders_timestamp_exceeds_that_of_an_adopted_value() -> None:
     """P11: the previous leader's timestamp is only in an accepted value that is not known to be chosen."""
     late = record(1, ballot(1), encode_value(Batch(LATE_MS, [b"y"])))
     start = recovered(promise=ballot(1), accepted=(late,), membership=Membership(1, (N1,)))
-    assert first_stamp(alone(start)) > LATE_MS
+    assert first_stamp(single_replica(start)) > LATE_MS
 
 
 def test_a_new_leaders_timestamp_exceeds_that_of_an_unapplied_slot() -> None:
     """P11: the node gets the log's newest timestamp at startup, even if that slot is not applied yet."""
     start = recovered(chosen_through=1, membership=Membership(1, (N1,)))
-    assert first_stamp(alone(msgspec.structs.replace(start, log_time_ms=LATE_MS))) > LATE_MS
+    assert first_stamp(single_replica(msgspec.structs.replace(start, log_time_ms=LATE_MS))) > LATE_MS
 
 
 def test_a_new_leaders_timestamp_exceeds_that_of_its_applied_state() -> None:
     """P11: the timestamp comes from the applied state, because the log may be compacted up to that slot."""
-    replica = alone(recovered(chosen_through=1, compacted_through=1, membership=Membership(1, (N1,))))
+    replica = single_replica(recovered(chosen_through=1, compacted_through=1, membership=Membership(1, (N1,))))
     replica.on_applied(Slot(1), Slot(0), b"", LATE_MS)
     assert first_stamp(replica) > LATE_MS
 
 
 def test_a_new_leaders_timestamp_exceeds_that_of_a_learned_batch() -> None:
     """P11: a follower releases the last leader's batch and takes over before it has applied it."""
-    trio = Trio()
+    trio = ThreeReplicas()
     for wall_ms in (0, LATE_MS, 0):  # all clocks leap and come back
         trio.wall_ms = wall_ms
         trio.run(0.5)
@@ -469,7 +469,7 @@ def test_a_new_leaders_timestamp_exceeds_that_of_a_learned_batch() -> None:
 
 def test_chosen_through_is_written_together_with_the_next_slot() -> None:
     """The leader writes a new ``chosen_through`` together with the next slot, and not in a write of its own."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     leader = trio.leader()
     trio.effects.clear()
@@ -482,7 +482,7 @@ def test_chosen_through_is_written_together_with_the_next_slot() -> None:
 
 def test_a_repeated_prepare_is_answered_only_once_the_promise_is_durable() -> None:
     """P1: a repeated Prepare is not answered until the write of the promise is durable."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N2, Prepare(ballot(1, 2), Slot(1)))
     first = replica.take_effects()
     replica.on_message(N2, Prepare(ballot(1, 2), Slot(1)))
@@ -495,7 +495,7 @@ def test_a_repeated_prepare_is_answered_only_once_the_promise_is_durable() -> No
 
 def test_a_request_for_compacted_slots_is_answered_with_below_floor() -> None:
     """A peer that requests compacted slots gets ``BelowFloor``, and can then fetch a snapshot."""
-    replica = alone(recovered(chosen_through=9, compacted_through=4))
+    replica = single_replica(recovered(chosen_through=9, compacted_through=4))
     replica.on_message(N2, LearnRequest(Slot(3), Slot(9)))
     replica.on_message(N2, LearnRequest(Slot(5), Slot(99)))
     replica.on_message(N2, FetchSnapshot(b"image", 70))
@@ -509,7 +509,7 @@ def test_a_request_for_compacted_slots_is_answered_with_below_floor() -> None:
 
 def test_a_snapshot_install_advances_chosen_through_and_compaction_point() -> None:
     """After a snapshot install, ``chosen_through`` and the compaction point are at the snapshot's slot."""
-    replica = alone(recovered(promise=ballot(2), accepted=(record(1, ballot(1)),)))
+    replica = single_replica(recovered(promise=ballot(2), accepted=(record(1, ballot(1)),)))
     replica.on_message(N2, BelowFloor(Slot(40), Slot(60)))
     effects = replica.take_effects()
     assert [outbound.message for outbound in effects.send] == [FetchSnapshot(b"", 0)]
@@ -522,7 +522,7 @@ def test_a_snapshot_install_advances_chosen_through_and_compaction_point() -> No
 
 def test_a_corrupt_slot_is_requested_and_abstention_is_reported() -> None:
     """P10: the replica requests a corrupt chosen slot from a peer, and reports in its replies that it abstains."""
-    replica = alone(recovered(chosen_through=9, damaged_reason="the promise record is damaged"))
+    replica = single_replica(recovered(chosen_through=9, damaged_reason="the promise record is damaged"))
     assert not replica.is_voting
     replica.on_slot_damaged(Slot(4))
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(9)))
@@ -536,7 +536,7 @@ def test_a_corrupt_slot_is_requested_and_abstention_is_reported() -> None:
 
 def test_a_newer_membership_in_the_log_is_adopted() -> None:
     """Quorums follow the newest membership released; a node that is no voter any more stops voting."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     wider = Membership(2, (N2, N3, N4), (N1,))
     replica.on_message(N2, accept(1, ballot(1, 2), encode_value(wider)))
     replica.on_written(replica.take_effects().ticket)
@@ -548,7 +548,7 @@ def test_a_newer_membership_in_the_log_is_adopted() -> None:
 
 def test_a_node_reports_divergence_if_a_quorum_has_another_digest() -> None:
     """A node reports divergence, with the slot, when a quorum has another digest for that slot."""
-    replica = alone(recovered(chosen_through=16))
+    replica = single_replica(recovered(chosen_through=16))
     replica.on_applied(Slot(16), Slot(16), b"mine")
     for node in (N2, N3):
         reply = HeartbeatReply(
@@ -561,7 +561,7 @@ def test_a_node_reports_divergence_if_a_quorum_has_another_digest() -> None:
 
 def test_a_digest_mismatch_with_one_peer_does_not_stop_a_node() -> None:
     """One peer with another digest does not prove divergence. Only a quorum does."""
-    replica = alone(recovered(chosen_through=16))
+    replica = single_replica(recovered(chosen_through=16))
     replica.on_applied(Slot(16), Slot(16), b"mine")
     for node, digest in ((N2, b"theirs"), (N3, b"mine")):
         reply = HeartbeatReply(
@@ -573,7 +573,7 @@ def test_a_digest_mismatch_with_one_peer_does_not_stop_a_node() -> None:
 
 def test_nacks_depose_a_leader_and_a_stale_transfer_starts_no_campaign() -> None:
     """Nacks from a quorum depose the leader. A late TransferLeadership for another ballot starts no campaign."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
     at = leader.promise
@@ -584,9 +584,9 @@ def test_nacks_depose_a_leader_and_a_stale_transfer_starts_no_campaign() -> None
     assert not [m for m in leader.take_effects().send_after_write if isinstance(m.message, Prepare | Accept)]
 
 
-def below_the_floor() -> tuple[Replica, list[AcceptedSlot]]:
+def replica_behind_snapshot() -> tuple[Replica, list[AcceptedSlot]]:
     """Return a replica at slot 10 that has received a snapshot at slot 50, and records 11 to 74 for a late Learn."""
-    replica = alone(recovered(promise=ballot(1), chosen_through=10))
+    replica = single_replica(recovered(promise=ballot(1), chosen_through=10))
     replica.on_message(N2, BelowFloor(Slot(40), Slot(60)))
     replica.take_effects()
     replica.on_message(N2, SnapshotChunk(b"i", Slot(50), 0, checksum(b"d"), True, b"d"))
@@ -597,7 +597,7 @@ def below_the_floor() -> tuple[Replica, list[AcceptedSlot]]:
 @pytest.mark.parametrize("is_written_first", [False, True])
 def test_learned_slots_above_an_installed_snapshot_are_kept(*, is_written_first: bool) -> None:
     """P5, P7: learned slots above the snapshot stay chosen, so a deposed leader's Accept cannot overwrite them."""
-    replica, lessons = below_the_floor()
+    replica, lessons = replica_behind_snapshot()
     replica.on_message(N2, Learn(Slot(74), tuple(lessons)))
     effects = replica.take_effects()
     assert effects.write is not None
@@ -618,7 +618,7 @@ def test_learned_slots_above_an_installed_snapshot_are_kept(*, is_written_first:
 
 def test_compaction_may_be_reported_before_its_snapshot_install() -> None:
     """Compaction runs concurrently with a snapshot install, so the replica may hear of the compaction first."""
-    replica, _lessons = below_the_floor()
+    replica, _lessons = replica_behind_snapshot()
     replica.on_compacted(Slot(50))
     assert replica.compacted_through == 10
     replica.on_state_installed(Slot(50))
@@ -627,7 +627,7 @@ def test_compaction_may_be_reported_before_its_snapshot_install() -> None:
 
 def test_a_skipped_snapshot_leaves_the_log_positions_unchanged() -> None:
     """A skipped snapshot leaves the log positions unchanged, and the replica requests the missing data again."""
-    replica, _lessons = below_the_floor()
+    replica, _lessons = replica_behind_snapshot()
     replica.on_state_skipped()
     assert (replica.chosen_through, replica.compacted_through) == (10, 0)
     assert replica.take_effects().send
@@ -638,7 +638,7 @@ def test_peer_state_of_a_removed_member_is_dropped() -> None:
 
     The removed node can still request slots, as a guest, until its connection closes.
     """
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(0)))
     replica.on_message(N2, BelowFloor(Slot(3), Slot(9)))
     replica.on_message(N2, accept(1, ballot(1, 2), encode_value(Membership(2, (N1, N3, N4)))))
@@ -662,7 +662,7 @@ def test_a_stale_leader_does_not_propose_in_an_already_chosen_slot() -> None:
 
     It steps down at the end of the heartbeat round, and drops the waiting submission.
     """
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
     other = next(node for node in THREE.voters if node != leader.node)
@@ -683,7 +683,7 @@ def test_a_stale_leader_does_not_propose_in_an_already_chosen_slot() -> None:
 
 def test_no_accept_is_sent_to_a_disconnected_peer_until_it_reconnects() -> None:
     """The leader sends no Accept to a disconnected peer. It sends the open proposal when the peer reconnects."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
     away = next(node for node in THREE.voters if node != leader.node)
@@ -722,7 +722,7 @@ BROKEN: dict[str, Callable[[Replica], object]] = {
 @pytest.mark.parametrize("broken", BROKEN.values(), ids=BROKEN)
 def test_check_invariants_detects_inconsistent_replica_state(broken: Callable[[Replica], object]) -> None:
     """``check_invariants`` passes on a healthy leader, and fails after each corruption in ``BROKEN``."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     replica = trio.replicas[trio.leader()]
     replica.check_invariants()
@@ -736,7 +736,7 @@ def test_a_candidate_with_a_quorum_gets_another_timeout_to_catch_up() -> None:
 
     Catching up takes one more round trip. One timeout for both steps would be too short for distant members.
     """
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N2, TransferLeadership(BALLOT_ZERO))
     replica.on_written(replica.take_effects().ticket)
     at = replica.promise
@@ -757,7 +757,7 @@ def test_a_leader_that_learns_slots_it_did_not_propose_steps_down() -> None:
     chosen, and its client would never get a reply.
     """
     promised = recovered(promise=ballot(1, 3), chosen_through=2)
-    trio = Trio({N1: promised, N2: promised, N3: recovered(promise=ballot(1, 3), chosen_through=9)})
+    trio = ThreeReplicas({N1: promised, N2: promised, N3: recovered(promise=ballot(1, 3), chosen_through=9)})
     for node, through in ((N1, 2), (N2, 2), (N3, 9)):
         trio.log[node] = {Slot(slot): record(slot, ballot(1, 3)) for slot in range(1, through + 1)}
     trio.down = {N3}

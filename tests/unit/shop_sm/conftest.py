@@ -18,7 +18,7 @@ from .memory_log import MemoryLog
 
 
 @attrs.frozen
-class Done:
+class CommandResult:
     code: int
     out: str
     err: str
@@ -29,7 +29,7 @@ class Done:
         return fields
 
 
-Shop = Callable[..., Done]
+Shop = Callable[..., CommandResult]
 
 
 @pytest.fixture
@@ -51,10 +51,10 @@ def shop(log: MemoryLog, capsys: pytest.CaptureFixture[str], monkeypatch: pytest
     monkeypatch.setattr("sys.argv", ["shop"])
     monkeypatch.setattr("shop_sm.cli.connection.open_shop", open_shop)
 
-    def run_shop(*words: object) -> Done:
+    def run_shop(*words: object) -> CommandResult:
         capsys.readouterr()
         code = run(build_app(), [str(word) for word in words])
         output = capsys.readouterr()
-        return Done(int(code), output.out, output.err)
+        return CommandResult(int(code), output.out, output.err)
 
     return run_shop

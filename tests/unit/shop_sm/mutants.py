@@ -187,7 +187,7 @@ MUTANTS = [
 def what_catches(mutant: Mutant) -> str | None:
     """Apply the mutant to a copy of the shop and run the histories. Return the first difference, or None."""
     with tempfile.TemporaryDirectory() as directory:
-        plant(mutant, Path(directory))
+        apply_mutant(mutant, Path(directory))
         program = (
             f"import sys; sys.path.insert(0, {directory!r})\n"
             "import shop_sm\n"
@@ -202,7 +202,7 @@ def what_catches(mutant: Mutant) -> str | None:
     return run.stdout.strip() or None
 
 
-def plant(mutant: Mutant, directory: Path) -> None:
+def apply_mutant(mutant: Mutant, directory: Path) -> None:
     copy = directory / "shop_sm"
     shutil.copytree(Path(shop_sm.__file__).parent, copy, ignore=shutil.ignore_patterns("__pycache__", "data"))
     path = copy / mutant.file

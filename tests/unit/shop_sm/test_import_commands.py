@@ -12,11 +12,11 @@ import pytest
 from replog.cli_kit import ExitCode
 from shop_sm import commands as c
 
-from .conftest import Done, Shop
+from .conftest import CommandResult, Shop
 from .memory_log import MemoryLog
 from .shop_under_test import ShopUnderTest
 
-Import = Callable[..., Done]
+Import = Callable[..., CommandResult]
 
 SALES = """\
 order,date,customer,sku,quantity,price
@@ -62,7 +62,7 @@ def log() -> MemoryLog:
 
 @pytest.fixture
 def run_import(shop: Shop, tmp_path: Path) -> Import:
-    def run(noun: str, content: str | bytes, *options: str) -> Done:
+    def run(noun: str, content: str | bytes, *options: str) -> CommandResult:
         path = tmp_path / "file.csv"
         path.write_bytes(content.encode() if isinstance(content, str) else content)
         return shop(noun, "import", path, *options)

@@ -19,7 +19,7 @@ from shop_sm import Shop, ShopClient, commands, replicas
 from shop_sm.commands import COMMANDS_VERSION
 from shop_sm.queries import CommandsQuery, decode_query
 from shop_sm.replicas import CheckedLog, Survey, survey_replicas, wait_for_replicas
-from tests.unit.node.stage import DEADLINE_S, eventually, stage
+from tests.unit.node.stage import DEADLINE_S, eventually, running_cluster
 
 WRITTEN = Path(__file__).with_name("commands.txt")
 
@@ -52,7 +52,7 @@ async def test_no_command_is_sent_while_a_live_replica_runs_older_code(
     """A short-lived client is refused and a server waits. A replica that is down blocks neither."""
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     async with (
-        stage(tmp_path, machine=lambda number: OlderShop() if number > 1 else Shop()) as cluster,
+        running_cluster(tmp_path, machine=lambda number: OlderShop() if number > 1 else Shop()) as cluster,
         cluster.client(1) as log,
         trio.open_nursery() as nursery,
     ):
@@ -83,7 +83,7 @@ async def test_a_hanging_replica_is_waited_for_and_then_counts_as_down(
     monkeypatch.setattr(replicas, "SURVEY_INTERVAL_S", 0.01)
     monkeypatch.setattr(replicas, "ANSWERED_WITHIN_S", DEADLINE_S)
     monkeypatch.setattr(replicas, "HANGING_POLLS_MAX", 2)
-    async with stage(tmp_path, machine=lambda _number: Shop()) as cluster, cluster.client(1) as log:
+    async with running_cluster(tmp_path, machine=lambda _number: Shop()) as cluster, cluster.client(1) as log:
         await cluster[3].stop()
         host, port = cluster[3].address.rsplit(":", 1)
         (hung,) = await trio.open_tcp_listeners(int(port), host=host)
@@ -102,7 +102,7 @@ async def test_a_hanging_replica_is_waited_for_and_then_counts_as_down(
 
 async def test_the_survey_treats_another_clusters_node_as_absent(tmp_path: Path) -> None:
     """The survey treats another cluster's node as absent, because it may have taken over a lost member's address."""
-    async with stage(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:
+    async with running_cluster(tmp_path, machine=lambda _number: OlderShop()) as cluster, cluster.client(1) as log:
         assert (await survey_replicas(log, DEADLINE_S)).older == ("n1", "n2", "n3")
         of_another = attrs.evolve(await log.status(), cluster_id="00" * 16)
         with patch.object(log, "status", AsyncMock(return_value=of_another)):

@@ -46,7 +46,7 @@ from tests.unit.paxos.build import (
     sent_after_write,
 )
 from tests.unit.paxos.replication.test_proposer import leading, promise, proposed, proposer
-from tests.unit.paxos.test_replica import Trio
+from tests.unit.paxos.test_replica import ThreeReplicas
 
 from .shop_under_test import stocked_shop
 
@@ -54,7 +54,7 @@ FIRST = encode_command(PlaceOrder("o-1", "ann", [Wanted("tea", 1)]))
 SECOND = encode_command(PlaceOrder("o-2", "bob", [Wanted("pot", 1)]))
 
 
-def orders_released(trio: Trio, node: NodeId) -> list[tuple[int, bytes]]:
+def orders_released(trio: ThreeReplicas, node: NodeId) -> list[tuple[int, bytes]]:
     """Return (slot, submission) for everything that ``node`` released to apply, except no-ops and membership values."""
     found = []
     for one in trio.released[node]:
@@ -64,14 +64,14 @@ def orders_released(trio: Trio, node: NodeId) -> list[tuple[int, bytes]]:
     return found
 
 
-def submit(trio: Trio, order: bytes) -> None:
+def submit(trio: ThreeReplicas, order: bytes) -> None:
     assert trio.replicas[trio.leader()].submit(order) is None
     trio.run(0.5)
 
 
 def test_1_a_later_order_does_not_overwrite_a_chosen_one() -> None:
     """Each order gets its own slot, the same on every replica, and later orders do not change it."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     submit(trio, FIRST)
     before = orders_released(trio, N1)
@@ -132,8 +132,8 @@ def test_5_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> N
     assert ballot(3, 1) != ballot(3, 2)
     assert ballot(3, 1) < ballot(3, 2) < ballot(4, 1)
     started = [
-        Trio(),
-        Trio({node: Recovered(ballot(41, 2), Slot(0), Slot(0), (), (), "", THREE) for node in THREE.voters}),
+        ThreeReplicas(),
+        ThreeReplicas({node: Recovered(ballot(41, 2), Slot(0), Slot(0), (), (), "", THREE) for node in THREE.voters}),
     ]
     for trio in started:
         trio.run(2.0)
@@ -176,7 +176,7 @@ def test_6_ids_and_dates_are_the_same_on_every_server() -> None:
 
 def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
     """A node that was down when an order was chosen learns it on its return, in the same slot."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     away = next(node for node in THREE.voters if node != trio.leader())
     trio.down.add(away)
@@ -190,7 +190,7 @@ def test_6_a_server_that_was_down_learns_what_it_missed() -> None:
 
 def test_7_a_minority_of_the_members_chooses_nothing() -> None:
     """A quorum counts all members, reachable or not, so an isolated leader chooses nothing and steps down."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     alone = trio.leader()
     others = [node for node in THREE.voters if node != alone]
@@ -245,7 +245,7 @@ def test_9_a_value_accepted_by_one_acceptor_is_not_chosen() -> None:
 
 def test_10_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
     """Under a stable leader no order is preceded by a Prepare, and a read changes no state."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     seen = len(trio.effects)
     for number in range(20):
@@ -264,7 +264,7 @@ def test_10_an_order_needs_no_prepare_and_a_read_changes_no_state() -> None:
 
 def test_10_a_new_leader_accepts_orders_after_the_leader_dies() -> None:
     """The cluster has no single point of failure: after the leader dies, a new leader accepts orders."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     submit(trio, FIRST)
     dead = trio.leader()
@@ -306,7 +306,7 @@ def test_11_passwords_are_hashed_and_a_non_members_prepare_is_ignored() -> None:
     assert {field for field in fields if any(word in field for word in ("pass", "secret", "token"))} == {
         "password_hash"
     }
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     before, stranger = trio.leader(), NodeId(9)
     for replica in trio.replicas.values():

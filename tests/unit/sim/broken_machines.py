@@ -8,7 +8,7 @@ import signal
 from replog.state_machine import Command, State, StateMachine, StateView
 
 
-class Dice(StateMachine):
+class StoresRandom(StateMachine):
     """A nondeterministic state machine: each replica stores its own random number."""
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -31,7 +31,7 @@ class Counter(StateMachine):
         return view.get(b"total", b"0") or b""
 
 
-class Remembers(Counter):
+class CachesTotal(Counter):
     """Caches its total in memory, so it misses a snapshot install that replaces its state."""
 
     total = -1
@@ -56,7 +56,7 @@ class SetOrder(StateMachine):
         return view.get(b"first", b"")
 
 
-class Misused(StateMachine):
+class StoresStr(StateMachine):
     """Stores a ``str``, which every state store rejects."""
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -77,13 +77,13 @@ class Exits(StateMachine):
         return b""
 
 
-class Struck(Counter):
+class RaisesInterrupt(Counter):
     """Simulates Ctrl-C during its first command."""
 
     is_struck = False
 
     def apply(self, state: State, command: Command) -> bytes:
-        if not Struck.is_struck:
-            Struck.is_struck = True
+        if not RaisesInterrupt.is_struck:
+            RaisesInterrupt.is_struck = True
             signal.raise_signal(signal.SIGINT)
         return super().apply(state, command)

@@ -113,7 +113,7 @@ def test_a_cluster_of_seven_changes_membership() -> None:
 
 def test_a_state_machine_that_is_not_deterministic_is_found() -> None:
     """The digest checker detects replicas that store different random numbers."""
-    result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Dice")
+    result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:StoresRandom")
     assert result.violation is not None
     assert result.violation.checker == "equal digest"
 
@@ -128,7 +128,7 @@ def test_dependence_on_set_iteration_order_is_detected() -> None:
 
 def test_data_cached_in_the_state_machine_instance_is_detected() -> None:
     """A state machine instance outlives a snapshot install, so a value that it caches becomes stale."""
-    machine = "tests.unit.sim.broken_machines:Remembers"
+    machine = "tests.unit.sim.broken_machines:CachesTotal"
     results = (run_seed(seed, state_machine=machine, changes=False) for seed in range(100))
     violation = next(result.violation for result in results if result.violation)  # only some seeds install a snapshot
     assert violation.checker == "equal digest"
@@ -136,7 +136,7 @@ def test_data_cached_in_the_state_machine_instance_is_detected() -> None:
 
 def test_state_api_misuse_is_detected_at_the_first_command() -> None:
     """Misuse of the state API is a violation, although the command fails identically on every replica."""
-    result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Misused")
+    result = run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:StoresStr")
     assert result.violation is not None
     assert result.violation.checker == "state machine"
     assert result.violation.sentence.endswith("TypeError: put: a value is bytes, not str")
@@ -145,7 +145,7 @@ def test_state_api_misuse_is_detected_at_the_first_command() -> None:
 def test_ctrl_c_in_a_command_ends_the_run_without_a_violation() -> None:
     """Treating Ctrl-C as a command failure would make one replica diverge and cause a false violation."""
     with pytest.raises(KeyboardInterrupt):
-        run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:Struck")
+        run_seed(0, replicas=3, state_machine="tests.unit.sim.broken_machines:RaisesInterrupt")
 
 
 def test_failed_commands_are_reported_but_are_not_a_violation(capsys: pytest.CaptureFixture[str]) -> None:
@@ -179,7 +179,11 @@ def test_a_multi_seed_run_sums_its_results_and_stops_at_violations_max() -> None
     assert (clean.seeds, clean.violations) == (4, [])
     assert clean.steps == sum(run_seed(seed).steps for seed in range(4))
     broken = run_seeds(
-        range(50), processes=1, replicas=3, state_machine="tests.unit.sim.broken_machines:Dice", violations_max=2
+        range(50),
+        processes=1,
+        replicas=3,
+        state_machine="tests.unit.sim.broken_machines:StoresRandom",
+        violations_max=2,
     )
     assert len(broken.violations) == 2
     assert broken.seeds < 50
@@ -215,7 +219,14 @@ def test_the_default_swarm_reports_membership_faults(
 @pytest.mark.parametrize("membership", ["changing", "fixed"])
 def test_the_replay_command_repeats_the_membership_option(membership: str, capsys: pytest.CaptureFixture[str]) -> None:
     """The printed command finds the same violation after the same number of events."""
-    words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Dice", "--membership", membership)
+    words = (
+        "--replicas",
+        "3",
+        "--state-machine",
+        "tests.unit.sim.broken_machines:StoresRandom",
+        "--membership",
+        membership,
+    )
     report = json.loads(sim("--seeds", "1:2", *words, "--json", capsys=capsys)[1])
     (violation,) = report["violations"]
     assert violation["replay"].split() == ["replog", "sim", *words, "--replay", "1"]
@@ -225,13 +236,13 @@ def test_the_replay_command_repeats_the_membership_option(membership: str, capsy
 
 def test_a_violation_exits_with_1_and_reports_the_replay_command(capsys: pytest.CaptureFixture[str]) -> None:
     """A violation gives exit code 1, and the report has the seed, the checker and the replay command."""
-    words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:Dice", "--jobs", "1")
+    words = ("--replicas", "3", "--state-machine", "tests.unit.sim.broken_machines:StoresRandom", "--jobs", "1")
     code, out = sim("--seeds", "0:1", *words, "--json", capsys=capsys)
     (violation,) = json.loads(out)["violations"]
     assert code == 1
     assert (violation["seed"], violation["checker"]) == (0, "equal digest")
     assert violation["replay"] == (
-        "replog sim --replicas 3 --state-machine tests.unit.sim.broken_machines:Dice --replay 0"
+        "replog sim --replicas 3 --state-machine tests.unit.sim.broken_machines:StoresRandom --replay 0"
     )
 
 

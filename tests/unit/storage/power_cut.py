@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[3]
 MOUNT_DEADLINE_S = 20.0
 
 
-def why_not() -> str:
+def skip_reason() -> str:
     """Return why this machine cannot mount the simulated file system, or ``""`` if it can."""
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         return "no /dev/fuse that this user may open"
@@ -96,7 +96,7 @@ def mounted(folder: Path) -> Iterator[PowerCut]:
 @pytest.fixture
 def power_cut(tmp_path: Path) -> Iterator[PowerCut]:
     """Provide a mounted ``PowerCutDisk``, or skip the test if this machine cannot mount one."""
-    reason = why_not()
+    reason = skip_reason()
     if reason:
         pytest.skip(reason)
     with mounted(tmp_path / "disk") as disk:

@@ -193,7 +193,7 @@ class Mounted(mfusepy.Operations):  # type: ignore[misc]
             node.sync()
 
 
-def _obey(mounted: Mounted) -> None:
+def _serve_commands(mounted: Mounted) -> None:
     for line in sys.stdin:
         print(json.dumps(mounted.command(json.loads(line))), flush=True)
 
@@ -201,7 +201,7 @@ def _obey(mounted: Mounted) -> None:
 def main(mountpoint: str) -> None:
     """Serve the file system until it is unmounted."""
     mounted = Mounted()
-    threading.Thread(target=_obey, args=(mounted,), daemon=True).start()
+    threading.Thread(target=_serve_commands, args=(mounted,), daemon=True).start()
     mfusepy.FUSE(
         mounted, mountpoint, foreground=True, nothreads=True, attr_timeout=0, entry_timeout=0, negative_timeout=0
     )

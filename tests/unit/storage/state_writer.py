@@ -20,7 +20,7 @@ import lmdb
 import replog.storage.state.environment
 from replog.errors import ReplogError
 from replog.storage.state.lmdb_store import LmdbStateStore
-from tests.system.faults.workload import Said
+from tests.system.faults.workload import AckReporter
 
 from .state_cases import STEP_BYTES, Contents, contents, flush, transfer
 
@@ -59,7 +59,7 @@ def put_changes(store: LmdbStateStore, slot: int) -> None:
     store.put_record(b"meta", b"%d" % slot)
 
 
-def write(store: LmdbStateStore, said: Said, count: int) -> None:
+def write(store: LmdbStateStore, said: AckReporter, count: int) -> None:
     """Perform ``count`` flushes, and report each one."""
     for slot in range(store.durable_through + 1, store.durable_through + 1 + count):
         put_changes(store, slot)
@@ -67,7 +67,7 @@ def write(store: LmdbStateStore, said: Said, count: int) -> None:
         said.say("flushed", slot)
 
 
-def install(store: LmdbStateStore, said: Said, source_path: Path) -> None:
+def install(store: LmdbStateStore, said: AckReporter, source_path: Path) -> None:
     """Install a snapshot of the state in ``source_path``."""
     source = LmdbStateStore.open(source_path, map_step_bytes=STEP_BYTES)
     snapshot = source.open_snapshot()
@@ -123,7 +123,7 @@ def main(words: list[str]) -> int:
     if "--careless" in more:
         more.remove("--careless")
         leave_out_syncs()
-    said = Said(said_path)
+    said = AckReporter(said_path)
     try:
         store = LmdbStateStore.open(Path(path), map_step_bytes=STEP_BYTES)
         for source in more:

@@ -17,7 +17,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.messages import DigestReport, VerificationMessage
 from replog.wire.codec import HEADER_BYTES, FrameError, Kind, decode_payload, encode_frame
 from tests.unit.apply.test_verified_results import Log, flush
-from tests.verification.scenarios.stage import Stage
+from tests.verification.scenarios.stage import ScenarioInterpreter
 
 from .wire_values import kinds_of, message_values
 
@@ -35,7 +35,7 @@ def test_no_message_crashes_a_node_while_replies_are_guarded(kind: type[msgspec.
     @given(st.lists(message_values(kind), min_size=1, max_size=3), st.integers(1, 2))
     @settings(SETTINGS, max_examples=max(5, EXAMPLES // 8))
     def run(content: list[Any], number: int) -> None:
-        stage = Stage()
+        stage = ScenarioInterpreter()
         for command in ("leading n1 of 3 verified=1", "crash n2,n3", "deploy n2 harmless", "until guarded n1,n2"):
             stage.play(command)
         host = stage.hosts[NodeId(number)]

@@ -31,11 +31,11 @@ def message_values(kind: type[msgspec.Struct]) -> st.SearchStrategy[Any]:
 
 
 def _values(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
-    right = _right(kind)
+    right = _valid_values(kind)
     return st.integers(0, _NOISE_ONE_IN).flatmap(lambda drawn: right if drawn else NOISE)
 
 
-def _right(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
+def _valid_values(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
     match kind:
         case msgspec.inspect.IntType():
             return NUMBERS
@@ -55,9 +55,9 @@ def _right(kind: msgspec.inspect.Type) -> st.SearchStrategy[Any]:
         case msgspec.inspect.ListType() | msgspec.inspect.VarTupleType():
             return st.lists(_values(kind.item_type), max_size=4)
         case msgspec.inspect.DictType():
-            return st.dictionaries(_right(kind.key_type), _values(kind.value_type), max_size=4)
+            return st.dictionaries(_valid_values(kind.key_type), _values(kind.value_type), max_size=4)
         case msgspec.inspect.UnionType():
-            return st.one_of(*map(_right, kind.types))
+            return st.one_of(*map(_valid_values, kind.types))
         case msgspec.inspect.EnumType():
             return st.sampled_from([member.value for member in kind.cls])
         case msgspec.inspect.NoneType():

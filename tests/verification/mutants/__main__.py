@@ -34,7 +34,7 @@ from .planting import ROOT, Mutant, copy_program
 WITNESSES = Path(__file__).with_name("witnesses.json")
 
 
-class Kept(msgspec.Struct):
+class SavedVerdict(msgspec.Struct):
     """One line of the file of verdicts."""
 
     program: str
@@ -51,11 +51,11 @@ def _program() -> str:
     return digest.hexdigest()[:16]
 
 
-def read_kept(path: Path) -> Iterator[Kept]:
+def read_saved_verdicts(path: Path) -> Iterator[SavedVerdict]:
     """Yield the stored verdicts. Skip truncated lines, so that those mutants run again."""
     for line in path.read_bytes().splitlines():
         with suppress(msgspec.DecodeError):
-            yield msgspec.json.decode(line, type=Kept)
+            yield msgspec.json.decode(line, type=SavedVerdict)
 
 
 def read_witnesses() -> dict[str, Witness]:
@@ -76,7 +76,7 @@ def _verdicts(
     program = _program()
     known = {
         (line.verdict.area, line.verdict.mutant): line.verdict
-        for line in (read_kept(kept) if kept and kept.exists() else ())
+        for line in (read_saved_verdicts(kept) if kept and kept.exists() else ())
         if line.program == program
     }
     missing = []
@@ -99,7 +99,7 @@ def _verdicts(
             notes.print(f"{number} of {len(chosen)}: {_describe(verdict)}", highlight=False, markup=False)
             if kept:
                 with kept.open("ab") as file:
-                    file.write(msgspec.json.encode(Kept(program, verdict)) + b"\n")
+                    file.write(msgspec.json.encode(SavedVerdict(program, verdict)) + b"\n")
             yield verdict
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from .planting import Mutant, plant
+from .planting import Mutant, apply_mutant
 
 SEEDS_MAX = 2_000
 SEEDS_FIRST = 25
@@ -96,7 +96,7 @@ def judge(
     known = (first,) if isinstance(first, str) and first.partition("::")[0] in files else ()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        plant(mutant, original, folder)
+        apply_mutant(mutant, original, folder)
         if mutant.tests:
             test = next(filter(None, (_failed_test(folder, tests) for tests in known + files)), "")
         else:

@@ -55,7 +55,7 @@ def copy_program(folder: Path) -> None:
         compileall.compile_dir(folder / name, quiet=1)
 
 
-def plant(mutant: Mutant, original: Path, folder: Path) -> None:
+def apply_mutant(mutant: Mutant, original: Path, folder: Path) -> None:
     """Copy ``original`` to ``folder`` and apply the mutant. Raise ``ValueError`` if its text does not match."""
     shutil.copytree(original, folder, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".*"))
     for change in mutant.changes:

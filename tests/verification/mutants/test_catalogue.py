@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from .__main__ import Kept, read_kept
+from .__main__ import SavedVerdict, read_saved_verdicts
 from .catalogue import MUTANTS
 from .judging import Verdict, judge
 from .planting import ROOT, UNCHECKED, Change, Mutant
@@ -52,11 +52,11 @@ def test_there_are_enough_mutants_and_their_names_are_unique() -> None:
 
 def test_complete_verdicts_are_reused_and_truncated_ones_skipped(tmp_path: Path) -> None:
     """Complete verdicts are reused, and truncated ones are skipped."""
-    kept = Kept("program", Verdict("bug", "core", 0, "", None, "", "", 7, True, "", 1.0))
+    kept = SavedVerdict("program", Verdict("bug", "core", 0, "", None, "", "", 7, True, "", 1.0))
     line = msgspec.json.encode(kept) + b"\n"
     path = tmp_path / "kept"
     path.write_bytes(line + line[:40] + line + line + line[:30])
-    assert list(read_kept(path)) == [kept, kept]
+    assert list(read_saved_verdicts(path)) == [kept, kept]
 
 
 def test_the_core_assertions_can_be_disabled() -> None:

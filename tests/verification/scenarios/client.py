@@ -31,7 +31,7 @@ from replog.wire.client_messages import (
 )
 
 
-class Nobody:
+class DisconnectedPeer:
     """The client end of a broken connection, as the simulated node sees it."""
 
     name = ""
@@ -46,7 +46,7 @@ class Nobody:
         pass
 
 
-class StageClient:
+class ScenarioClient:
     """A scripted client that records its requests and replies. Its connection has no latency.
 
     Args:
@@ -122,7 +122,7 @@ class StageClient:
         """Break the connection without notifying the node, which may still read buffered messages from it."""
         assert self._link is not None
         self._torn = self._link
-        self._torn._far = Nobody()
+        self._torn._far = DisconnectedPeer()
         self._disconnect()
 
     def forge(self, commands: list[Submit], *, is_late: bool = False) -> None:

@@ -7,13 +7,13 @@ from replog.sim.workload import RegisterWorkload
 from replog.state_machine import Command, State, StateMachine, StateView
 
 
-class Notebook(StateMachine):
+class HistoryMachine(StateMachine):
     """Stores every command as a line, so that a command that ran twice appears twice.
 
     A scenario sets ``hand`` to make a node diverge: the node then writes that value with each line.
     """
 
-    def __init__(self, workload: NotebookWorkload) -> None:
+    def __init__(self, workload: HistoryWorkload) -> None:
         self._workload = workload
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -31,34 +31,34 @@ class Notebook(StateMachine):
         return b" ".join(value for _, value in view.scan(request)) or b"nothing"
 
 
-class StrictNotebook(Notebook):
+class StrictHistoryMachine(HistoryMachine):
     """A change of behaviour: it refuses the commands that start with x."""
 
     def apply(self, state: State, command: Command) -> bytes:
         return b"refused" if command.payload.startswith(b"x") else super().apply(state, command)
 
 
-def _notebook() -> StateMachine:
-    return Notebook(NotebookWorkload())
+def _history_machine() -> StateMachine:
+    return HistoryMachine(HistoryWorkload())
 
 
-def _strict_notebook() -> StateMachine:
-    return StrictNotebook(NotebookWorkload())
+def _strict_history_machine() -> StateMachine:
+    return StrictHistoryMachine(HistoryWorkload())
 
 
 CODES = {
-    "old": Code("old", _notebook),
-    "harmless": Code("harmless", _notebook),
-    "strict": Code("strict", _strict_notebook),
-    "faulty": Code("old", _strict_notebook),
+    "old": Code("old", _history_machine),
+    "harmless": Code("harmless", _history_machine),
+    "strict": Code("strict", _strict_history_machine),
+    "faulty": Code("old", _strict_history_machine),
 }
 """The code that scenarios deploy. ``faulty`` computes other results than ``old`` under the same fingerprint."""
 
 
-class NotebookWorkload(RegisterWorkload):
-    """A workload that gives each simulated host a ``Notebook`` as its state machine."""
+class HistoryWorkload(RegisterWorkload):
+    """A workload that gives each simulated host a ``HistoryMachine`` as its state machine."""
 
     hand = b""
 
     def machine(self) -> StateMachine:
-        return Notebook(self)
+        return HistoryMachine(self)

@@ -5,22 +5,22 @@
     > until leader n2
         131 ms  n2 became_leader ballot=2.n2 chosen_through=2 adopted_count=0
 
-``tell`` runs the commands and returns the text with the indented lines regenerated. The scenario passes if the text is
-unchanged. ``expect`` and ``until`` commands must succeed whatever output is recorded.
+``run_scenario`` runs the commands and returns the text with the indented lines regenerated. The scenario passes if the
+text is unchanged. ``expect`` and ``until`` commands must succeed whatever output is recorded.
 """
 
 from __future__ import annotations
 
-from .stage import Stage
+from .stage import ScenarioInterpreter
 
 
-class StoryFailed(AssertionError):
+class ScenarioFailed(AssertionError):
     """A scenario command could not be executed, or an expectation failed."""
 
 
-def tell(text: str) -> str:
+def run_scenario(text: str) -> str:
     """Run a scenario, and return its text with the output of this run."""
-    stage = Stage()
+    stage = ScenarioInterpreter()
     lines: list[str] = []
     for number, line in enumerate(text.splitlines(), start=1):
         if line.startswith("    "):
@@ -30,7 +30,7 @@ def tell(text: str) -> str:
             try:
                 lines += [f"    {said}" for said in stage.play(line[2:])]
             except Exception as error:
-                raise StoryFailed(f"line {number}: {line}\n{type(error).__name__}: {error}") from error
+                raise ScenarioFailed(f"line {number}: {line}\n{type(error).__name__}: {error}") from error
         elif line and not line.startswith("#"):
-            raise StoryFailed(f"line {number} is neither prose (#), a command (>) nor indented: {line}")
+            raise ScenarioFailed(f"line {number} is neither prose (#), a command (>) nor indented: {line}")
     return "\n".join(lines) + "\n"

@@ -38,15 +38,15 @@ from replog.sim.scheduler import Scheduler
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 
-from .client import StageClient
-from .notebook import CODES, NotebookWorkload
+from .client import ScenarioClient
+from .notebook import CODES, HistoryWorkload
 
 Pair = tuple[NodeId, NodeId]
 UNTIL_MAX_S = 20.0
 WRITE_S = 0.001
 
 
-class StageNetwork(Network):
+class ScenarioNetwork(Network):
     """Delivers each message after one millisecond, unless the scenario drops, holds or slows it."""
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -75,7 +75,7 @@ class StageNetwork(Network):
         self._scheduler.trace_line(describe_message(sender, target, message) + fate)
 
 
-class StageChecker(ProtocolChecker):
+class ScenarioChecker(ProtocolChecker):
     """A protocol checker that ignores the state of nodes that the scenario makes diverge."""
 
     def __init__(self, membership: Membership) -> None:
@@ -87,14 +87,14 @@ class StageChecker(ProtocolChecker):
             super().on_applied(node, slot, digest)
 
 
-class Stage:
+class ScenarioInterpreter:
     """Executes scenario commands: ``play("crash n1")`` calls ``do_crash(["n1"])``."""
 
     def __init__(self) -> None:
         self._said: list[str] = []
         self._is_brief = False
         self._began_s = 0.0
-        self._clients: dict[str, StageClient] = {}
+        self._clients: dict[str, ScenarioClient] = {}
         self._copies: dict[NodeId, tuple[SimDisk, MemoryStateStore]] = {}
 
     def play(self, command: str) -> list[str]:
@@ -128,16 +128,16 @@ class Stage:
         """
         settings = {name: _number(name, value) for name, _, value in (word.partition("=") for word in words[1:])}
         self.scheduler = Scheduler(1, self._hear, epoch_ms=int(settings.pop("epoch_s", 0)) * 1000)
-        self.network = StageNetwork(self.scheduler)
+        self.network = ScenarioNetwork(self.scheduler)
         witness = int(settings.pop("witness", 0))
         witnesses = (Member(NodeId(witness), is_witness=True),) if witness else ()
         voters = tuple(NodeId(n) for n in range(1, int(words[0]) + 1))
         self.membership = Membership(1, voters, described=witnesses)
-        self.checker = StageChecker(self.membership)
+        self.checker = ScenarioChecker(self.membership)
         nodes = tuple(NodeId(n) for n in range(1, int(settings.pop("nodes", words[0])) + 1))
         is_verified = settings.pop("verified", 0)
         options = _options(settings | ({"founding_version": NEWEST_CLUSTER_VERSION} if is_verified else {}))
-        self.workloads = {node: NotebookWorkload() for node in nodes}
+        self.workloads = {node: HistoryWorkload() for node in nodes}
         self.hosts = {
             node: Host(
                 self.scheduler,
@@ -214,8 +214,8 @@ class Stage:
         client.submit([b""]).abandon()
         self._until(["session", name])
 
-    def _client(self, name: str) -> StageClient:
-        return StageClient(len(self._clients), self.scheduler, lambda words: self._say(f"{name} {words}"))
+    def _client(self, name: str) -> ScenarioClient:
+        return ScenarioClient(len(self._clients), self.scheduler, lambda words: self._say(f"{name} {words}"))
 
     def do_submit(self, words: list[str]) -> None:
         """``submit n1 a b [by d]``: send commands a and b to n1 as one submission."""
@@ -283,7 +283,7 @@ class Stage:
         client, words = self._by(words)
         client.leave()
 
-    def _by(self, words: list[str]) -> tuple[StageClient, list[str]]:
+    def _by(self, words: list[str]) -> tuple[ScenarioClient, list[str]]:
         return (self._clients[words[-1]], words[:-2]) if "by" in words else (self._clients["c"], words)
 
     # --- processes and disks ---
@@ -742,12 +742,12 @@ def _seconds(words: list[str]) -> float:
     return float(number) * {"ms": 0.001, "s": 1.0}[unit]
 
 
-def _numbered(client: StageClient, number: int) -> Submit:
+def _numbered(client: ScenarioClient, number: int) -> Submit:
     """Return the Submit for a command that the client has already sent."""
     return _submit(client, Commands(client.session.number, number, 1, [client.sent[number]], client.key))
 
 
-def _submit(client: StageClient, submission: Submission) -> Submit:
+def _submit(client: ScenarioClient, submission: Submission) -> Submit:
     return Submit(client.session.number, msgspec.msgpack.encode(submission), client.secret)
 
 

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from .scenario_file import tell
+from .scenario_file import run_scenario
 
-STORIES = sorted(Path(__file__).parent.glob("*.txt"))
+SCENARIOS = sorted(Path(__file__).parent.glob("*.txt"))
 PITFALLS = range(1, 24)
 
 
-@pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
 def test_each_scenario_produces_its_recorded_output(path: Path, request: pytest.FixtureRequest) -> None:
     """The real core produces the file's recorded output, line by line."""
     text = path.read_text()
-    told = tell(text)
+    told = run_scenario(text)
     if request.config.getoption("--rewrite"):
         path.write_text(told)
     else:
@@ -28,9 +28,9 @@ def test_there_are_at_least_thirty_scenarios_and_every_pitfall_has_one() -> None
     """Each numbered pitfall has a scenario."""
     told = {
         int(number)
-        for path in STORIES
+        for path in SCENARIOS
         for numbers in re.findall(r"[Pp]itfalls? ([\d, and]+)", path.read_text())
         for number in re.findall(r"\d+", numbers)
     }
-    assert len(STORIES) >= 30
+    assert len(SCENARIOS) >= 30
     assert set(PITFALLS) <= told

@@ -12,18 +12,18 @@ from replog import blocking
 from replog.ports import free_ports
 from replog.wire.version_negotiation import RELEASE
 from tests.unit.apply.accounts import AccountsV2
-from tests.unit.cli.conftest import Done, Replog
-from tests.unit.node.stage import stage
+from tests.unit.cli.conftest import CommandResult, Replog
+from tests.unit.node.stage import running_cluster
 
 
 async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
-    async def run(*words: object) -> Done:
+    async def run(*words: object) -> CommandResult:
         """Run the command in its own process, because the node's log events go to this process's output."""
         command = [sys.executable, "-m", "replog", *map(str, words), "--endpoints", cluster[1].address, "--timeout=30"]
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-        return Done(done.returncode, done.stdout.decode(), done.stderr.decode())
+        return CommandResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
-    async with stage(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
+    async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
         shown = (await run("upgrade", "status")).out
         assert "in force: cluster version 9, state machine version 1" in shown
         assert "run `replog upgrade finalize`" in " ".join(shown.split())
@@ -50,7 +50,7 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
             before = client.upgrade_status().cluster_version
             return [before, client.finalize_upgrade().cluster_version, client.activate_version(2).machine_version]
 
-    async with stage(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
+    async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
         assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [9, 10, 2]
 
 

@@ -9,7 +9,7 @@ import pytest
 from replog.backup.retention import place_of
 from replog.storage.datadir.layout import read_identity
 from tests.system.faults.directories import quick_path
-from tests.unit.backup.saved import MADE_AT_MS, lived, save
+from tests.unit.backup.saved import MADE_AT_MS, sample_history, save
 from tests.unit.cli.conftest import Replog
 
 __all__ = ["quick_path"]
@@ -20,7 +20,7 @@ DAY_MS = 86_400_000
 @pytest.fixture
 def backup(quick_path: Path) -> Path:
     path = quick_path / "one.backup"
-    life = lived(quick_path / "state")
+    life = sample_history(quick_path / "state")
     save(life, path)
     life.store.close()
     return path

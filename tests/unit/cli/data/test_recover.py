@@ -14,7 +14,7 @@ __all__ = ["left", "quick_path"]
 
 
 @pytest.mark.parametrize(
-    ("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("Older", 4, "right, provided that these")]
+    ("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("OlderLedger", 4, "right, provided that these")]
 )
 def test_commands_that_fail_on_replay_are_reported(
     replog: Replog, quick_path: Path, left: Path, machine: str, failed: int, verdict: str

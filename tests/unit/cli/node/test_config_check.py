@@ -18,7 +18,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.storage.datadir.layout import format_directory, open_directory
-from tests.unit.backup.saved import lived
+from tests.unit.backup.saved import sample_history
 from tests.unit.cli.conftest import Replog
 
 CLUSTER = "e4" * 16
@@ -114,7 +114,7 @@ def test_session_settings_that_differ_from_the_clusters_give_a_warning(replog: R
     The peers would reject a node started with them. Restarting a second node that way would lose the quorum.
     """
     format_for(replog, file, "n1", "n2", "n3")
-    life = lived(file.parent / "data" / "state")
+    life = sample_history(file.parent / "data" / "state")
     life.flush()
     life.store.close()
     write(file, "[sessions]", "sessions_max = 20000", "digest_interval_slots = 32")

@@ -28,26 +28,26 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.status import NodeStatus, encode_status
-from tests.unit.client.scripted_nodes import Script, Visit, scripted_nodes
+from tests.unit.client.scripted_nodes import Script, ScriptedConnection, scripted_nodes
 from tests.unit.client.test_finding_the_leader import greets_and_hangs, refuses
 
 
 def answers(*replies: NodeMessage) -> Script:
-    async def script(visit: Visit) -> None:
-        visit.welcome()
-        await visit.heard()
-        visit.say(*replies)
-        await visit.heard()
+    async def script(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        await connection.heard()
+        connection.say(*replies)
+        await connection.heard()
 
     return script
 
 
-async def follows(visit: Visit) -> None:
+async def follows(connection: ScriptedConnection) -> None:
     """A node that does not lead."""
-    visit.welcome()
-    for message in await visit.heard():
-        visit.say(*_of_a_follower(message))
-    await visit.heard()
+    connection.welcome()
+    for message in await connection.heard():
+        connection.say(*_of_a_follower(message))
+    await connection.heard()
 
 
 def _of_a_follower(message: ClientMessage) -> tuple[NodeMessage, ...]:
@@ -75,10 +75,10 @@ async def test_ask_cluster_keeps_only_the_cluster_of_the_given_addresses() -> No
     """``ask_cluster`` keeps only the cluster of the given addresses. Another may have reused a member's address."""
 
     def belongs_to(cluster_id: str) -> Script:
-        async def script(visit: Visit) -> None:
-            members = {f"n{node.number}": node.address for node in visit.node.all_nodes}
-            status = NodeStatus(node=f"n{visit.node.number}", cluster_id=cluster_id, members=members)
-            await answers(Status(1, encode_status(status)))(visit)
+        async def script(connection: ScriptedConnection) -> None:
+            members = {f"n{node.number}": node.address for node in connection.node.all_nodes}
+            status = NodeStatus(node=f"n{connection.node.number}", cluster_id=cluster_id, members=members)
+            await answers(Status(1, encode_status(status)))(connection)
 
         return script
 
@@ -161,12 +161,12 @@ async def test_a_request_larger_than_the_send_buffer_is_sent_completely(monkeypa
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2**14)
         return sock
 
-    async def counts(visit: Visit) -> None:
-        visit.welcome()
-        (question,) = await visit.heard()
+    async def counts(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        (question,) = await connection.heard()
         assert isinstance(question, Query)
-        visit.say(QueryAnswers(question.first_id, Slot(7), [b"%d" % len(question.requests[0])]))
-        await visit.heard()
+        connection.say(QueryAnswers(question.first_id, Slot(7), [b"%d" % len(question.requests[0])]))
+        await connection.heard()
 
     monkeypatch.setattr(rpc, "connected_socket", narrow)
     async with scripted_nodes(counts) as (node,):

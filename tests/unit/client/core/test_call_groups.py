@@ -8,11 +8,11 @@ from replog.apply.outcomes import SessionGone
 from replog.client.options import ClientOptions
 from replog.client.pending_submits import Receipt
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Unavailable
-from tests.unit.client.sessions import Bench, commands
+from tests.unit.client.sessions import SessionHarness, commands
 
 
-def opened(options: ClientOptions | None = None) -> Bench:
-    bench = Bench(client_options=options)
+def opened(options: ClientOptions | None = None) -> SessionHarness:
+    bench = SessionHarness(client_options=options)
     bench.call(b"first")
     bench.run()
     bench.woken.clear()

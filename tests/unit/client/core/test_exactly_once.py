@@ -19,7 +19,7 @@ from replog.client.pending_submits import Call, CallGroup, Receipt
 from replog.errors import CommandTooLarge, OutcomeUnknown, Overloaded, Refused, SessionExpired, StorageFull
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, Submit
-from tests.unit.client.sessions import NODE, Bench
+from tests.unit.client.sessions import NODE, SessionHarness
 
 NOT_DONE = (Overloaded, StorageFull, CommandTooLarge, Refused)
 
@@ -49,10 +49,10 @@ def calls_of(record: Call | CallGroup) -> Sequence[Call]:
 
 
 class Story:
-    """One test scenario: a ``Bench``, the submissions in flight (``wire``) and those on old connections (``limbo``)."""
+    """A ``SessionHarness``, the submissions in flight (``wire``) and those on old connections (``limbo``)."""
 
     def __init__(self, options: SessionOptions | None = None) -> None:
-        self.bench = Bench(options)
+        self.bench = SessionHarness(options)
         self.bench.session.submission_bytes_max = 90  # small, so calls are split into several submissions
         self.wire: list[Submit] = []
         self.limbo: list[Submit] = []

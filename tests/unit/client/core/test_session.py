@@ -25,20 +25,20 @@ from replog.errors import (
 from replog.paxos.ballot import NodeId, Slot
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import NotLeader, Submit
-from tests.unit.client.sessions import NODE, Bench, Recorder, commands, decoded, is_closing
+from tests.unit.client.sessions import NODE, Recorder, SessionHarness, commands, decoded, is_closing
 
 OPTIONS = ClientOptions()
 
 
 @pytest.fixture
-def bench() -> Bench:
-    return Bench()
+def bench() -> SessionHarness:
+    return SessionHarness()
 
 
 @pytest.fixture
-def opened() -> Bench:
+def opened() -> SessionHarness:
     """Return a bench with an open session and nothing in flight."""
-    bench = Bench()
+    bench = SessionHarness()
     bench.call(b"first")
     bench.open()
     bench.run()
@@ -48,13 +48,13 @@ def opened() -> Bench:
 # --- opening and numbering ---
 
 
-def test_a_session_is_not_opened_before_the_first_command(bench: Bench) -> None:
+def test_a_session_is_not_opened_before_the_first_command(bench: SessionHarness) -> None:
     """A session is opened when the first command waits, not before."""
     assert bench.take() == []
     assert not bench.session.has_work
 
 
-def test_one_open_session_is_sent_for_many_waiting_calls(bench: Bench) -> None:
+def test_one_open_session_is_sent_for_many_waiting_calls(bench: SessionHarness) -> None:
     """The session sends one ``OpenSession``, however many calls are waiting."""
     bench.call(b"a")
     (opening,) = bench.take()
@@ -63,7 +63,7 @@ def test_one_open_session_is_sent_for_many_waiting_calls(bench: Bench) -> None:
     assert bench.take() == []
 
 
-def test_a_lost_open_session_is_resent_with_the_same_key(bench: Bench) -> None:
+def test_a_lost_open_session_is_resent_with_the_same_key(bench: SessionHarness) -> None:
     """A new connection resends ``OpenSession`` with the same key, so only one session is opened."""
     bench.call(b"a")
     (first,) = bench.take()
@@ -74,7 +74,7 @@ def test_a_lost_open_session_is_resent_with_the_same_key(bench: Bench) -> None:
     assert bench.applier.sessions_open == 1
 
 
-def test_session_opened_for_another_key_is_ignored(bench: Bench) -> None:
+def test_session_opened_for_another_key_is_ignored(bench: SessionHarness) -> None:
     """The session ignores a ``SessionOpened`` for another key."""
     bench.call(b"a")
     bench.take()
@@ -82,7 +82,7 @@ def test_session_opened_for_another_key_is_ignored(bench: Bench) -> None:
     assert bench.session.number == 0
 
 
-def test_queued_calls_share_one_submission(opened: Bench) -> None:
+def test_queued_calls_share_one_submission(opened: SessionHarness) -> None:
     """Queued calls share one submission, with consecutive sequence numbers in call order and an acknowledgement."""
     opened.call(b"a")
     opened.call(b"b", b"c")
@@ -92,7 +92,7 @@ def test_queued_calls_share_one_submission(opened: Bench) -> None:
     assert message.session == sent.session == opened.session.number
 
 
-def test_each_receipt_has_its_own_reply_slot_and_offset(opened: Bench) -> None:
+def test_each_receipt_has_its_own_reply_slot_and_offset(opened: SessionHarness) -> None:
     """Each command gets its own reply, slot and offset."""
     call = opened.call(b"a", b"b")
     opened.run()
@@ -104,7 +104,7 @@ def test_each_receipt_has_its_own_reply_slot_and_offset(opened: Bench) -> None:
     assert call.left == 0
 
 
-def test_session_and_sequence_number_identify_a_command_in_the_log(opened: Bench) -> None:
+def test_session_and_sequence_number_identify_a_command_in_the_log(opened: SessionHarness) -> None:
     """A receipt's session and sequence number identify the command in the log.
 
     Its offset is not an index into the slot's commands, because an ``OpenSession`` takes an offset too.
@@ -122,7 +122,7 @@ def test_session_and_sequence_number_identify_a_command_in_the_log(opened: Bench
     assert opened.woken[-1] is call
 
 
-def test_an_unanswered_command_is_never_acknowledged(opened: Bench) -> None:
+def test_an_unanswered_command_is_never_acknowledged(opened: SessionHarness) -> None:
     """The session never acknowledges an unanswered command, so the replicas keep every reply that it lacks."""
     opened.call(b"a")
     (first,) = opened.take()
@@ -139,7 +139,7 @@ def test_an_unanswered_command_is_never_acknowledged(opened: Bench) -> None:
 # --- finding the leader ---
 
 
-def test_no_new_command_is_sent_before_the_node_is_known_to_lead(opened: Bench) -> None:
+def test_no_new_command_is_sent_before_the_node_is_known_to_lead(opened: SessionHarness) -> None:
     """The session sends no new command before it knows that the node leads.
 
     A command sent to a follower would have an unknown outcome. An unsent one can fail with ``Unavailable``.
@@ -156,7 +156,7 @@ def test_no_new_command_is_sent_before_the_node_is_known_to_lead(opened: Bench) 
 
 def test_an_expired_idle_session_is_replaced() -> None:
     """After an idle session has expired, the next command runs in a new one, even if no leader is known yet."""
-    bench = Bench(SessionOptions(session_idle_max_s=1))
+    bench = SessionHarness(SessionOptions(session_idle_max_s=1))
     bench.call(b"a")
     forgotten = bench.open()
     bench.run()
@@ -169,7 +169,7 @@ def test_an_expired_idle_session_is_replaced() -> None:
     assert bench.session.number != forgotten
 
 
-def test_a_session_continues_if_the_new_node_turns_out_to_lead(opened: Bench) -> None:
+def test_a_session_continues_if_the_new_node_turns_out_to_lead(opened: SessionHarness) -> None:
     """If the new node turns out to lead, the session keeps its id and continues."""
     number = opened.session.number
     opened.session.on_disconnected()
@@ -179,7 +179,7 @@ def test_a_session_continues_if_the_new_node_turns_out_to_lead(opened: Bench) ->
     assert (call.left, opened.session.number, opened.count(b"a")) == (0, number, 1)
 
 
-def test_an_idle_session_refused_as_not_yours_is_replaced(opened: Bench) -> None:
+def test_an_idle_session_refused_as_not_yours_is_replaced(opened: SessionHarness) -> None:
     """An idle session that nodes refuse as ``not_yours`` is replaced without failing a command.
 
     This happens when the client's certificate is replaced by one with another name.
@@ -198,7 +198,7 @@ def test_an_idle_session_refused_as_not_yours_is_replaced(opened: Bench) -> None
 # --- size and in-flight limits ---
 
 
-def test_an_oversized_call_fails_once_the_size_limit_is_known(bench: Bench) -> None:
+def test_an_oversized_call_fails_once_the_size_limit_is_known(bench: SessionHarness) -> None:
     """An oversized call fails as soon as the client learns the size limit. Smaller calls are unaffected."""
     too_large, fits = bench.call(b"x" * 1_000), bench.call(b"y")
     bench.session.limit(500)
@@ -208,7 +208,7 @@ def test_an_oversized_call_fails_once_the_size_limit_is_known(bench: Bench) -> N
     assert fits.left == 0
 
 
-def test_a_too_large_refusal_fails_only_one_call(opened: Bench) -> None:
+def test_a_too_large_refusal_fails_only_one_call(opened: SessionHarness) -> None:
     """A ``too_large`` refusal fails only one call, because later calls in the submission may be small."""
     too_large, fits = opened.call(b"x" * 1_000), opened.call(b"y")
     (message,) = opened.take()
@@ -219,7 +219,7 @@ def test_a_too_large_refusal_fails_only_one_call(opened: Bench) -> None:
     assert (opened.count(b"y"), fits.error) == (1, None)
 
 
-def test_submissions_are_split_at_the_size_limit(opened: Bench) -> None:
+def test_submissions_are_split_at_the_size_limit(opened: SessionHarness) -> None:
     """No submission exceeds the leader's size limit."""
     opened.session.submission_bytes_max = 1_000
     call = opened.call(*(b"%03d" % number * 100 for number in range(10)))
@@ -234,7 +234,7 @@ def test_submissions_are_split_at_the_size_limit(opened: Bench) -> None:
     )
 
 
-def test_a_command_of_the_largest_size_fits(opened: Bench) -> None:
+def test_a_command_of_the_largest_size_fits(opened: SessionHarness) -> None:
     """The 64 bytes reserved for the envelope are enough for the largest session ids and sequence numbers."""
     opened.session.submission_bytes_max = 70_000
     opened.session.identity.number = 2**63
@@ -244,13 +244,13 @@ def test_a_command_of_the_largest_size_fits(opened: Bench) -> None:
     assert len(message.submission) <= 70_000
 
 
-def test_submissions_are_split_at_the_command_count_limit(opened: Bench) -> None:
+def test_submissions_are_split_at_the_command_count_limit(opened: SessionHarness) -> None:
     """The number of commands in a submission is limited, so that one submission cannot stall a replica."""
     opened.call(*[b""] * (PIECE_COMMANDS_MAX + 1))
     assert [len(commands(message).payloads) for message in opened.take()] == [PIECE_COMMANDS_MAX, 1]
 
 
-def test_commands_beyond_the_in_flight_limit_wait(opened: Bench) -> None:
+def test_commands_beyond_the_in_flight_limit_wait(opened: SessionHarness) -> None:
     """Commands beyond ``in_flight_commands_max`` wait until replies arrive."""
     for _ in range(3):
         opened.call(*[b""] * OPTIONS.in_flight_commands_max)
@@ -274,7 +274,7 @@ def test_a_full_queue_raises_overloaded_at_once() -> None:
 # --- resending ---
 
 
-def test_a_resent_command_keeps_its_sequence_number_and_runs_once(opened: Bench) -> None:
+def test_a_resent_command_keeps_its_sequence_number_and_runs_once(opened: SessionHarness) -> None:
     """A resent command keeps its sequence number, runs once, and gets the original reply."""
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -287,7 +287,7 @@ def test_a_resent_command_keeps_its_sequence_number_and_runs_once(opened: Bench)
     assert opened.count(b"a") == 1
 
 
-def test_only_unanswered_commands_are_resent(opened: Bench) -> None:
+def test_only_unanswered_commands_are_resent(opened: SessionHarness) -> None:
     """A resend skips the commands that already have a reply."""
     calls = [opened.call(payload) for payload in (b"a", b"b", b"c")]
     session = opened.session
@@ -300,7 +300,7 @@ def test_only_unanswered_commands_are_resent(opened: Bench) -> None:
     assert [call.left for call in calls] == [1, 0, 1]
 
 
-def test_a_gap_report_triggers_a_resend_from_the_missing_command(opened: Bench) -> None:
+def test_a_gap_report_triggers_a_resend_from_the_missing_command(opened: SessionHarness) -> None:
     """When the log reports a gap from a lost submission, the session resends from the missing command."""
     opened.call(b"a")
     opened.take()
@@ -322,7 +322,7 @@ def test_a_gap_report_about_an_older_copy_triggers_no_resend() -> None:
 
     Every copy in flight gets a gap report, so resending for each report would never end.
     """
-    bench = Bench(SessionOptions(replies_kept_max=1))
+    bench = SessionHarness(SessionOptions(replies_kept_max=1))
     call = bench.call(b"a", b"b", b"c")
     bench.open()
     (first,) = bench.take()
@@ -344,7 +344,7 @@ def test_a_small_reply_cache_does_not_cause_resends_of_the_whole_window(replies_
 
     It resends a few more commands than fit, and new commands wait behind them.
     """
-    bench = Bench(SessionOptions(replies_kept_max=replies_kept_max))
+    bench = SessionHarness(SessionOptions(replies_kept_max=replies_kept_max))
     calls = [bench.call(b"%03d" % number) for number in range(400)]
     bench.open()
     bench.run(turns_max=5)
@@ -357,7 +357,7 @@ def test_a_small_reply_cache_does_not_cause_resends_of_the_whole_window(replies_
 
 def test_lost_replies_are_fetched_so_that_a_full_reply_cache_can_drain() -> None:
     """The session fetches replies that were lost with a connection, so that a full reply cache can drain."""
-    bench = Bench(SessionOptions(replies_kept_max=3))
+    bench = SessionHarness(SessionOptions(replies_kept_max=3))
     bench.call(b"first")
     bench.open()
     bench.run()
@@ -371,7 +371,7 @@ def test_lost_replies_are_fetched_so_that_a_full_reply_cache_can_drain() -> None
     assert [bench.count(b"%d" % number) for number in range(6)] == [1] * 6
 
 
-def test_a_second_gap_triggers_a_resend_after_the_first_was_closed(opened: Bench) -> None:
+def test_a_second_gap_triggers_a_resend_after_the_first_was_closed(opened: SessionHarness) -> None:
     """After a copy in flight has closed one gap, a report of the next gap still triggers a resend."""
     call = opened.call(b"a", b"b")
     (message,) = opened.take()
@@ -387,7 +387,7 @@ def test_a_second_gap_triggers_a_resend_after_the_first_was_closed(opened: Bench
     assert call.left == 1
 
 
-def test_a_session_refused_as_malformed_is_replaced(opened: Bench) -> None:
+def test_a_session_refused_as_malformed_is_replaced(opened: SessionHarness) -> None:
     """After a ``malformed`` refusal of the session, the client closes it and opens one with a new secret.
 
     Commands in flight may already be in the log, so they fail with ``OutcomeUnknown``.
@@ -405,7 +405,7 @@ def test_a_session_refused_as_malformed_is_replaced(opened: Bench) -> None:
     assert opening.secret != secret
 
 
-def test_a_duplicate_reply_does_not_wake_the_caller_again(opened: Bench) -> None:
+def test_a_duplicate_reply_does_not_wake_the_caller_again(opened: SessionHarness) -> None:
     """A duplicate reply does not wake the caller again."""
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -415,7 +415,7 @@ def test_a_duplicate_reply_does_not_wake_the_caller_again(opened: Bench) -> None
     assert opened.woken.count(call) == 1
 
 
-def test_a_reply_for_another_session_is_ignored(opened: Bench) -> None:
+def test_a_reply_for_another_session_is_ignored(opened: SessionHarness) -> None:
     """The session ignores a reply for another session, even if the sequence number matches."""
     call = opened.call(b"a")
     opened.take()
@@ -426,7 +426,7 @@ def test_a_reply_for_another_session_is_ignored(opened: Bench) -> None:
 # --- abandoned calls ---
 
 
-def test_an_abandoned_call_that_was_never_sent_is_dropped(opened: Bench) -> None:
+def test_an_abandoned_call_that_was_never_sent_is_dropped(opened: SessionHarness) -> None:
     """An abandoned call that was never sent gets no sequence number, so it leaves no gap."""
     opened.call(b"a").abandon()
     opened.call(b"b")
@@ -435,7 +435,7 @@ def test_an_abandoned_call_that_was_never_sent_is_dropped(opened: Bench) -> None
     assert not opened.woken[1:]
 
 
-def test_an_abandoned_call_is_freed_during_an_outage(opened: Bench) -> None:
+def test_an_abandoned_call_is_freed_during_an_outage(opened: SessionHarness) -> None:
     """An abandoned call is freed during an outage, and the client does not keep dialling for it."""
     opened.session.on_disconnected()
     opened.session.abandon_call(opened.call(b"a"))
@@ -443,7 +443,7 @@ def test_an_abandoned_call_is_freed_during_an_outage(opened: Bench) -> None:
     assert not opened.session.has_work
 
 
-def test_an_abandoned_call_that_was_sent_is_resent_until_answered(opened: Bench) -> None:
+def test_an_abandoned_call_that_was_sent_is_resent_until_answered(opened: SessionHarness) -> None:
     """An abandoned call that was sent is resent until it is answered, because sequence numbers allow no gaps."""
     opened.call(b"a").abandon()
     call = opened.call(b"b")
@@ -463,7 +463,7 @@ def test_an_abandoned_call_that_was_sent_is_resent_until_answered(opened: Bench)
 # --- failures ---
 
 
-def test_a_command_that_raises_fails_only_its_own_call(opened: Bench) -> None:
+def test_a_command_that_raises_fails_only_its_own_call(opened: SessionHarness) -> None:
     """A command that raises does not fail the other calls in its submission."""
     bad, good = opened.call(b"!no"), opened.call(b"a")
     opened.run()
@@ -472,7 +472,7 @@ def test_a_command_that_raises_fails_only_its_own_call(opened: Bench) -> None:
     assert good.error is None
 
 
-def test_a_multi_command_call_runs_all_and_reports_the_first_failure(opened: Bench) -> None:
+def test_a_multi_command_call_runs_all_and_reports_the_first_failure(opened: SessionHarness) -> None:
     """All commands of a call run even if some raise, and the call's error names the first failure."""
     call = opened.call(b"a", b"!no", b"b", b"!again")
     opened.run()
@@ -481,9 +481,9 @@ def test_a_multi_command_call_runs_all_and_reports_the_first_failure(opened: Ben
     assert opened.count(b"b") == 1
 
 
-def idle_too_long() -> Bench:
+def idle_too_long() -> SessionHarness:
     """Return a bench whose session expires after one idle second of log time."""
-    bench = Bench(SessionOptions(session_idle_max_s=1))
+    bench = SessionHarness(SessionOptions(session_idle_max_s=1))
     bench.call(b"first")
     bench.open()
     bench.run()
@@ -572,7 +572,7 @@ def test_repeated_session_expiry_causes_backoff() -> None:
     assert call.results[0] is not None
 
 
-def test_session_gone_for_another_session_is_ignored(opened: Bench) -> None:
+def test_session_gone_for_another_session_is_ignored(opened: SessionHarness) -> None:
     """The session ignores a ``SessionGone`` for another session."""
     call = opened.call(b"a")
     opened.take()
@@ -583,7 +583,7 @@ def test_session_gone_for_another_session_is_ignored(opened: Bench) -> None:
 # --- refusals ---
 
 
-def test_a_refused_command_moves_to_a_new_session(opened: Bench) -> None:
+def test_a_refused_command_moves_to_a_new_session(opened: SessionHarness) -> None:
     """A refused command was definitely not applied, so it moves to a new session. The old session is closed."""
     old = opened.session.number
     call = opened.call(b"a")
@@ -599,7 +599,7 @@ def test_a_refused_command_moves_to_a_new_session(opened: Bench) -> None:
     assert opened.applier.sessions_open == 1
 
 
-def test_the_old_session_stays_open_for_commands_accepted_before_a_refusal(opened: Bench) -> None:
+def test_the_old_session_stays_open_for_commands_accepted_before_a_refusal(opened: SessionHarness) -> None:
     """The old session stays open until the commands that were accepted before the refusal are answered."""
     taken = opened.call(b"a")
     (first,) = opened.take()
@@ -616,7 +616,7 @@ def test_the_old_session_stays_open_for_commands_accepted_before_a_refusal(opene
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
 
 
-def test_commands_after_a_refused_one_also_move_to_the_new_session(opened: Bench) -> None:
+def test_commands_after_a_refused_one_also_move_to_the_new_session(opened: SessionHarness) -> None:
     """Commands after a refused one move to the new session too. In the old one they hit a gap and never run."""
     opened.call(b"a")
     (first,) = opened.take()
@@ -628,7 +628,7 @@ def test_commands_after_a_refused_one_also_move_to_the_new_session(opened: Bench
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
 
 
-def test_a_partly_accepted_call_fails_with_outcome_unknown(opened: Bench) -> None:
+def test_a_partly_accepted_call_fails_with_outcome_unknown(opened: SessionHarness) -> None:
     """A partly accepted call fails with ``OutcomeUnknown``, because resending it would run its first part twice."""
     opened.session.submission_bytes_max = 1_000
     call = opened.call(*(b"%03d" % number * 100 for number in range(6)))
@@ -644,7 +644,9 @@ def test_a_partly_accepted_call_fails_with_outcome_unknown(opened: Bench) -> Non
 
 
 @pytest.mark.parametrize(("code", "error"), [("storage_full", StorageFull), ("too_large", CommandTooLarge)])
-def test_a_non_retryable_refusal_fails_the_call_at_once(opened: Bench, code: str, error: type[Exception]) -> None:
+def test_a_non_retryable_refusal_fails_the_call_at_once(
+    opened: SessionHarness, code: str, error: type[Exception]
+) -> None:
     """A refusal that a retry cannot fix fails the call at once, and the next call succeeds."""
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -657,7 +659,7 @@ def test_a_non_retryable_refusal_fails_the_call_at_once(opened: Bench, code: str
     assert opened.count(b"a") == 0
 
 
-def test_open_session_refused_as_overloaded_is_retried(bench: Bench) -> None:
+def test_open_session_refused_as_overloaded_is_retried(bench: SessionHarness) -> None:
     """An ``OpenSession`` that is refused as ``overloaded`` is retried, and the queued calls wait for it."""
     call = bench.call(b"a")
     (opening,) = bench.take()
@@ -667,7 +669,7 @@ def test_open_session_refused_as_overloaded_is_retried(bench: Bench) -> None:
     assert call.results[0] is not None
 
 
-def test_open_session_refused_as_storage_full_fails_the_queued_calls(bench: Bench) -> None:
+def test_open_session_refused_as_storage_full_fails_the_queued_calls(bench: SessionHarness) -> None:
     """If ``OpenSession`` is refused as ``storage_full``, queued calls fail at once instead of at their deadline."""
     call = bench.call(b"a")
     (opening,) = bench.take()
@@ -676,7 +678,7 @@ def test_open_session_refused_as_storage_full_fails_the_queued_calls(bench: Benc
     assert isinstance(call.error, StorageFull)
 
 
-def test_a_refused_resend_is_retried_with_the_same_sequence_number(opened: Bench) -> None:
+def test_a_refused_resend_is_retried_with_the_same_sequence_number(opened: SessionHarness) -> None:
     """A refused resend keeps its sequence number and is retried, because the first copy may be in the log."""
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -689,7 +691,7 @@ def test_a_refused_resend_is_retried_with_the_same_sequence_number(opened: Bench
     assert opened.count(b"a") == 1
 
 
-def test_a_refused_resend_of_an_answered_command_moves_no_later_command(opened: Bench) -> None:
+def test_a_refused_resend_of_an_answered_command_moves_no_later_command(opened: SessionHarness) -> None:
     """A refusal of an already answered command's resend does not move later commands to a new session.
 
     The log has the first copy, so there is no gap and the later commands run under their own sequence numbers.
@@ -710,7 +712,7 @@ def test_a_refused_resend_of_an_answered_command_moves_no_later_command(opened: 
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
 
 
-def test_a_refused_resend_and_a_refused_new_command_each_run_once(opened: Bench) -> None:
+def test_a_refused_resend_and_a_refused_new_command_each_run_once(opened: SessionHarness) -> None:
     """If a resend and a new command are both refused, each still runs exactly once.
 
     The resend is retried in the old session, and the new command then moves to a new one.
@@ -729,7 +731,7 @@ def test_a_refused_resend_and_a_refused_new_command_each_run_once(opened: Bench)
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
 
 
-def test_a_late_refusal_for_a_previous_session_is_ignored(opened: Bench) -> None:
+def test_a_late_refusal_for_a_previous_session_is_ignored(opened: SessionHarness) -> None:
     """A late refusal for a previous session is ignored."""
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -742,7 +744,7 @@ def test_a_late_refusal_for_a_previous_session_is_ignored(opened: Bench) -> None
     assert call.results[0] is not None
 
 
-def test_a_refused_and_abandoned_call_is_dropped(opened: Bench) -> None:
+def test_a_refused_and_abandoned_call_is_dropped(opened: SessionHarness) -> None:
     """A call that is both refused and abandoned is dropped instead of moved to the new session."""
     call = opened.call(b"a")
     (message,) = opened.take()
@@ -756,7 +758,7 @@ def test_a_refused_and_abandoned_call_is_dropped(opened: Bench) -> None:
 # --- backoff ---
 
 
-def refused_for_long(bench: Bench, *, times: int) -> list[int]:
+def refused_for_long(bench: SessionHarness, *, times: int) -> list[int]:
     """Refuse every submission for ``times`` attempts, and return the number of commands in each attempt."""
     counts = []
     for _ in range(times):
@@ -769,7 +771,7 @@ def refused_for_long(bench: Bench, *, times: int) -> list[int]:
     return counts
 
 
-def test_an_overloaded_leader_gets_single_submissions_with_backoff(opened: Bench) -> None:
+def test_an_overloaded_leader_gets_single_submissions_with_backoff(opened: SessionHarness) -> None:
     """While a leader is overloaded, the session backs off and sends one submission instead of the whole window."""
     opened.session.submission_bytes_max = 1_000
     for number in range(100):
@@ -785,7 +787,7 @@ def test_an_overloaded_leader_gets_single_submissions_with_backoff(opened: Bench
     assert all(opened.count(b"%03d" % number * 100) == 1 for number in range(100))
 
 
-def test_after_a_refusal_the_new_session_sends_one_call_as_a_probe(opened: Bench) -> None:
+def test_after_a_refusal_the_new_session_sends_one_call_as_a_probe(opened: SessionHarness) -> None:
     """After a refusal, the new session sends one call as a probe, and the others once it is answered."""
     calls = [opened.call(b"%03d" % number) for number in range(100)]
     (message,) = opened.take()
@@ -808,7 +810,7 @@ def test_after_a_refusal_the_new_session_sends_one_call_as_a_probe(opened: Bench
     assert all(call.results[0] is not None for call in calls)
 
 
-def test_the_session_closes_if_all_callers_of_refused_resends_timed_out(opened: Bench) -> None:
+def test_the_session_closes_if_all_callers_of_refused_resends_timed_out(opened: SessionHarness) -> None:
     """If all callers of refused resends have timed out, the session is closed instead of resending forever.
 
     The next call opens a new session.
@@ -831,7 +833,7 @@ def test_the_session_closes_if_all_callers_of_refused_resends_timed_out(opened: 
     assert opened.session.number != old
 
 
-def test_resends_back_off_if_a_self_declared_leader_accepts_nothing(opened: Bench) -> None:
+def test_resends_back_off_if_a_self_declared_leader_accepts_nothing(opened: SessionHarness) -> None:
     """If a node claims to lead but accepts nothing, the session resends everything once and then backs off.
 
     A leader that has stepped down may name itself as the leader for a while.
@@ -852,7 +854,7 @@ def test_resends_back_off_if_a_self_declared_leader_accepts_nothing(opened: Benc
     assert [opened.count(b"%03d" % number) for number in (0, 50, 99)] == [1, 1, 1]
 
 
-def test_commands_are_resent_at_once_when_the_node_becomes_leader(opened: Bench) -> None:
+def test_commands_are_resent_at_once_when_the_node_becomes_leader(opened: SessionHarness) -> None:
     """When a leaderless node becomes the leader, the session resends its commands without a delay."""
     opened.call(b"a")
     opened.take()
@@ -866,7 +868,7 @@ def test_commands_are_resent_at_once_when_the_node_becomes_leader(opened: Bench)
 # --- deadlines ---
 
 
-def test_the_deadline_error_depends_on_whether_the_call_was_sent(opened: Bench) -> None:
+def test_the_deadline_error_depends_on_whether_the_call_was_sent(opened: SessionHarness) -> None:
     """At its deadline, a sent call gets ``OutcomeUnknown`` and an unsent call gets ``Unavailable``.
 
     A reply that arrives later does not wake the caller again.
@@ -887,7 +889,7 @@ def test_the_deadline_error_depends_on_whether_the_call_was_sent(opened: Bench) 
     assert (opened.count(b"a"), opened.count(b"c")) == (1, 0)
 
 
-def test_an_unsent_call_that_times_out_under_overload_gets_overloaded(opened: Bench) -> None:
+def test_an_unsent_call_that_times_out_under_overload_gets_overloaded(opened: SessionHarness) -> None:
     """A call that times out unsent because the leader is overloaded gets ``Overloaded``, so the caller slows down."""
     opened.call(b"a")
     (message,) = opened.take()
@@ -898,7 +900,7 @@ def test_an_unsent_call_that_times_out_under_overload_gets_overloaded(opened: Be
     assert isinstance(call.error, Overloaded)
 
 
-def test_calls_queued_behind_a_full_disk_get_storage_full_not_overloaded(opened: Bench) -> None:
+def test_calls_queued_behind_a_full_disk_get_storage_full_not_overloaded(opened: SessionHarness) -> None:
     opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message, "storage_full")
@@ -910,7 +912,7 @@ def test_calls_queued_behind_a_full_disk_get_storage_full_not_overloaded(opened:
     assert isinstance(call.error, StorageFull)
 
 
-def test_end_all_fails_every_call(opened: Bench) -> None:
+def test_end_all_fails_every_call(opened: SessionHarness) -> None:
     """``end_all`` fails every call, sent or not, so no caller waits forever."""
     sent = opened.call(b"a")
     opened.take()
@@ -920,7 +922,7 @@ def test_end_all_fails_every_call(opened: Bench) -> None:
     assert isinstance(waiting.error, Unavailable)
 
 
-def test_abandoned_unsent_calls_do_not_count_towards_the_queue_limit(opened: Bench) -> None:
+def test_abandoned_unsent_calls_do_not_count_towards_the_queue_limit(opened: SessionHarness) -> None:
     """Abandoned calls that were never sent do not count towards the queue limit."""
     opened.session.on_disconnected()
     for _ in range(4):
@@ -935,7 +937,7 @@ def test_abandoned_unsent_calls_do_not_count_towards_the_queue_limit(opened: Ben
 # --- per-command results ---
 
 
-def test_each_command_has_its_own_receipt_or_error(opened: Bench) -> None:
+def test_each_command_has_its_own_receipt_or_error(opened: SessionHarness) -> None:
     """Each command has its own result: a receipt, or an error with its slot, offset and exception text."""
     call = opened.call(b"a", b"!no", b"b")
     opened.run()
@@ -952,7 +954,7 @@ def test_the_client_opens_a_new_session_after_a_cluster_rollback() -> None:
 
     The call in flight fails with ``OutcomeUnknown``.
     """
-    bench = Bench()
+    bench = SessionHarness()
     bench.call(b"kept")
     bench.run()
     before = bench.sent[:]

@@ -22,7 +22,7 @@ from replog.wire.client_messages import (
     StatusRequest,
     Submit,
 )
-from tests.unit.node.drivers import DrivenNode, Drivers, NearLink
+from tests.unit.node.drivers import DrivenNode, Drivers, FakeClientLink
 
 
 @pytest.mark.parametrize("count", [1, 2, 5])
@@ -163,7 +163,7 @@ class Writer:
     """A client that has a session at the leader."""
 
     def __init__(self, cluster: Drivers, leader: DrivenNode, name: str) -> None:
-        self.link: NearLink = leader.meet(name)
+        self.link: FakeClientLink = leader.meet(name)
         self._leader = leader
         self._secret = name.encode().ljust(16)[:16]
         self._key = session_key(self._secret, name)

@@ -25,7 +25,7 @@ from replog.wire.watch_messages import (
     WatchProgress,
     WatchStart,
 )
-from tests.unit.node.drivers import DrivenNode, Drivers, NearLink
+from tests.unit.node.drivers import DrivenNode, Drivers, FakeClientLink
 from tests.unit.node.feed_machine import Scripted, script
 
 
@@ -96,7 +96,7 @@ def test_a_few_watchers_get_a_change_before_the_writer_gets_its_reply(monkeypatc
             stage.leader.driver.put(ClientMessages(link.number, [message]))
         stage.wait()
     written = []
-    monkeypatch.setattr(NearLink, "write", lambda link, _frame: written.append(link.number) or True)
+    monkeypatch.setattr(FakeClientLink, "write", lambda link, _frame: written.append(link.number) or True)
     stage.leader.submit(script(("a", "x")))
     stage.cluster.settle()
     assert (written.index(stage.leader.link.number), len(written)) == (watchers.EARLY_BATCHES_MAX, len(links) + 1)

@@ -62,7 +62,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from tests.unit.node import drivers
-from tests.unit.node.drivers import Clock, Drivers, NearLink
+from tests.unit.node.drivers import Clock, Drivers, FakeClientLink
 from tests.unit.node.machines import Ledger
 
 N2, N3 = NodeId(2), NodeId(3)
@@ -181,7 +181,7 @@ def test_a_subscriber_gets_one_batch_per_driver_iteration() -> None:
     assert leader.driver.turns - turns_before == 3
 
 
-def pieces_of(link: NearLink) -> int:
+def pieces_of(link: FakeClientLink) -> int:
     """Return the number of non-empty log batches that a subscriber has received."""
     return sum(bool(message.entries) for message in link.heard if isinstance(message, Entries))
 

@@ -14,7 +14,7 @@ from replog.node.driver.peer_handler import SilentLinks
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import Message, SnapshotChunk
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from tests.unit.node.stage import DEADLINE_S, ROOT_HOST, Member, eventually, stage
+from tests.unit.node.stage import DEADLINE_S, ROOT_HOST, Member, eventually, running_cluster
 from tests.unit.node.transport.test_transport import ANYTHING, hello_of, is_dropped, say_hello
 
 N2, N3 = NodeId(2), NodeId(3)
@@ -130,7 +130,7 @@ async def accepted(listener: trio.SocketListener, member: Member) -> Link:
 
 async def test_the_dialing_node_closes_a_silent_connection_and_redials(tmp_path: Path) -> None:
     """n1 dials n3, which completes every handshake and then stays silent."""
-    async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
+    async with running_cluster(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         listener = await listener_at(cluster[3])
         with capture_logs() as lines:
             await cluster[1].start()
@@ -146,7 +146,7 @@ async def test_the_dialing_node_closes_a_silent_connection_and_redials(tmp_path:
 
 async def test_the_accepting_node_closes_a_silent_connection(tmp_path: Path) -> None:
     """Otherwise a half-open connection would keep buffering messages for a peer that is gone."""
-    async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
+    async with running_cluster(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         await cluster[3].start()
         link, _ = await say_hello(cluster[3], hello_of(cluster[1]))
         assert await is_dropped(link)
@@ -155,7 +155,7 @@ async def test_the_accepting_node_closes_a_silent_connection(tmp_path: Path) -> 
 
 async def test_a_connection_stays_open_while_a_large_frame_arrives_slowly(tmp_path: Path) -> None:
     """The connection stays open while bytes arrive, although no message is completed for many heartbeat rounds."""
-    async with stage(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
+    async with running_cluster(tmp_path, starts=False, node={"silent_rounds_max": ROUNDS_MAX}) as cluster:
         await cluster[3].start()
         link, _ = await say_hello(cluster[3], hello_of(cluster[1]))
         frame = encode_frame(Kind.PEER, [SnapshotChunk(bytes(16), Slot(1), 0, False, 10_000, bytes(10_000))])

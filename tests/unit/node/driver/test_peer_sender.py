@@ -9,7 +9,7 @@ import pytest
 from replog.node.driver.peer_sender import KEPT_MESSAGES_MAX, KEPT_TIMES_MAX, Thrifty
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import FetchSnapshot, Message
-from tests.unit.node.stage import DEADLINE_S, eventually, stage
+from tests.unit.node.stage import DEADLINE_S, eventually, running_cluster
 
 KEEP_S = 0.002
 PEERS = frozenset({NodeId(2), NodeId(3)})
@@ -116,7 +116,7 @@ def test_a_zero_delay_sends_a_proposal_to_all_peers() -> None:
 
 async def test_a_replica_whose_messages_are_deferred_applies_the_last_command(tmp_path: Path) -> None:
     """With real nodes, every replica applies the last command although no further command follows it."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         for number in range(5):
             await client.submit(b"%d" % number, timeout=DEADLINE_S)
         await cluster.settled()

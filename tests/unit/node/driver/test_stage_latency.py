@@ -13,12 +13,12 @@ from replog.node.driver.stage_latency import SLOW_FOR_MS, SLOW_KEPT, SlotTimes, 
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.status import SlowSlot
-from tests.unit.node.stage import stage
+from tests.unit.node.stage import running_cluster
 
 
 async def test_a_receipt_has_a_latency_breakdown_only_if_timing_is_enabled(tmp_path: Path) -> None:
     """Only a client that enables ``timing`` gets the breakdown, and its stages add up to the total."""
-    async with stage(tmp_path) as cluster, cluster.client() as other:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as other:
         async with connect(cluster.endpoints, options=ClientOptions(timing=True)) as client:
             timing = None
             while timing is None:  # a change of leader leaves the measurement incomplete
@@ -33,7 +33,7 @@ async def test_a_receipt_has_a_latency_breakdown_only_if_timing_is_enabled(tmp_p
 
 async def test_the_stage_histograms_add_up_to_the_total(tmp_path: Path) -> None:
     """The stage histograms add up to the total, and the status lists the slowest slots. Followers measure nothing."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         for payload in (b"a", b"b", b"c"):
             await client.submit(payload)
         leader = await cluster.leader()

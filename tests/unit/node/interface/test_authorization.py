@@ -46,8 +46,8 @@ from replog.wire.codec import Hello
 from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.upgrade_messages import UpgradeRequest
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
-from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, NearLink
-from tests.unit.node.stage import Member, stage
+from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, FakeClientLink
+from tests.unit.node.stage import Member, running_cluster
 from tests.unit.node.transport.test_transport import say_hello
 from tests.unit.wire.samples import CLIENT_MESSAGES
 
@@ -126,7 +126,7 @@ def test_an_invalid_access_rule_raises_an_error_that_names_the_problem(rules: di
 # --- what is refused ---
 
 
-def ask(node: DrivenNode, link: NearLink, *messages: ClientMessage) -> None:
+def ask(node: DrivenNode, link: FakeClientLink, *messages: ClientMessage) -> None:
     node.driver.put(ClientMessages(link.number, list(messages)))
 
 
@@ -237,9 +237,9 @@ class Holder:
     def __init__(self, name: str, secret: bytes = SECRET) -> None:
         self.name, self.secret = name, secret
         self.key = session_key(secret, name)
-        self.links: dict[int, NearLink] = {}
+        self.links: dict[int, FakeClientLink] = {}
 
-    def at(self, node: DrivenNode) -> NearLink:
+    def at(self, node: DrivenNode) -> FakeClientLink:
         if node.number not in self.links:
             self.links[node.number] = node.meet(self.name)
         return self.links[node.number]
@@ -353,7 +353,7 @@ def allow(member: Member, rules: Rules) -> None:
 
 async def test_a_denied_client_call_raises_not_allowed(tmp_path: Path, proved: list[Principal]) -> None:
     """Each denied client call raises ``NotAllowed``, and permitted calls on the same client still succeed."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         allow(cluster[1], {SHOP: frozenset({READ}), "client/clerk": frozenset({WRITE})})
         proved[0] = Principal("client", "shop")
         async with cluster.client() as client:
@@ -381,7 +381,7 @@ async def test_a_denied_client_call_raises_not_allowed(tmp_path: Path, proved: l
 
 async def test_a_peer_handshake_needs_that_nodes_own_certificate(tmp_path: Path, proved: list[Principal]) -> None:
     """A peer handshake is refused if the certificate belongs to a client, even an admin, or to another node."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         own = leader.node.identity
         for principal, reason in (

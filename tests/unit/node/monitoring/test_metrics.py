@@ -30,7 +30,7 @@ from replog.paxos.replica import ReplicaStatistics
 from replog.process import operating_system
 from replog.storage.log.group_commit import WriterStatistics
 from replog.wire.status import Activity
-from tests.unit.node.stage import DEADLINE_S, Member, eventually, stage
+from tests.unit.node.stage import DEADLINE_S, Member, eventually, running_cluster
 
 LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-+0-9.e]+')
 
@@ -51,7 +51,7 @@ def test_every_core_and_log_statistic_is_exposed() -> None:
 
 async def test_every_metric_is_exported_in_valid_syntax(tmp_path: Path) -> None:
     """The leader and the followers export every metric in valid syntax, and the counters match the workload."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
         await client.query(b"a")
         follower = (await cluster.followers())[0]
@@ -80,7 +80,7 @@ async def test_the_memory_metric_is_omitted_if_it_cannot_be_read(
     def hidden(name: str, **_: object) -> None:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
 
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         node = cluster[1].node
         assert "\nprocess_resident_memory_bytes " in metrics(node)
         monkeypatch.setattr(operating_system, "open", hidden, raising=False)
@@ -99,7 +99,7 @@ async def test_the_disk_with_the_least_free_space_is_reported(tmp_path: Path, mo
     for name in ("log", "state"):
         (tmp_path / "n1" / name).mkdir(parents=True)
     monkeypatch.setattr(os, "statvfs", look)
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         await eventually(lambda: cluster[1].node.sampler.disk_free_bytes == 5 * 4096, "it has looked")
         assert cluster[1].node.sampler.disk_size_bytes == 50 * 4096
 
@@ -132,7 +132,7 @@ def is_ready(member: Member) -> bool:
 
 async def test_a_node_without_a_quorum_is_live_but_not_ready(tmp_path: Path) -> None:
     """A node without a quorum is live but not ready, and gives the reason. It is ready again when a peer returns."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         member = (await cluster.followers())[0]
         await eventually(lambda: is_ready(member), "it hears a leader with a quorum")
         others = [other for other in cluster.members if other is not member]
@@ -150,7 +150,7 @@ async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> Non
 
     An operator can therefore see that the peer will need a snapshot before it returns.
     """
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await cluster.linked()  # a peer that has never answered has no lag metric
         leader, gone = await cluster.leader(), (await cluster.followers())[0]
         lag = f'replog_peer_lag_slots{{node="n{gone.number}"}}'
@@ -164,7 +164,7 @@ async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> Non
 
 async def test_strict_readiness_fails_on_the_leader_if_the_followers_disks_hang(tmp_path: Path) -> None:
     """If both followers answer heartbeats while their disks hang, the leader's readiness check reports the stall."""
-    async with stage(tmp_path, node={"wait_for_commit_s_max": 0.0}) as cluster:
+    async with running_cluster(tmp_path, node={"wait_for_commit_s_max": 0.0}) as cluster:
         leader, go_on = await cluster.leader(), threading.Event()
         for follower in await cluster.followers():
 
@@ -195,7 +195,7 @@ async def test_strict_readiness_fails_on_the_leader_if_the_followers_disks_hang(
 
 async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
     """The sampler's recent activity includes the commands, and the ``history`` and ``debug`` reports are served."""
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
         node = cluster[1].node
         with trio.fail_after(10):
@@ -215,7 +215,7 @@ async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypat
     """The reported fsync p99 covers recent writes only, so it rises and falls with the disk's current speed."""
     monkeypatch.setattr(sampler, "SAMPLE_INTERVAL_S", 0.02)
     monkeypatch.setattr(sampler, "SYNC_SPANS", 2)
-    async with stage(tmp_path, count=1) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         member, write = cluster[1], cluster[1].log.write
 
         def slow(writes: list[LogWrite]) -> None:

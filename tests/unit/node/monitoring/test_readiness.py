@@ -11,7 +11,7 @@ import pytest
 from replog.node.monitoring.health import ready_checks
 from replog.node.monitoring.readiness_lag import CatchUpTracker
 from replog.paxos.replica import Replica
-from tests.unit.node.stage import eventually, stage
+from tests.unit.node.stage import eventually, running_cluster
 
 
 def test_a_node_that_starts_behind_reports_lag_until_it_has_caught_up() -> None:
@@ -39,7 +39,7 @@ def test_a_node_that_returns_from_a_partition_reports_lag_immediately() -> None:
 async def test_the_probe_fails_for_a_backlog_and_for_an_expired_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         node = cluster[1].node
         await eventually(lambda: not any(check.problem for check in ready_checks(node)), "it is ready")
         with monkeypatch.context() as patch:

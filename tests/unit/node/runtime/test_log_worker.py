@@ -14,7 +14,7 @@ import replog
 from replog.node.server import Node
 from replog.paxos.effects import LogWrite
 from tests.unit.node.machines import Ledger
-from tests.unit.node.stage import DEADLINE_S, stage
+from tests.unit.node.stage import DEADLINE_S, running_cluster
 from tests.unit.node.test_embedding import formatted
 
 
@@ -26,7 +26,7 @@ async def test_a_leader_writes_batches_on_its_event_loop_within_both_limits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit_s: float, leader_limit_s: float, is_inline: bool
 ) -> None:
     options = {"wait_for_commit_s_max": limit_s, "leader_wait_for_commit_s_max": leader_limit_s}
-    async with stage(tmp_path, count=1, node=options) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1, node=options) as cluster, cluster.client() as client:
         await client.submit(b"a", timeout=DEADLINE_S)
         write, threads = cluster[1].log.write, set[int]()
 

@@ -26,7 +26,7 @@ from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, 
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates
 from tests.unit.node.drivers import DrivenNode, Drivers
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, stage
+from tests.unit.node.stage import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, running_cluster
 
 N2 = NodeId(2)
 LONG_S = 1e6
@@ -192,7 +192,7 @@ def test_an_authenticated_peers_rollback_claim_needs_no_verification() -> None:
 async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Path) -> None:
     """TLS authenticates the peer that makes the claim, so a node whose disk was rolled back stops at once."""
     certificates = cluster_certificates(tmp_path / "certificates", CLUSTER.hex())
-    async with stage(tmp_path, tls=certificates) as cluster:
+    async with running_cluster(tmp_path, tls=certificates) as cluster:
         leader, member = await cluster.leader(), (await cluster.followers())[0]
         peers = leader.node.replica.peers
         await eventually(lambda: peers.remembered(member.number, b"").log_through, "the leader has heard what it has")
@@ -205,7 +205,7 @@ async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Pa
 
 async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk(tmp_path: Path) -> None:
     """The status marks a suspected rollback, so that an operator does not recover a node that may be healthy."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         node = (await cluster.leader()).node
         assert not node.status().is_doubted
         node.put_and_run_turn(PeerOpened(NodeId(9), more_than(node.driver)))
@@ -215,7 +215,7 @@ async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk
 
 async def test_the_rollback_query_needs_no_read_role(tmp_path: Path) -> None:
     """The rollback query needs no read role, because a node without TLS has no identity to grant that role to."""
-    async with stage(tmp_path, count=2, starts=False) as cluster:
+    async with running_cluster(tmp_path, count=2, starts=False) as cluster:
         for member in cluster.members:
             member.config = evolve(member.config, access={"anonymous": ["write"]})
             await member.start()

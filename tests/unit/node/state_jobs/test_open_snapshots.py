@@ -10,7 +10,7 @@ from replog.paxos.effects import SendChunk
 from replog.paxos.messages import SnapshotChunk
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import FetchState, StatePiece
-from tests.unit.node.drivers import Drivers, NearLink
+from tests.unit.node.drivers import Drivers, FakeClientLink
 
 JOINER = NodeId(2)
 IDLE_S = 10.0
@@ -48,7 +48,7 @@ class Source:
         self.cluster.until(lambda: len(self.chunks) > count)
         return self.chunks[-1]
 
-    def save(self, link: NearLink, snapshot: bytes = b"", position: int = 0) -> StatePiece:
+    def save(self, link: FakeClientLink, snapshot: bytes = b"", position: int = 0) -> StatePiece:
         """Fetch one snapshot chunk as a backup client."""
         link.heard.clear()
         self.node.driver.put(ClientMessages(link.number, [FetchState(snapshot, position)]))

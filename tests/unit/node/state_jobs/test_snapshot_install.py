@@ -17,7 +17,7 @@ from replog.paxos.ballot import Ballot, Slot, node_name
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
-from tests.unit.node.stage import DEADLINE_S, Crashed, Member, Stage, eventually, stage
+from tests.unit.node.stage import DEADLINE_S, Crashed, InProcessCluster, Member, eventually, running_cluster
 
 
 async def fill(client: Client, count: int, name: bytes = b"line") -> None:
@@ -37,7 +37,7 @@ async def submit_somehow(client: Client, payload: bytes) -> None:
                 return
 
 
-async def leave_behind(cluster: Stage, client: Client) -> Member:
+async def leave_behind(cluster: InProcessCluster, client: Client) -> Member:
     """Crash a follower, and write until the running nodes have compacted the slots that it lacks."""
     behind = (await cluster.followers())[0]
     await fill(client, 10)
@@ -53,7 +53,7 @@ def unable(*_arguments: object) -> None:
 
 async def test_a_crash_during_an_install_discards_unchosen_values_in_covered_slots(tmp_path: Path) -> None:
     """P6: after a crash during an install, the node discards the unchosen values that its new snapshot covers."""
-    async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         behind = await leave_behind(cluster, client)
         log, low = behind.log, Ballot(0, behind.number)
         value = encode_value(Batch(0, [b"lost"]))
@@ -77,7 +77,7 @@ async def test_a_crash_during_an_install_discards_unchosen_values_in_covered_slo
 
 async def test_applying_resumes_after_a_snapshot_covers_a_damaged_slot(tmp_path: Path) -> None:
     """A snapshot that covers a damaged slot ends the wait for that slot's repair, so the node applies again."""
-    async with stage(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 2}) as cluster, cluster.client() as client:
         await client.submit(b"first")
         victim = (await cluster.followers())[0]
         await eventually(lambda: victim.node.driver.jobs.is_durable)
@@ -99,7 +99,7 @@ async def test_applying_resumes_after_a_snapshot_covers_a_damaged_slot(tmp_path:
 
 async def test_a_compaction_concurrent_with_an_install_does_not_stop_the_node(tmp_path: Path) -> None:
     """The log writer thread reports the installed floor before any later compaction, so the node keeps running."""
-    async with stage(tmp_path, node={"log_tail_slots": 2, "wait_for_commit_s_max": 0.0}) as cluster:
+    async with running_cluster(tmp_path, node={"log_tail_slots": 2, "wait_for_commit_s_max": 0.0}) as cluster:
         async with cluster.client() as client, trio.open_nursery() as nursery:
             behind = await leave_behind(cluster, client)
             write: Callable[[list[LogWrite]], None] = behind.log.write
@@ -136,7 +136,10 @@ async def test_a_leader_that_cannot_flush_reports_it_and_transfers_leadership(tm
     The flush fails because the disk is full or hangs, and applying stops at the limit of unflushed keys.
     """
     options = {"unflushed_keys_max": 8, "flush_interval_s": 0.02}
-    async with stage(tmp_path, node=options, paxos={"apply_stall_rounds": 6}) as cluster, cluster.client() as client:
+    async with (
+        running_cluster(tmp_path, node=options, paxos={"apply_stall_rounds": 6}) as cluster,
+        cluster.client() as client,
+    ):
         leader = await cluster.leader()
         await client.submit(b"first")
         if is_full:
@@ -156,7 +159,7 @@ async def test_a_leader_that_cannot_flush_reports_it_and_transfers_leadership(tm
 
 async def test_leadership_moves_from_a_full_disk_to_a_follower_that_regains_space(tmp_path: Path) -> None:
     """If all disks are full, the first follower that has space again becomes the leader and accepts commands."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         for member in cluster.members:
             member.log.is_full = True

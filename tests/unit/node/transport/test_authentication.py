@@ -35,7 +35,7 @@ from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, Status
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
 from tests.unit.node.machines import Ledger
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, eventually, stage
+from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, eventually, running_cluster
 
 NAME = CLUSTER.hex()
 ANYTHING = frozenset(Kind)
@@ -99,7 +99,7 @@ async def is_serving(member: Member, shown: Path) -> bool:
 
 async def test_a_cluster_runs_over_tls(tmp_path: Path, certificates: Path) -> None:
     """Nodes connect to each other over TLS, and peers and clients are identified by their certificates."""
-    async with stage(tmp_path, tls=certificates) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, tls=certificates) as cluster, cluster.client() as client:
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
         assert await client.query(b"a") == b"1"
         leader = await cluster.leader()
@@ -142,7 +142,7 @@ async def test_an_invalid_certificate_is_rejected_and_logged(tmp_path: Path, cer
     """The node rejects an invalid certificate, logs a warning with the cause, and keeps serving."""
     make, sentence = FORGERIES[name]
     with capture_logs() as lines:
-        async with stage(tmp_path, count=1, tls=certificates) as cluster:
+        async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
             assert await why_refused(cluster[1], stranger(certificates / "ops", make(certificates)))
             await eventually(lambda: cluster[1].node.transport.counts["refused"] == 1)
             assert await is_serving(cluster[1], certificates / "ops")
@@ -156,7 +156,7 @@ async def test_a_connection_cannot_act_as_a_node_without_that_nodes_certificate(
     tmp_path: Path, certificates: Path, shown: str, says: int
 ) -> None:
     """Neither a client's certificate nor another node's certificate lets a connection act as n2."""
-    async with stage(tmp_path, tls=certificates) as cluster:
+    async with running_cluster(tmp_path, tls=certificates) as cluster:
         link = Link(await socket_to(cluster[1]), ANYTHING)
         with trio.fail_after(DEADLINE_S):
             await link.secure(Credentials(TlsOptions.in_folder(certificates / shown)), is_server=False)
@@ -172,7 +172,7 @@ async def test_a_dialer_disconnects_from_a_server_with_another_nodes_certificate
 ) -> None:
     """If the server at n2's address presents n3's certificate, n1 closes the connection without sending a frame."""
     with capture_logs() as lines:
-        async with stage(tmp_path, tls=certificates, starts=False) as cluster:
+        async with running_cluster(tmp_path, tls=certificates, starts=False) as cluster:
             listeners = await trio.open_tcp_listeners(cluster[2].port, host="127.0.0.1")
             await cluster[1].start()
             stream = await listeners[0].accept()
@@ -215,7 +215,7 @@ async def test_an_invalid_tls_handshake_closes_only_that_connection(
 ) -> None:
     """Invalid or truncated data in place of the TLS handshake closes that connection, and the node keeps serving."""
     data, counted = GARBAGE[name]
-    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
         sock = await socket_to(cluster[1])
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
         answer = b""
@@ -241,7 +241,7 @@ async def test_invalid_tls_data_after_the_handshake_closes_the_connection(
     tmp_path: Path, certificates: Path, name: str
 ) -> None:
     """After the handshake, a forged record, a second handshake or plaintext closes the connection."""
-    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
         credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
         sock = await socket_to(cluster[1])
         link, _ = await greet(sock, b"", "", credentials)
@@ -256,7 +256,7 @@ async def test_invalid_tls_data_after_the_handshake_closes_the_connection(
 async def test_a_node_queries_peers_with_its_already_loaded_credentials(tmp_path: Path) -> None:
     """A node queries its peers with the credentials that it has loaded, because its files may be half replaced."""
     folder = cluster_certificates(tmp_path / "certificates", NAME, nodes=2)
-    async with stage(tmp_path, count=2, tls=folder) as cluster:
+    async with running_cluster(tmp_path, count=2, tls=folder) as cluster:
         shutil.copy(folder / "n2" / "tls.crt", folder / "n1" / "tls.crt")
         node = cluster[1].node
         assert (await node.rollback_check._ask(cluster[2].address)).reply is not None
@@ -265,10 +265,10 @@ async def test_a_node_queries_peers_with_its_already_loaded_credentials(tmp_path
 
 async def test_a_tls_mismatch_gives_a_clear_error(tmp_path: Path, certificates: Path) -> None:
     """A TLS mismatch gives a clear error, whether the client or the node lacks TLS."""
-    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
         with pytest.raises(Refused, match="this node requires TLS: present a client certificate"):
             await dial(cluster[1].address, b"", "", timeout_s=DEADLINE_S)
-    async with stage(tmp_path, count=1) as plain:
+    async with running_cluster(tmp_path, count=1) as plain:
         credentials = Credentials(TlsOptions.in_folder(certificates / "ops"))
         with pytest.raises(Untrusted, match="does it speak TLS"):
             await dial(plain[1].address, b"", "", timeout_s=DEADLINE_S, credentials=credentials)
@@ -281,7 +281,7 @@ async def test_a_cluster_that_rejects_credentials_is_reported_refused_not_down(
 
     Reporting the cluster as down would lead an operator to restart healthy nodes.
     """
-    async with stage(tmp_path, count=1, tls=certificates) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
         endpoints = [cluster[1].address]
         cluster[1].node.config.access["client/somebody"] = frozenset({Role.READ})
         for folder, why in ((None, TLS_ONLY), ("foreign/ops", "authority (CA)"), ("ops", "lacks the role read")):
@@ -296,7 +296,7 @@ async def test_a_cluster_that_rejects_credentials_is_reported_refused_not_down(
 async def test_five_hundred_stalled_handshakes_do_not_block_a_valid_client(tmp_path: Path, certificates: Path) -> None:
     """Stalled handshakes stay pending until they time out, and the node serves a valid client meanwhile."""
     hello = hello_of_tls_1_2()
-    async with stage(tmp_path, count=1, tls=certificates, transport={"greeting_timeout_s": 1.0}) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=certificates, transport={"greeting_timeout_s": 1.0}) as cluster:
         slow = [await socket_to(cluster[1]) for _ in range(500)]
         for number, sock in enumerate(slow):
             sock.send(hello[: 1 + number % (len(hello) - 1)])
@@ -312,7 +312,7 @@ async def test_nodes_in_adjacent_tls_modes_connect_to_each_other(
     tmp_path: Path, certificates: Path, modes: tuple[str, str]
 ) -> None:
     """Nodes in adjacent TLS modes connect to each other, whichever of them dials."""
-    async with stage(tmp_path, tls=certificates, tls_mode=modes[0], starts=False) as cluster:
+    async with running_cluster(tmp_path, tls=certificates, tls_mode=modes[0], starts=False) as cluster:
         middle = cluster[2]
         middle.config = attrs.evolve(middle.config, tls=attrs.evolve(middle.config.tls, mode=modes[1]))
         for member in cluster.members:
@@ -332,7 +332,7 @@ async def test_each_request_detects_whether_the_node_uses_tls_in_accept_both_mod
     async def ask_once(address: str) -> None:
         problems.append((await ask(address, StatusRequest(1), Status, timeout_s=DEADLINE_S, tls=credentials)).problem)
 
-    async with stage(tmp_path, count=1, tls=certificates, tls_mode=mode) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=certificates, tls_mode=mode) as cluster:
         for _ in range(3):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(ask_once, cluster[1].address)
@@ -347,7 +347,7 @@ async def test_retiring_a_ca_closes_connections_that_have_not_sent_hello(tmp_pat
     """
     folder = cluster_certificates(tmp_path / "certificates", NAME)
     stolen = Credentials(TlsOptions.in_folder(folder / "ops"))
-    async with stage(tmp_path, count=1, tls=folder) as cluster:
+    async with running_cluster(tmp_path, count=1, tls=folder) as cluster:
         link = Link(await socket_to(cluster[1]), ANYTHING)
         with trio.fail_after(DEADLINE_S):
             await link.secure(stolen, is_server=False)
@@ -442,7 +442,7 @@ async def test_logs_errors_and_status_contain_no_secrets(
     """
     told: list[str] = []
     with capture_logs() as lines:
-        async with stage(tmp_path, tls=certificates) as cluster:
+        async with running_cluster(tmp_path, tls=certificates) as cluster:
             for shown in (None, certificates / "foreign/ops"):
                 told.append(await why_refused(cluster[1], stranger(certificates / "ops", shown)))
             async with cluster.client() as client:

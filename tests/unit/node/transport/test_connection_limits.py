@@ -14,7 +14,7 @@ from replog.node.transport.connection_limits import ConnectionLimiter, Connectio
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
-from tests.unit.node.stage import eventually, stage
+from tests.unit.node.stage import eventually, running_cluster
 
 from .test_transport import ANYTHING, is_dropped, raw_socket, said, say_hello
 
@@ -145,7 +145,7 @@ async def test_peers_and_one_shot_requests_connect_when_client_slots_are_full(tm
 
     A one-shot connection gets its answer and is then closed.
     """
-    async with stage(tmp_path, transport={"connections_max": 3, "greeting_timeout_s": 1.5}) as cluster:
+    async with running_cluster(tmp_path, transport={"connections_max": 3, "greeting_timeout_s": 1.5}) as cluster:
         leader = await cluster.leader()
         held = [await say_hello(leader, Hello(b"", 0, b"", "holds on")) for _ in range(3)]
         assert not any(welcome.refusal for _, welcome in held)
@@ -169,7 +169,7 @@ async def test_peers_and_one_shot_requests_connect_when_client_slots_are_full(tm
 
 async def test_a_flood_of_silent_connections_does_not_lock_out_a_client(tmp_path: Path) -> None:
     """Silent connections stay within the pending limit, and a client that sends its handshake is accepted."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         places = cluster[1].node.transport.limiter
         places.count = ConnectionLimits(clients_wanted=50, clients=50, guests=5, visitors=2, descriptors=100)
         silent = [Link(await raw_socket(cluster[1]), ANYTHING) for _ in range(60)]

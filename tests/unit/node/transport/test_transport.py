@@ -26,7 +26,7 @@ from replog.paxos.cluster_identity import Lineage
 from replog.paxos.disk_rollback import Watermark
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, stage
+from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, running_cluster
 
 ANYTHING = frozenset(Kind)
 
@@ -104,7 +104,7 @@ GARBAGE = {
 @pytest.mark.parametrize("name", GARBAGE)
 async def test_invalid_data_closes_only_that_connection(tmp_path: Path, name: str) -> None:
     """The node closes and counts a connection that sends invalid data, and keeps serving others."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         link = Link(await raw_socket(cluster[1]), ANYTHING)
         link.write(GARBAGE[name])
         assert await is_dropped(link)
@@ -130,7 +130,7 @@ STRANGE = {
 @pytest.mark.parametrize("name", STRANGE)
 async def test_a_request_with_impossible_values_does_not_close_the_connection(tmp_path: Path, name: str) -> None:
     """A well-formed frame with impossible values neither closes the connection nor harms the cluster."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         leader = await cluster.leader()
         link, _ = await say_hello(leader, Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [STRANGE[name], Ping(1)]))
@@ -149,7 +149,7 @@ async def test_a_request_with_impossible_values_does_not_close_the_connection(tm
 )
 async def test_a_connection_without_a_handshake_times_out(tmp_path: Path, beginning: bytes) -> None:
     """The node closes a connection that does not complete its handshake within ``greeting_timeout_s``."""
-    async with stage(tmp_path, count=1, transport={"greeting_timeout_s": 0.1}) as cluster:
+    async with running_cluster(tmp_path, count=1, transport={"greeting_timeout_s": 0.1}) as cluster:
         link = Link(await raw_socket(cluster[1]), ANYTHING)
         link.write(beginning)
         assert await is_dropped(link)
@@ -159,7 +159,7 @@ async def test_a_connection_without_a_handshake_times_out(tmp_path: Path, beginn
 async def test_an_incomplete_frame_times_out(tmp_path: Path) -> None:
     """An incomplete frame times out, also after a complete one. A connection may stay idle between frames."""
     whole = encode_frame(Kind.CLIENT, [Ping(1)])
-    async with stage(tmp_path, count=1, transport={"frame_timeout_s": 0.1}) as cluster:
+    async with running_cluster(tmp_path, count=1, transport={"frame_timeout_s": 0.1}) as cluster:
         alone, behind, idle = [(await say_hello(cluster[1], Hello(b"", 0, b"")))[0] for _ in range(3)]
         idle.write(whole)
         alone.write(whole[:5])
@@ -176,7 +176,7 @@ async def test_an_incomplete_frame_times_out(tmp_path: Path) -> None:
 async def test_a_slowly_arriving_frame_does_not_time_out(tmp_path: Path) -> None:
     """``frame_timeout_s`` limits stalls and not the total time, which can be long on a slow link."""
     frame = encode_frame(Kind.CLIENT, [Ping(1)])
-    async with stage(tmp_path, count=1, transport={"frame_timeout_s": 0.5}) as cluster:
+    async with running_cluster(tmp_path, count=1, transport={"frame_timeout_s": 0.5}) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         begins_s = trio.current_time()
         for sent in range(len(frame)):
@@ -209,7 +209,7 @@ async def test_sent_bytes_count_as_waiting_until_they_reach_the_other_end() -> N
 
 async def test_connections_beyond_connections_max_are_refused(tmp_path: Path) -> None:
     """The node refuses connections beyond ``connections_max``, and serves new clients once the flood has ended."""
-    async with stage(tmp_path, count=1, transport={"connections_max": 20}) as cluster:
+    async with running_cluster(tmp_path, count=1, transport={"connections_max": 20}) as cluster:
         links = [Link(await raw_socket(cluster[1]), ANYTHING) for _ in range(60)]
         for link in links:
             link.write(HELLO)
@@ -222,7 +222,7 @@ async def test_connections_beyond_connections_max_are_refused(tmp_path: Path) ->
 
 async def test_a_client_is_served_alongside_five_hundred_idle_connections(tmp_path: Path) -> None:
     """The node serves a client alongside 500 idle connections, and releases them all when they close."""
-    async with stage(tmp_path) as cluster, AsyncExitStack() as stack:
+    async with running_cluster(tmp_path) as cluster, AsyncExitStack() as stack:
         leader = await cluster.leader()
         for _ in range(500):
             link, welcome = await say_hello(leader, Hello(CLUSTER, 0, b""))
@@ -239,7 +239,7 @@ async def test_a_client_is_served_alongside_five_hundred_idle_connections(tmp_pa
 
 async def test_an_idle_client_connection_is_closed(tmp_path: Path) -> None:
     """The node closes an idle connection, whose client may be dead. A live client reconnects for its next request."""
-    async with stage(tmp_path, count=1, node={"idle_timeout_s": 0.2}) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, count=1, node={"idle_timeout_s": 0.2}) as cluster, cluster.client() as client:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         await client.submit(b"a")
         assert await is_dropped(link)
@@ -249,7 +249,7 @@ async def test_an_idle_client_connection_is_closed(tmp_path: Path) -> None:
 
 async def test_the_command_of_a_disconnected_client_is_applied_once(tmp_path: Path) -> None:
     """The command of a client that disconnects is applied once, and the node keeps no record of the connection."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         for number in range(50):
             link, _ = await say_hello(leader, Hello(b"", 0, b""))
@@ -266,7 +266,7 @@ async def test_the_command_of_a_disconnected_client_is_applied_once(tmp_path: Pa
 
 async def test_a_client_with_too_many_unread_replies_is_disconnected(tmp_path: Path) -> None:
     """The node disconnects a client whose unread replies exceed ``client_buffer_bytes_max``."""
-    async with stage(tmp_path, transport={"client_buffer_bytes_max": 2_000_000}) as cluster:
+    async with running_cluster(tmp_path, transport={"client_buffer_bytes_max": 2_000_000}) as cluster:
         leader = await cluster.leader()
         lazy, _ = await say_hello(leader, Hello(b"", 0, b""))
         secret = b"lazy"
@@ -282,7 +282,7 @@ async def test_a_client_with_too_many_unread_replies_is_disconnected(tmp_path: P
 async def test_backpressure_bounds_the_reply_buffer_of_a_client_that_does_not_read(tmp_path: Path) -> None:
     """The node applies backpressure to a client that does not read its replies, so the reply buffer stays bounded."""
     limits = {"client_buffer_bytes_max": 2_000_000}
-    async with stage(tmp_path, transport=limits) as cluster:
+    async with running_cluster(tmp_path, transport=limits) as cluster:
         leader = await cluster.leader()
         lazy, _ = await say_hello(leader, Hello(b"", 0, b""))
         for number in range(40):
@@ -296,7 +296,7 @@ async def test_backpressure_bounds_the_reply_buffer_of_a_client_that_does_not_re
 
 async def test_a_received_frame_is_deferred_under_backpressure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Under backpressure, the node defers a frame that it has already received, and sends ``Pong(0)`` meanwhile."""
-    async with stage(tmp_path, count=1) as cluster:
+    async with running_cluster(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Ping(1)]))
         assert await said(link) == [Pong(1)]
@@ -347,7 +347,7 @@ async def test_a_refused_handshake_returns_and_logs_the_reason(
     tmp_path: Path, changes: dict[str, object], reason: str
 ) -> None:
     """The connecting side gets the reason in the ``Welcome``, and the refusing node logs it."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         await cluster.linked()  # each node records the first incarnation that it sees of a peer
         with capture_logs() as lines:
             link, welcome = await say_hello(cluster[1], hello_of(cluster[2], **changes))
@@ -365,7 +365,7 @@ async def test_a_reformatted_member_is_refused(tmp_path: Path, number: int) -> N
 
     The reformatted node records the refusal too.
     """
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         await cluster.linked()
         wiped = cluster[number]
@@ -390,7 +390,7 @@ async def test_a_reformatted_member_is_refused(tmp_path: Path, number: int) -> N
 
 async def test_a_new_peer_connection_replaces_the_old_one(tmp_path: Path) -> None:
     """A peer can reconnect before the node has detected that its old connection is dead."""
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         older, _ = await say_hello(cluster[1], hello_of(cluster[2]))
         newer, _ = await say_hello(cluster[1], hello_of(cluster[2]))
@@ -402,7 +402,7 @@ async def test_a_new_peer_connection_replaces_the_old_one(tmp_path: Path) -> Non
 
 async def test_a_misdirected_dial_is_refused_and_the_existing_connection_stays(tmp_path: Path) -> None:
     """A peer that dials the wrong address is refused, and its existing connection to this node stays open."""
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         link, _ = await say_hello(cluster[1], hello_of(cluster[2], sought=1))
         lost, _ = await say_hello(cluster[1], hello_of(cluster[2], sought=4))
@@ -414,7 +414,7 @@ async def test_a_misdirected_dial_is_refused_and_the_existing_connection_stays(t
 
 async def test_a_node_logs_which_peer_answers_at_a_swapped_address(tmp_path: Path) -> None:
     """A node with swapped peer addresses logs which node answers at the wrong address."""
-    async with stage(tmp_path, starts=False) as cluster:
+    async with running_cluster(tmp_path, starts=False) as cluster:
         swapped = {NodeId(1): cluster[1].address, NodeId(2): cluster[3].address, NodeId(3): cluster[2].address}
         cluster[1].config = attrs.evolve(cluster[1].config, members=swapped)
         await cluster[2].start()
@@ -429,7 +429,7 @@ async def test_a_node_logs_which_peer_answers_at_a_swapped_address(tmp_path: Pat
 
 async def test_status_reports_which_peers_are_reachable(tmp_path: Path) -> None:
     """The status has an empty string for each peer that answers heartbeats, and a reason for each unreachable one."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         one = cluster[1]
         await eventually(lambda: one.node.status().links == {"n2": "", "n3": ""})
         await cluster[3].crash()
@@ -441,7 +441,7 @@ async def test_status_reports_which_peers_are_reachable(tmp_path: Path) -> None:
 
 async def test_both_ends_report_the_same_reason_for_a_refused_connection(tmp_path: Path) -> None:
     """The reformatted node and its peers report the same reason, whichever of them dials."""
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         await cluster.linked()
         wiped = cluster[3]
@@ -457,7 +457,7 @@ async def test_both_ends_report_the_same_reason_for_a_refused_connection(tmp_pat
 
 async def test_refusing_an_impostor_does_not_change_the_real_members_status(tmp_path: Path) -> None:
     """Refusing an impostor does not change the status of the real member's connection."""
-    async with stage(tmp_path) as cluster:
+    async with running_cluster(tmp_path) as cluster:
         await eventually(lambda: not any(cluster[1].node.status().links.values()))
         link, welcome = await say_hello(cluster[1], hello_of(cluster[2], incarnation=b"another life...."))
         assert welcome.refusal
@@ -471,7 +471,7 @@ async def test_a_peers_claim_of_a_disk_rollback_is_verified(tmp_path: Path) -> N
 
     Without TLS, anybody can send a handshake in a member's name, and a false claim would stop the node permanently.
     """
-    async with stage(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
         own = cluster[1].log.identity
         claim = Watermark(Slot(2**62), Ballot(1, NodeId(1)), own.incarnation)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from replog.apply.applier import Applier
 from replog.apply.verified_results import Refutation
 from replog.paxos.ballot import NodeId, Slot
-from tests.verification.scenarios.stage import Stage
+from tests.verification.scenarios.stage import ScenarioInterpreter
 
 
 def test_an_outdated_installed_snapshot_is_replaced_by_another() -> None:
     """The end of the first installation must not cancel the request for the second."""
-    stage = Stage()
+    stage = ScenarioInterpreter()
     for command in ("leading n1 of 3 verified=1", "shutdown n3", "deploy n3 strict", "until guarded n1,n2,n3"):
         stage.play(command)
     host = stage.hosts[NodeId(3)]

@@ -29,7 +29,7 @@ from replog.paxos.replication.proposer import Role
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import decode_value, encode_value
 from tests.unit.paxos.build import N1, N2, N3, N4, N5, THREE, accept, acceptor, ballot, record, recovered, sent
-from tests.unit.paxos.test_replica import Trio, alone
+from tests.unit.paxos.test_replica import ThreeReplicas, single_replica
 
 NEXT = Membership(2, (N2, N3, N4), (), N5)
 V2 = ERA_ROUNDS
@@ -39,8 +39,8 @@ def second_era(round_: int, node: int) -> Ballot:
     return Ballot(V2 + round_, NodeId(node))
 
 
-class Among(Trio):
-    """A Trio that drops messages addressed to nodes outside it."""
+class Among(ThreeReplicas):
+    """A ``ThreeReplicas`` that drops messages addressed to nodes outside it."""
 
     def deliver(self) -> None:
         while self.under_way:
@@ -120,7 +120,7 @@ def test_an_acceptor_ignores_a_ballot_of_an_unknown_epoch() -> None:
 
 def test_a_restart_derives_the_epochs_lowest_promise_from_the_membership() -> None:
     """M3: a restart derives the epoch's lowest promise from the membership, so that promise needs no write."""
-    assert alone(recovered(membership=NEXT)).promise == floor_of_era(1)
+    assert single_replica(recovered(membership=NEXT)).promise == floor_of_era(1)
 
 
 # --- phase 1 ---
@@ -342,7 +342,7 @@ def test_the_leader_refuses_reads_once_its_change_is_chosen() -> None:
 
 def test_a_leader_that_adopted_a_change_confirms_no_reads() -> None:
     """M13: the new voters may already have continued without the old voters knowing."""
-    replica = alone(recovered(promise=ballot(1, 2), accepted=(record(1, ballot(1, 2), encode_value(NEXT)),)))
+    replica = single_replica(recovered(promise=ballot(1, 2), accepted=(record(1, ballot(1, 2), encode_value(NEXT)),)))
     replica.on_message(N2, TransferLeadership(replica.promise))
     replica.on_written(replica.take_effects().ticket)
     replica.on_message(N2, Promise(replica.promise, Slot(0), Slot(0), 0, 1, ()))
@@ -377,7 +377,7 @@ def test_an_early_prepare_is_answered_once_its_epoch_is_learned() -> None:
 
     The candidate would give up before it resent the Prepare.
     """
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     at_s = second_era(1, 2)
     replica.on_message(N2, Prepare(at_s, Slot(2)))
     effects = replica.take_effects()
@@ -398,7 +398,7 @@ def test_an_early_prepare_is_answered_once_its_epoch_is_learned() -> None:
 
 def test_a_node_catches_up_from_a_non_member_of_a_later_epoch() -> None:
     """M6: a node catches up from a non-member of a later epoch, so it can return after all its peers were replaced."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N5, Heartbeat(1, second_era(1, 5), Slot(1)))
     assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
     replica.on_message(N5, Learn(Slot(1), (record(1, ballot(1, 2), encode_value(Membership(2, (N1, N4, N5)))),)))
@@ -409,14 +409,14 @@ def test_a_node_catches_up_from_a_non_member_of_a_later_epoch() -> None:
 
 def test_a_node_requests_missing_slots_from_a_non_member_candidate() -> None:
     """M6: the candidate may need this node for its quorum, and so cannot lead until this node has caught up."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N5, Prepare(second_era(1, 5), Slot(2)))
     assert [o.message for o in replica.take_effects().send if o.target == N5] == [LearnRequest(Slot(1), Slot(1))]
 
 
 def test_a_non_member_of_the_same_epoch_is_ignored() -> None:
     """Before the first membership change, a node ignores a non-member of the same epoch."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.take_effects()
     for message in (
         Heartbeat(1, ballot(0, 0), Slot(9)),
@@ -431,7 +431,7 @@ def test_a_non_member_of_the_same_epoch_is_ignored() -> None:
 
 def test_a_removed_node_gets_heartbeat_replies_but_its_ballots_are_nacked() -> None:
     """M6, M7: a removed node gets heartbeat replies, which carry the log position. Its ballots get a Nack."""
-    replica = alone(recovered(membership=Membership(2, (N1, N3, N4), (), N5)))
+    replica = single_replica(recovered(membership=Membership(2, (N1, N3, N4), (), N5)))
     replica.take_effects()
     replica.on_message(N2, Heartbeat(3, ballot(0, 0), Slot(0)))
     replica.on_message(N2, Prepare(ballot(9, 2), Slot(1)))
@@ -470,7 +470,7 @@ def test_removed_is_sent_only_after_a_quorum_has_voted_in_the_new_epoch() -> Non
 def test_a_node_stops_only_when_its_own_log_confirms_its_removal() -> None:
     """M7: a ``Removed`` message alone, which may be a mistake, does not stop a member."""
     for membership, is_ending in ((THREE, False), (Membership(2, (N2, N3), (), N4), True)):
-        replica = alone(recovered(membership=membership))
+        replica = single_replica(recovered(membership=membership))
         replica.take_effects()
         for _ in range(2):
             replica.on_message(N2, Removed())

@@ -12,13 +12,13 @@ from replog.paxos.messages import Heartbeat, Learn, LearnRequest
 from replog.paxos.values import NO_OP, encode_value
 from replog.sim.disk import SimLogStore
 from tests.unit.paxos.build import N1, N2, N3, N4, THREE, accept, ballot, record, recovered
-from tests.unit.paxos.test_replica import Trio, alone
+from tests.unit.paxos.test_replica import ThreeReplicas, single_replica
 
 LATER = Membership(2, (N1, N2), (N3,))
 NEWEST = Membership(3, (N1, N2, N4))
 
 
-def writes_of(trio: Trio, node: NodeId) -> list[LogWrite]:
+def writes_of(trio: ThreeReplicas, node: NodeId) -> list[LogWrite]:
     return [effects.write for at, effects in trio.effects if at == node and effects.write is not None]
 
 
@@ -29,21 +29,21 @@ def with_the_stores_checksums(write: LogWrite) -> LogWrite:
 def test_a_chosen_membership_survives_a_restart_of_the_whole_cluster() -> None:
     """The leader adopts an accepted change and gets it chosen. After a restart, all have it and n3 is a learner."""
     found = recovered(promise=ballot(1), accepted=(record(1, ballot(1), encode_value(LATER)),))
-    trio = Trio(dict.fromkeys(THREE.voters, found))
+    trio = ThreeReplicas(dict.fromkeys(THREE.voters, found))
     trio.run(1.0)
     starts = {}
     for node in THREE.voters:
         disk = SimLogStore(b"cluster", node, b"incarnation", THREE)
         disk.write([with_the_stores_checksums(write) for write in writes_of(trio, node)])
         starts[node] = disk.recover()
-    restarted = Trio(starts)
+    restarted = ThreeReplicas(starts)
     assert {replica.membership for replica in restarted.replicas.values()} == {LATER}
     assert [replica.is_voting for replica in restarted.replicas.values()] == [True, True, False]
 
 
 def test_a_chosen_membership_is_written_immediately() -> None:
     """A chosen membership gets its own write, because the log may compact the slot before another write happens."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N2, accept(1, ballot(1, 2), encode_value(LATER)))
     replica.on_written(replica.take_effects().ticket)
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(1)))
@@ -54,7 +54,7 @@ def test_a_chosen_membership_is_written_immediately() -> None:
 
 def test_a_learned_membership_is_written_together_with_chosen_through() -> None:
     """The newest learned membership is written with ``chosen_through``, because a crash may follow that write."""
-    replica = alone(recovered())
+    replica = single_replica(recovered())
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(3)))
     assert [o.message for o in replica.take_effects().send if isinstance(o.message, LearnRequest)]
     values = (encode_value(LATER), encode_value(NEWEST), encode_value(THREE))
@@ -69,10 +69,10 @@ def test_a_learned_membership_is_written_together_with_chosen_through() -> None:
 
 def test_the_current_membership_is_not_written_again() -> None:
     """A barrier repeats the current membership, which the node already read at startup, so it is not stored again."""
-    trio = Trio()
+    trio = ThreeReplicas()
     trio.run(1.0)
     assert all(write.membership is None for node in THREE.voters for write in writes_of(trio, node))
-    replica = alone(recovered(membership=LATER))
+    replica = single_replica(recovered(membership=LATER))
     later = Ballot(ERA_ROUNDS + 1, N2)
     replica.on_message(N2, accept(1, later, encode_value(LATER)))
     replica.on_written(replica.take_effects().ticket)

@@ -6,7 +6,7 @@ import pytest
 
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.batcher import Batcher
-from tests.unit.paxos.test_replica import Trio
+from tests.unit.paxos.test_replica import ThreeReplicas
 
 HOLD_S = 0.001
 
@@ -99,7 +99,7 @@ def test_a_new_ballot_resets_the_batch_size_history() -> None:
 
 
 def test_the_core_sets_a_deadline_for_a_held_batch() -> None:
-    trio = Trio(options=PaxosOptions(hold_s=HOLD_S))
+    trio = ThreeReplicas(options=PaxosOptions(hold_s=HOLD_S))
     trio.run(2.0)
     leader = trio.leader()
     replica = trio.replicas[leader]

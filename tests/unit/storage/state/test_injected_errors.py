@@ -17,7 +17,7 @@ import pytest
 from replog.errors import Lacking, StorageError
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.system.faults.test_injected import CALL, CALLS, FAULTS, why_not
-from tests.system.faults.workload import Said
+from tests.system.faults.workload import AckReporter
 from tests.unit.storage.power_cut import ROOT
 from tests.unit.storage.state_cases import STEP_BYTES
 from tests.unit.storage.state_writer import Acknowledged, check, write
@@ -82,7 +82,7 @@ def _hurt(state: Path, words: list[str], injection: str) -> None:
     said = Acknowledged.read(done.stdout)
     through = check(state, said)
     store = LmdbStateStore.open(state, map_step_bytes=STEP_BYTES)
-    write(store, Said(os.devnull), 3)
+    write(store, AckReporter(os.devnull), 3)
     store.close()
     assert check(state, Acknowledged(flushed=through + 3)) == through + 3
 

@@ -52,7 +52,7 @@ CALLABLES = {name: (function, told) for name, function, told in _callables()}
 CLASSES = {name: thing for name, thing in _public().items() if inspect.isclass(thing)}
 
 
-def _told(name: str) -> str:
+def _docstrings(name: str) -> str:
     """Return the docstrings of a callable and its class, plus that of any callable cited as ``See X``."""
     function, told = CALLABLES[name]
     text = f"{function.__doc__ or ''}\n{told}"
@@ -158,7 +158,7 @@ def test_every_parameter_is_documented(name: str) -> None:
     untold = [
         parameter
         for parameter in inspect.signature(function).parameters
-        if parameter not in UNTOLD and not _names(_told(name), parameter)
+        if parameter not in UNTOLD and not _names(_docstrings(name), parameter)
     ]
     assert not untold
 
@@ -182,7 +182,7 @@ def test_every_directly_raised_exception_is_documented(name: str) -> None:
         and isinstance(node.exc.func, ast.Name)
         and node.exc.func.id[0].isupper()
     }
-    text = _told(name)
+    text = _docstrings(name)
     assert not raised or "Raises" in text
     assert all(error in text for error in raised)
 
@@ -190,12 +190,12 @@ def test_every_directly_raised_exception_is_documented(name: str) -> None:
 @pytest.mark.parametrize("name", CLASSES)
 def test_every_public_field_is_documented(name: str) -> None:
     """Each public field is documented in the class docstring or in a docstring of its own."""
-    told, own = CLASSES[name].__doc__ or "", _fields_told(CLASSES[name])
+    told, own = CLASSES[name].__doc__ or "", _documented_fields(CLASSES[name])
     assert told
     assert not [field for field in own if not own[field] and not _names(told, field)]
 
 
-def _fields_told(thing: type) -> dict[str, bool]:
+def _documented_fields(thing: type) -> dict[str, bool]:
     """Map each annotated field of a class to whether a docstring follows it."""
     (definition,) = ast.parse(textwrap.dedent(inspect.getsource(thing))).body
     assert isinstance(definition, ast.ClassDef)

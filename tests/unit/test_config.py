@@ -324,7 +324,7 @@ class Echo(StateMachine):
         return request
 
 
-class Demanding(Echo):
+class NeedsArgument(Echo):
     """A state machine that cannot be loaded by name, because its constructor needs an argument."""
 
     def __init__(self, needed: int) -> None:
@@ -354,8 +354,8 @@ def test_a_huge_integer_is_rejected_at_load_time(file: Path, key: str) -> None:
         (f"{__name__}:Missing", "has no Missing"),
         (f"{__name__}:TOP", "TOP is not a subclass of replog.StateMachine"),
         ("pathlib:Path", "Path is not a subclass of replog.StateMachine"),
-        (f"{__name__}:Demanding", "can't be instantiated without arguments"),
-        (Demanding, "Demanding'> is not module:Class"),
+        (f"{__name__}:NeedsArgument", "can't be instantiated without arguments"),
+        (NeedsArgument, "NeedsArgument'> is not module:Class"),
         (f"{__name__}:StateMachine", "can't be instantiated without arguments"),
     ],
 )

@@ -115,7 +115,7 @@ def is_full(samples: Samples) -> bool:
     return samples["replog_storage_full{}"] == "1" and float(samples["replog_disk_free_bytes{}"]) < ROOM_BYTES
 
 
-def is_well(nodes: Sequence[Samples]) -> bool:
+def is_healthy(nodes: Sequence[Samples]) -> bool:
     """All are up and have room, one of them leads all, and nobody waits for anything."""
     leaders = [samples.get("replog_is_leader{}") for samples in nodes]
     return sorted(map(str, leaders)) == ["0", "0", "1"] and all(
@@ -175,13 +175,13 @@ class Monitor:
         """Nothing fires before the trouble ``begin``s; ``alerts`` do, and no other, when it has lasted for twenty
         minutes; nothing is left of them after its ``end``."""
         self.looks.clear()
-        await self.until(is_well)
+        await self.until(is_healthy)
         minutes: dict[int, dict[str, int]] = {await self.see(3): {}}
         await begin()
         await self.until(shows)
         minutes[await self.see(20)] = alerts
         await end()
-        await self.until(is_well)
+        await self.until(is_healthy)
         minutes[await self.see(10)] = {}
         self.check(path, minutes)
 

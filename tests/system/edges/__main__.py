@@ -20,7 +20,7 @@ from replog.local_cluster import local_cluster
 
 from .fork_server import WarmStart
 from .rows import Row, every_row
-from .stage import TIMEOUT_S, RowResult, run_row, template
+from .runner import TIMEOUT_S, RowResult, run_row, template
 
 
 def main() -> int:

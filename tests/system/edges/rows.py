@@ -1,6 +1,6 @@
 """The matrix of edge cases: invalid input and hostile conditions for each command.
 
-In arguments and variables, ``{T}`` stands for the fixture directory that ``stage.template`` creates. Every row runs in
+In arguments and variables, ``{T}`` stands for the fixture directory that ``runner.template`` creates. Every row runs in
 its own empty directory.
 """
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from .rows import Row, every_row
-from .stage import run_row, template
+from .runner import run_row, template
 
 TEXTS = (
     "init @ --node n1 --member n1=127.0.0.1:7101: no Unicode",
@@ -55,7 +55,7 @@ def test_a_failing_command_prints_a_message_and_a_documented_exit_code(
 
 def test_the_checker_detects_bad_exit_codes_and_bad_output() -> None:
     """The matrix's checker detects bad exit codes, missing messages, tracebacks and control characters."""
-    from .stage import _fault
+    from .runner import _fault
 
     row = Row("name", "", ("replog", "status"))
     assert _fault(row, 3, "", "error: nobody answers.\nnext: start one.") == ""

@@ -36,7 +36,7 @@ BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+, \"(\\0)+\")")
 
 
 @cache
-def why_not() -> str:
+def skip_reason() -> str:
     """Return why faults cannot be injected on this machine, or "" if they can."""
     strace = shutil.which("strace")
     if strace is None:
@@ -55,8 +55,8 @@ def words(request: pytest.FixtureRequest) -> tuple[str, ...]:
 @pytest.fixture(scope="module")
 def storage_calls(tmp_path_factory: pytest.TempPathFactory, words: tuple[str, ...]) -> list[str]:
     """Return the names of the workload's storage system calls, in order. The order is deterministic."""
-    if why_not():
-        pytest.skip(why_not())
+    if skip_reason():
+        pytest.skip(skip_reason())
     folder = tmp_path_factory.mktemp("unhurt")
     done, lines = traced(formatted(folder / "node"), [], words)
     assert done.returncode == 0, done.stderr
@@ -98,10 +98,10 @@ def test_a_failed_storage_call_exits_and_loses_no_acknowledged_write(
         directory = quick_path / f"{place}-{name}-{nth}"
         shutil.copytree(original, directory)
         adopt(directory)
-        _hurt(directory, f"inject={name}:{effect}:when={nth}", words)
+        _inject_fault(directory, f"inject={name}:{effect}:when={nth}", words)
 
 
-def _hurt(directory: Path, injection: str, words: tuple[str, ...]) -> None:
+def _inject_fault(directory: Path, injection: str, words: tuple[str, ...]) -> None:
     done, lines = traced(directory, ["-e", injection], words)
     injected = [line for line in lines if "INJECTED" in line]
     assert len(injected) == 1, injection
@@ -119,11 +119,11 @@ def _hurt(directory: Path, injection: str, words: tuple[str, ...]) -> None:
     said = Acknowledged.read(done.stdout)
     last = check_log(directory, said).chosen_through
     check_state(directory, said)
-    _go_on(directory, said)
+    _check_can_append(directory, said)
     assert last <= said.slot + 1
 
 
-def _go_on(directory: Path, said: Acknowledged) -> None:
+def _check_can_append(directory: Path, said: Acknowledged) -> None:
     """Check that the workload can append to the same directory after the fault."""
     held = open_directory(directory)
     more = directory.with_suffix(".said")

@@ -23,7 +23,7 @@ from tests.system.faults.directories import adopt, unpack
 from tests.unit.storage.power_cut import PowerCut
 from tests.unit.storage.test_old_formats import ARCHIVE_OF_FORMAT_4
 
-from .test_log import MOMENTS_MIN, formatted, moments, work
+from .test_log import MOMENTS_MIN, crash_images, formatted, work
 
 pytestmark = pytest.mark.power_cut
 
@@ -56,7 +56,7 @@ def test_acknowledged_writes_survive_a_power_cut_at_any_moment(power_cut: PowerC
     assert done.returncode == 0, done.stderr
     seen = set()
     ahead = 0
-    for directory, said in moments(power_cut, quick_path):
+    for directory, said in crash_images(power_cut, quick_path):
         with open_pinned_log(directory / LOG_FOLDER) as log:
             ahead += bool(log.journal.groups)
         check(directory, said)
@@ -77,7 +77,7 @@ def test_a_power_cut_during_journal_recovery_loses_nothing(
     power_cut.command(on=True)
     power_cut.command(watch="/node", into=str(quick_path), count=40, stride=1)
     assert work(power_cut, 2, "--journal", "--killed").returncode == 0
-    found = list(moments(power_cut, quick_path))
+    found = list(crash_images(power_cut, quick_path))
     assert len(found) == 40 or len(found) >= 10
     for directory, said in found:
         check(directory, max(before, said, key=lambda one: one.slot))
@@ -92,7 +92,7 @@ def test_a_power_cut_during_first_start_or_clean_stop_is_recoverable(power_cut: 
     power_cut.command(watch="/node", into=str(quick_path), count=400, stride=1)
     assert work(power_cut, 2, "--journal").returncode == 0
     seen = set()
-    for directory, said in moments(power_cut, quick_path):
+    for directory, said in crash_images(power_cut, quick_path):
         seen.add((is_open(directory), (directory / LOG_FOLDER / JOURNAL_FILE).exists()))
         check(directory, said)
     assert seen == {(False, False), (False, True), (True, True)}
@@ -120,7 +120,7 @@ def test_a_power_cut_during_a_format_upgrade_is_recoverable(
     held.close()
     assert before.promise == Ballot(7, NodeId(2))
     count = 0
-    for directory, _said in moments(power_cut, quick_path):
+    for directory, _said in crash_images(power_cut, quick_path):
         if not (directory / LOG_FOLDER / "data.mdb").exists():
             continue
         count += 1
@@ -157,7 +157,7 @@ def test_the_harness_detects_a_journal_without_fsync(power_cut: PowerCut, quick_
     power_cut.command(watch="/node", into=str(quick_path), count=60, stride=3)
     assert work(power_cut, 45, "--journal", "--careless").returncode == 0
     caught = 0
-    for directory, said in moments(power_cut, quick_path):
+    for directory, said in crash_images(power_cut, quick_path):
         try:
             check_log(directory, said)
         except (AssertionError, ReplogError):

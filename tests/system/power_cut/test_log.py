@@ -34,7 +34,7 @@ def formatted(disk: PowerCut) -> None:
     format_directory(disk.node, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
 
 
-def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]:
+def crash_images(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]:
     """Yield the directory of each crash image, with the writes that were acknowledged when it was taken."""
     for number in range(1, disk.command(report=True)["moments"] + 1):
         said = (folder / f"{number}.acknowledged").read_text()
@@ -52,7 +52,7 @@ def test_acknowledged_writes_survive_a_power_cut_at_any_moment(power_cut: PowerC
     assert done.returncode == 0, done.stderr
     assert power_cut.command(report=True)["moments"] == 240
     seen = set()
-    for directory, said in moments(power_cut, quick_path):
+    for directory, said in crash_images(power_cut, quick_path):
         check_log(directory, said)
         check_state(directory, said)
         seen.add(said)
@@ -66,7 +66,7 @@ def test_a_power_cut_during_preallocation_loses_nothing(power_cut: PowerCut, qui
     formatted(power_cut)
     power_cut.command(watch="/node", into=str(quick_path), count=40, stride=2)
     assert work(power_cut, 8).returncode == 0
-    found = list(moments(power_cut, quick_path))
+    found = list(crash_images(power_cut, quick_path))
     for directory, said in found:
         check_log(directory, said)
         check_state(directory, said)
@@ -80,7 +80,7 @@ def test_a_power_cut_during_init_leaves_a_valid_or_unformatted_directory(power_c
     formatted(power_cut)
     refusals = []
     whole = 0
-    for directory, _said in moments(power_cut, quick_path):
+    for directory, _said in crash_images(power_cut, quick_path):
         try:
             open_directory(directory / "node").close()
         except Refused as error:
@@ -128,7 +128,7 @@ def test_the_harness_detects_a_log_without_fsync(power_cut: PowerCut, quick_path
     done = work(power_cut, 45, "--careless")
     assert done.returncode == 0, done.stderr
     caught = 0
-    for directory, said in moments(power_cut, quick_path):
+    for directory, said in crash_images(power_cut, quick_path):
         try:
             check_log(directory, said)
         except (AssertionError, ReplogError):

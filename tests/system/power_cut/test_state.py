@@ -32,7 +32,7 @@ def write(folder: Path, said: Path | str, count: int, *more: str | Path) -> None
     assert done.returncode == 0, done.stderr
 
 
-def moments(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]:
+def crash_images(disk: PowerCut, folder: Path) -> Iterator[tuple[Path, Acknowledged]]:
     """Yield the state directory of each crash image, with the writes that were acknowledged when it was taken."""
     for number in range(1, disk.command(report=True)["moments"] + 1):
         said = (folder / f"{number}.acknowledged").read_text()
@@ -62,7 +62,7 @@ def test_state_and_position_agree_after_a_power_cut_at_any_moment(
     power_cut.command(watch="/node", into=str(quick_path), count=160, stride=2)
     write(node / "state", power_cut.said, 40)
     seen = set()
-    for state, said in moments(power_cut, quick_path):
+    for state, said in crash_images(power_cut, quick_path):
         check(state, said)
         seen.add(said)
     assert len(seen) >= CUTS_MIN
@@ -75,7 +75,7 @@ def test_a_snapshot_install_is_atomic_across_a_power_cut(
     power_cut.command(watch="/node", into=str(quick_path), count=400, stride=1)
     write(node / "state", power_cut.said, 3, source)
     found: dict[bool, list[int]] = {False: [], True: []}
-    for state, said in moments(power_cut, quick_path):
+    for state, said in crash_images(power_cut, quick_path):
         found[bool(said.installed)].append(check(state, said))
     assert len(found[False]) >= CUTS_MIN
     assert set(found[False]) == {OLD, NEW}

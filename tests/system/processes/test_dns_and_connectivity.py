@@ -18,12 +18,12 @@ from replog.ports import free_ports
 from replog.storage.datadir.layout import format_directory, read_identity
 
 from .load import DEADLINE_S, MACHINE
-from .slow_names import DOMAIN, SLOW_S
+from .slow_dns import DOMAIN, SLOW_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
 
-async def looked(cluster: LocalCluster, until: Callable[[ClusterReport], bool]) -> ClusterReport:
+async def poll_report(cluster: LocalCluster, until: Callable[[ClusterReport], bool]) -> ClusterReport:
     """Poll the cluster, and return the first report that satisfies ``until``, or the last one at the deadline."""
     report = await survey(cluster.endpoints, timeout_s=2.0)
     with trio.move_on_after(DEADLINE_S):
@@ -52,21 +52,21 @@ async def test_nodes_elect_a_leader_despite_slow_dns_lookups(tmp_path: Path) -> 
     """The nodes connect and fail over although each DNS lookup takes longer than the connect timeout."""
     members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
     settings = {"transport": {"dial_timeout_s": SLOW_S / 4}}
-    cluster = NamedCluster(tmp_path, members, "tests.system.processes.slow_names:Ledger", settings)
+    cluster = NamedCluster(tmp_path, members, "tests.system.processes.slow_dns:Ledger", settings)
     cluster._format()
     async with AsyncExitStack() as stack:
         stack.callback(cluster._end_all)
         for name in cluster.nodes:
             cluster._spawn(name)
         await cluster.wait_until_serving()
-        assert (await looked(cluster, is_healthy)).verdict == "healthy"
+        assert (await poll_report(cluster, is_healthy)).verdict == "healthy"
         async with cluster.client() as client:
             await client.submit(b"one", timeout=DEADLINE_S)
             victim = await cluster.leader()
             cluster.kill(victim)
             await client.submit(b"two", timeout=DEADLINE_S)
             await cluster.start(victim)
-        assert (await looked(cluster, is_healthy)).verdict == "healthy"
+        assert (await poll_report(cluster, is_healthy)).verdict == "healthy"
 
 
 async def test_status_reports_a_missing_link_and_lowers_fault_tolerance(tmp_path: Path) -> None:
@@ -75,13 +75,13 @@ async def test_status_reports_a_missing_link_and_lowers_fault_tolerance(tmp_path
     n1 and n3 have wrong addresses for each other. All nodes are up, but losing n2 would stop writes.
     """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
-        assert (await looked(cluster, is_healthy)).summary.endswith("writes OK, survives 1 failure")
+        assert (await poll_report(cluster, is_healthy)).summary.endswith("writes OK, survives 1 failure")
         for name, other, nobody in zip(("n1", "n3"), ("n3", "n1"), free_ports(2), strict=True):
             await cluster.stop(name)
             config = tmp_path / f"{name}.toml"
             config.write_text(config.read_text().replace(cluster.endpoint(other), f"127.0.0.1:{nobody}"))
             await cluster.start(name)
-        report = await looked(cluster, lambda report: report.can_write and len(report.gaps) == 1)
+        report = await poll_report(cluster, lambda report: report.can_write and len(report.gaps) == 1)
     assert (report.verdict, report.can_write, report.failures_survived) == ("degraded", True, 0)
     assert "3 of 3 voters up" in report.summary
     assert "one more failure stops writes, n1 and n3 do not hear each other" in report.summary
@@ -93,7 +93,7 @@ async def test_a_reformatted_node_counts_as_down(tmp_path: Path) -> None:
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"one", timeout=DEADLINE_S)
-        await looked(cluster, is_healthy)
+        await poll_report(cluster, is_healthy)
         victim = next(name for name in cluster.nodes if name != "n1")
         await cluster.stop(victim)
         directory = cluster.data_dir(victim)
@@ -103,6 +103,8 @@ async def test_a_reformatted_node_counts_as_down(tmp_path: Path) -> None:
         node = NodeId(parse_node(victim))
         format_directory(directory, node=node, cluster=identity.cluster, membership=identity.membership)
         await cluster.start(victim)
-        report = await looked(cluster, lambda report: report.can_write and "reformatted" in " ".join(report.next_steps))
+        report = await poll_report(
+            cluster, lambda report: report.can_write and "reformatted" in " ".join(report.next_steps)
+        )
     assert (report.verdict, report.failures_survived) == ("degraded", 0)
     assert "2 of 3 voters up" in report.summary

@@ -65,7 +65,7 @@ async def test_acknowledged_commands_survive_killing_all_nodes(tmp_path: Path) -
         await check(cluster, the_load)
 
 
-class Questions:
+class LinearizableReads:
     """Linearizable reads on one connection to one node, each with the lowest total that it may return."""
 
     def __init__(self, link: Link) -> None:
@@ -102,7 +102,7 @@ async def test_a_leader_resumed_after_sigstop_serves_no_stale_read(tmp_path: Pat
         async with load(cluster) as the_load:
             leader = await cluster.leader()
             links = [(await dial(cluster.endpoint(leader), b"", "questions"))[0] for _ in range(QUESTION_LINKS)]
-            asking = [Questions(link) for link in links]
+            asking = [LinearizableReads(link) for link in links]
 
             def ask() -> None:
                 for questions in asking:

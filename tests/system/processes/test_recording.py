@@ -68,7 +68,7 @@ async def follow_some(cluster: LocalCluster, count: int = 50) -> None:
                 return
 
 
-async def lived_again(record: Path) -> list[str]:
+async def replay_trace(record: Path) -> list[str]:
     """Replay a trace, assert that the replay matches the recording, and return the replay's output lines."""
     story: list[str] = []
     told = await trio.to_thread.run_sync(replay_record, record, story.append)
@@ -98,7 +98,7 @@ async def test_traces_of_a_real_failover_replay_exactly(tmp_path: Path) -> None:
     records = [cluster.record_path(name) for name in cluster.nodes]
     records.append(records[0].with_name(f"{leader}.record.before"))
     for path in records:
-        story = await lived_again(path)
+        story = await replay_trace(path)
         if path == cluster.record_path(survivor):
             assert any(line.startswith("    says became_leader") for line in story)
         assert not re.search(rb"load\d-\d", bytes_of(path)), "what a client said is in a record that leaves it out"
@@ -122,5 +122,5 @@ async def test_the_trace_of_a_snapshot_install_replays_exactly(tmp_path: Path) -
         await check(cluster, the_load)
         for name in cluster.nodes:
             assert await cluster.stop(name) == 0
-    story = await lived_again(cluster.record_path(away))
+    story = await replay_trace(cluster.record_path(away))
     assert any(line.startswith("    swaps in the state") for line in story)

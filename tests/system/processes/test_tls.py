@@ -56,7 +56,7 @@ async def test_a_cluster_is_switched_to_tls_and_back(tmp_path: Path) -> None:
         await check(cluster, the_load)
 
 
-async def read_again(cluster: LocalCluster, times: int) -> None:
+async def reload_certificates(cluster: LocalCluster, times: int) -> None:
     """Send SIGHUP to each node, and wait until it has logged ``times`` certificate reloads in total."""
     for name in cluster.nodes:
         cluster.kill(name, signal.SIGHUP)
@@ -73,13 +73,13 @@ async def test_the_ca_is_rotated_under_load(tmp_path: Path) -> None:
         old = shutil.copytree(authority.folder / "admin", tmp_path / "old")
         async with load(cluster) as the_load:
             authority.begin_replacement()
-            await read_again(cluster, 1)
+            await reload_certificates(cluster, 1)
             authority.issue("client", "admin")
             for name in cluster.nodes:
                 authority.issue("node", name)
-            await read_again(cluster, 2)
+            await reload_certificates(cluster, 2)
             authority.retire()
-            await read_again(cluster, 3)
+            await reload_certificates(cluster, 3)
             await the_load.goes_on()
             with pytest.raises(Unavailable, match="authority"):
                 async with connect(cluster.endpoints, tls=TlsOptions.in_folder(old)) as client:

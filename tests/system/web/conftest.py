@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from .visiting import ShopSite, open_site
+from .asgi_clients import ShopSite, open_site
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 from replog import LocalCluster
 from replog.ports import free_ports
 
-from .visiting import Answer
+from .asgi_clients import Answer
 
 PATIENCE_S = 120.0
 """Only ends a test that hangs. On a busy machine the web processes can take most of a minute to start."""

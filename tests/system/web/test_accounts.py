@@ -16,7 +16,7 @@ from shop_sm.model.validation import normalize_name
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
 from tests.unit.shop_sm.shop_under_test import ShopUnderTest
 
-from .visiting import PASSWORD, QUICK, ShopSite, open_site
+from .asgi_clients import PASSWORD, QUICK, ShopSite, open_site
 
 
 async def test_the_login_rate_limit_holds_for_concurrent_attempts(site: ShopSite) -> None:

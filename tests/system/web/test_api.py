@@ -9,7 +9,7 @@ import pytest
 from replog.errors import Unavailable
 from tests.unit.shop_sm.memory_log import Receipt
 
-from .visiting import FakeBrowser, ShopSite
+from .asgi_clients import FakeBrowser, ShopSite
 
 TEA = {"lines": [{"sku": "sencha", "quantity": 2}]}
 

@@ -24,8 +24,8 @@ from shop_sm.commands import (
 from shop_sm.order_status import Status
 from shop_sm.web.services.authentication import ATTEMPTS_MAX
 
+from .asgi_clients import PASSWORD, FakeBrowser, ShopSite, open_site
 from .test_parts import CARD, Bank, paid_order, settle
-from .visiting import PASSWORD, FakeBrowser, ShopSite, open_site
 
 NO_ADDRESS = {"lines": [{"sku": "sencha", "quantity": 1}]}
 MARCH_MS = 1_677_700_000_000

@@ -24,8 +24,8 @@ from shop_sm.order_status import Status
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.retrying_client import RetryingShop
 
+from .asgi_clients import PASSWORD, QUICK
 from .processes import Shopper, WebProcesses, captured, web_processes
-from .visiting import PASSWORD, QUICK
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Page
@@ -44,7 +44,7 @@ def browser_is_there() -> None:
         pytest.skip("there is no Chromium on this machine: apt-get install chromium")
 
 
-class Street:
+class BrowserShop:
     """A running shop and a browser that visits it. All methods run in one thread."""
 
     def __init__(self, browser: Browser, web: WebProcesses, cluster: LocalCluster, leader: str) -> None:
@@ -85,33 +85,33 @@ def pay(page: Page) -> None:
     page.locator("main").get_by_role("button", name="Pay").click()
 
 
-def thanked(page: Page) -> None:
+def wait_for_confirmation(page: Page) -> None:
     page.get_by_role("heading", name="Thank you for your order").wait_for()
 
 
-def double_click(street: Street) -> None:
-    _, page = street.customer("double")
+def double_click(browser_shop: BrowserShop) -> None:
+    _, page = browser_shop.customer("double")
     page.locator("main").get_by_role("button", name="Pay").dblclick()
-    thanked(page)
-    street.shot(page, "double-paid")
+    wait_for_confirmation(page)
+    browser_shop.shot(page, "double-paid")
 
 
-def back_button(street: Street) -> None:
+def back_button(browser_shop: BrowserShop) -> None:
     """Go back to the checkout after paying, and resubmit it if possible. This must not place a second order."""
-    _, page = street.customer("back")
+    _, page = browser_shop.customer("back")
     pay(page)
-    thanked(page)
+    wait_for_confirmation(page)
     page.go_back()
     page.go_back()
     page.wait_for_load_state()
     button = page.get_by_role("button", name="Continue to payment")
     if button.count():
         button.click()
-        thanked(page)
+        wait_for_confirmation(page)
 
 
-def two_tabs(street: Street) -> None:
-    visit, page = street.customer("tabs")
+def two_tabs(browser_shop: BrowserShop) -> None:
+    visit, page = browser_shop.customer("tabs")
     other = visit.new_page()
     # A visible tab would refresh itself, and could show the payment before the second click.
     other.add_init_script("Object.defineProperty(document, 'hidden', {value: true})")
@@ -119,39 +119,39 @@ def two_tabs(street: Street) -> None:
     other.goto(page.url)
     for one in (page, other):
         one.locator("main").get_by_role("button", name="Pay").click(no_wait_after=True)
-    thanked(page)
-    thanked(other)
+    wait_for_confirmation(page)
+    wait_for_confirmation(other)
 
 
-def reload_while_paying(street: Street) -> None:
-    _, page = street.customer("reload")
+def reload_while_paying(browser_shop: BrowserShop) -> None:
+    _, page = browser_shop.customer("reload")
     page.get_by_label("Card number").fill("4000 0000 0000 0119")
     page.locator("main").get_by_role("button", name="Pay").click(no_wait_after=True)
     page.reload()
     if page.get_by_label("Card number").count():
         pay(page)
-    thanked(page)
+    wait_for_confirmation(page)
 
 
-def without_script(street: Street) -> None:
-    _, page = street.customer("plain", java_script_enabled=False)
+def without_script(browser_shop: BrowserShop) -> None:
+    _, page = browser_shop.customer("plain", java_script_enabled=False)
     page.locator("main").get_by_role("button", name="Pay").dblclick()
-    thanked(page)
+    wait_for_confirmation(page)
 
 
-def leader_killed(street: Street) -> None:
-    _, page = street.customer("leader")
+def leader_killed(browser_shop: BrowserShop) -> None:
+    _, page = browser_shop.customer("leader")
     page.locator("main").get_by_role("button", name="Pay").click(no_wait_after=True)
-    street.cluster.kill(street.leader)
-    thanked(page)
+    browser_shop.cluster.kill(browser_shop.leader)
+    wait_for_confirmation(page)
 
 
-def web_process_killed(street: Street) -> None:
-    _, page = street.customer("process")
+def web_process_killed(browser_shop: BrowserShop) -> None:
+    _, page = browser_shop.customer("process")
     page.locator("main").get_by_role("button", name="Pay").click(no_wait_after=True)
-    street.web.kill_one()
-    street.web.kill_one()
-    thanked(page)
+    browser_shop.web.kill_one()
+    browser_shop.web.kill_one()
+    wait_for_confirmation(page)
 
 
 LONG_WORD = "W" * 90
@@ -161,56 +161,56 @@ SCREENS: dict[str, dict[str, Any]] = {
 }
 
 
-def tour(street: Street, screen: str) -> None:
+def tour(browser_shop: BrowserShop, screen: str) -> None:
     """Buy, ship, return and refund, and check the layout of every page on the way."""
     options = SCREENS[screen]
-    visit, shopper = street.customer(f"{screen}-{LONG_WORD}", timezone_id="Asia/Tokyo", locale="en-GB", **options)
-    shop_around(street, screen, shopper)
+    visit, shopper = browser_shop.customer(f"{screen}-{LONG_WORD}", timezone_id="Asia/Tokyo", locale="en-GB", **options)
+    shop_around(browser_shop, screen, shopper)
     visit.clear_cookies()
-    run_back_office(street, screen, shopper)
+    run_back_office(browser_shop, screen, shopper)
 
 
-def check_page(street: Street, page: Page, name: str, heading: str = "") -> None:
+def check_page(browser_shop: BrowserShop, page: Page, name: str, heading: str = "") -> None:
     """Check that the page fits the screen and that every field has a label."""
     page.get_by_role("heading", name=heading or None).first.wait_for()
     page.wait_for_load_state()
-    street.shot(page, name)
+    browser_shop.shot(page, name)
     assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth"), name
     fields = "[...document.querySelectorAll('input:not([type=hidden]),textarea,select')]"
     assert page.evaluate(f"{fields}.filter(one => !one.labels.length && !one.ariaLabel).length") == 0, name
 
 
-def shop_around(street: Street, screen: str, page: Page) -> None:
+def shop_around(browser_shop: BrowserShop, screen: str, page: Page) -> None:
     assert "GMT+9" in page.locator("time").first.inner_text()
-    check_page(street, page, f"{screen}-payment")
+    check_page(browser_shop, page, f"{screen}-payment")
     pay(page)
-    thanked(page)
+    wait_for_confirmation(page)
     page.get_by_text("Change address").click()
     page.get_by_label("Shipping address").fill(f"Ann\n{LONG_WORD}")
     page.get_by_role("button", name="Save address").click()
     page.get_by_role("status").wait_for()
-    check_page(street, page, f"{screen}-order")
+    check_page(browser_shop, page, f"{screen}-order")
     page.get_by_role("link", name="Cancel order").click()
-    check_page(street, page, f"{screen}-cancel", "Cancel this order?")
-    page.goto(f"{street.address}/?q=jug")
+    check_page(browser_shop, page, f"{screen}-cancel", "Cancel this order?")
+    page.goto(f"{browser_shop.address}/?q=jug")
     page.get_by_role("link", name="Jug").click()
-    check_page(street, page, f"{screen}-long-name", "Jug")
+    check_page(browser_shop, page, f"{screen}-long-name", "Jug")
     page.get_by_role("button", name="Add to cart").click()
-    check_page(street, page, f"{screen}-cart", "Your cart")
+    check_page(browser_shop, page, f"{screen}-cart", "Your cart")
     for url in ("/", "/products/mug~moss", "/checkout", "/orders", "/account", f"/{LONG_WORD}"):
-        page.goto(street.address + url)
-        check_page(street, page, f"{screen}{url[:20].replace('/', '-')}")
+        page.goto(browser_shop.address + url)
+        check_page(browser_shop, page, f"{screen}{url[:20].replace('/', '-')}")
 
 
-def run_back_office(street: Street, screen: str, page: Page) -> None:
-    page.goto(f"{street.address}/desk")
+def run_back_office(browser_shop: BrowserShop, screen: str, page: Page) -> None:
+    page.goto(f"{browser_shop.address}/desk")
     page.get_by_label("Email or username").fill("Merchant")
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Log in").click()
-    check_page(street, page, f"{screen}-desk", "Dashboard")
+    check_page(browser_shop, page, f"{screen}-desk", "Dashboard")
     for url in ("products", "products/JUG%2001%2FW", "orders/%232001", "orders"):
-        page.goto(f"{street.address}/desk/{url}")
-        check_page(street, page, f"{screen}-desk-{url.replace('/', '-')}")
+        page.goto(f"{browser_shop.address}/desk/{url}")
+        check_page(browser_shop, page, f"{screen}-desk-{url.replace('/', '-')}")
     page.get_by_role("searchbox").fill(screen.upper())
     page.get_by_role("button", name="Search").click()
     page.wait_for_url(re.compile("q="))
@@ -219,26 +219,28 @@ def run_back_office(street: Street, screen: str, page: Page) -> None:
     page.get_by_text("marked as shipped").wait_for()
     page.get_by_text("Return items").click()
     page.get_by_label("Sencha").fill("1")
-    check_page(street, page, f"{screen}-desk-order")
+    check_page(browser_shop, page, f"{screen}-desk-order")
     page.get_by_role("button", name="Review return").click()
-    check_page(street, page, f"{screen}-desk-return", "Confirm return")
+    check_page(browser_shop, page, f"{screen}-desk-return", "Confirm return")
     page.get_by_role("button", name="Refund €15.23").click()
     page.get_by_text("Return recorded").wait_for()
     page.get_by_role("link", name="Refund shipping").click()
     page.get_by_role("button", name="Refund €5.83").click()
     page.get_by_text("Shipping refund recorded").wait_for()
-    check_page(street, page, f"{screen}-desk-returned")
+    check_page(browser_shop, page, f"{screen}-desk-returned")
 
 
 STORIES = [double_click, back_button, two_tabs, reload_while_paying, without_script, leader_killed, web_process_killed]
 
 
-def live_through(street: Callable[[Browser], Street], stories: Sequence[Callable[[Street], None]]) -> list[str]:
+def run_scenarios(
+    browser_shop: Callable[[Browser], BrowserShop], stories: Sequence[Callable[[BrowserShop], None]]
+) -> list[str]:
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as play:
         browser = play.chromium.launch(executable_path=CHROMIUM, args=["--disable-background-networking"])
-        there = street(browser)
+        there = browser_shop(browser)
         for story in stories:
             story(there)
         browser.close()
@@ -253,7 +255,7 @@ async def test_each_scenario_gives_one_paid_order_and_one_capture() -> None:
         with web_processes(cluster) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")
             complaints = await trio.to_thread.run_sync(
-                live_through, lambda browser: Street(browser, web, cluster, leader), STORIES
+                run_scenarios, lambda browser: BrowserShop(browser, web, cluster, leader), STORIES
             )
             await cluster.start(leader)
             await trio.sleep(1)  # wait for the last payment to be captured
@@ -279,7 +281,9 @@ async def test_every_page_fits_the_screen(screen: str) -> None:
         with web_processes(cluster, 1) as web:
             await trio.to_thread.run_sync(Shopper(web.port).get, "/")
             complaints = await trio.to_thread.run_sync(
-                live_through, lambda browser: Street(browser, web, cluster, leader), [partial(tour, screen=screen)]
+                run_scenarios,
+                lambda browser: BrowserShop(browser, web, cluster, leader),
+                [partial(tour, screen=screen)],
             )
         assert complaints == []
         assert (await shop.totals()).currencies[0].revenue_minor == 5_600, "the new order is refunded in full"

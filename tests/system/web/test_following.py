@@ -18,8 +18,8 @@ from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
 from shop_sm.web.services.shop_version import expire_overdue
 
+from .asgi_clients import Answer, ShopSite, open_site
 from .test_pages import buy, order_of
-from .visiting import Answer, ShopSite, open_site
 
 
 async def test_a_payment_is_captured_once_after_the_web_process_dies(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from .visiting import ShopSite
+from .asgi_clients import ShopSite
 
 ODD_NUMBERS = [
     "",

@@ -12,7 +12,7 @@ from shop_sm.web.api.dispatch import BODY_BYTES_MAX, Operation
 from shop_sm.web.api.endpoints import OPERATIONS
 from shop_sm.web.api.openapi import describe
 
-from .visiting import Answer, FakeBrowser, ShopSite
+from .asgi_clients import Answer, FakeBrowser, ShopSite
 
 ODD_TEXTS = ["", "a" * 300, "\0", "ä€", "../..", "%00", "o'1", "-1", "1e9", "null", "tea\n", "🫖", "a b", "sencha", "~"]
 ODD_VALUES: list[Any] = [None, True, -1, 0, 2**70, 1.5, "", "x" * 70_000, [], [[]], {}, {"a": {}}, [None], "sencha", 1]
@@ -100,11 +100,11 @@ async def test_random_requests_cause_no_server_error_and_keep_invariants(site: S
         operation = rng.choice(OPERATIONS)
         if operation.path in ("/api/customers", "/api/sessions"):
             continue  # these hash a password or end the session
-        check(await ask_oddly(rng.choice([ann, merchant]), operation, rng))
+        check(await send_fuzzed_request(rng.choice([ann, merchant]), operation, rng))
     assert site.log.shop.violations() == []
 
 
-async def ask_oddly(visit: FakeBrowser, operation: Operation, rng: random.Random) -> Answer:
+async def send_fuzzed_request(visit: FakeBrowser, operation: Operation, rng: random.Random) -> Answer:
     path = operation.path
     for name in ("{sku}", "{order}"):
         path = path.replace(name, rng.choice(ODD_TEXTS).replace("/", "").replace("?", "").replace("#", "") or "x")

@@ -12,10 +12,10 @@ from shop_sm import Shop, replicas
 from shop_sm.web import app
 from shop_sm.web.app import Shopfront, WebOptions
 from shop_sm.web.services.payments import TestProvider
-from tests.unit.node.stage import running_cluster
+from tests.unit.node.in_process_cluster import running_cluster
 from tests.unit.shop_sm.test_replicas import OlderShop
 
-from .visiting import FakeBrowser
+from .asgi_clients import FakeBrowser
 
 
 async def test_the_shop_returns_503_until_all_replicas_support_its_commands(

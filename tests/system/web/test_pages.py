@@ -29,7 +29,7 @@ from shop_sm.web.services.payments import FIRST_ATTEMPT, TestProvider, reference
 from shop_sm.web.services.retrying_client import RetryingShop
 from tests.unit.shop_sm.memory_log import Receipt
 
-from .visiting import PASSWORD, Answer, FakeBrowser, ShopSite, open_site
+from .asgi_clients import PASSWORD, Answer, FakeBrowser, ShopSite, open_site
 
 ADDRESS = "Ann, 12 Mill Lane, Totnes"
 

@@ -29,7 +29,7 @@ from shop_sm.queries import CustomerQuery
 from shop_sm.web.services.payments import FIRST_ATTEMPT, reference_of
 from tests.unit.shop_sm.memory_log import Receipt
 
-from .visiting import FakeBrowser, ShopSite, open_site
+from .asgi_clients import FakeBrowser, ShopSite, open_site
 
 CARD = {"card": "4242424242424242"}
 TWO_THINGS = {"lines": [{"sku": "sencha", "quantity": 2}, {"sku": "kyusu", "quantity": 1}], "ship_to": "Totnes"}

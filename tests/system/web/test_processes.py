@@ -38,7 +38,7 @@ async def test_killing_processes_mid_purchase_gives_one_order_and_one_capture() 
         with web_processes(cluster) as web:
             shopper = Shopper(web.port)
             await trio.to_thread.run_sync(shopper.get, "/")
-            order = await buy_among_the_dying(shopper, web, cluster)
+            order = await buy_while_killing_processes(shopper, web, cluster)
             totals = (await ShopClient(log).totals()).currencies[0]
             assert totals.orders == totals.by_status[Status.PAID] == 1
             with trio.fail_after(15):
@@ -47,10 +47,10 @@ async def test_killing_processes_mid_purchase_gives_one_order_and_one_capture() 
             assert len(captured(web.payments)) == 1
             assert order.startswith("/orders/")
             await trio.to_thread.run_sync(shopper.get, "/")  # waits until a web process has restarted
-            await trio.to_thread.run_sync(strange_requests, web.port)
+            await trio.to_thread.run_sync(check_malformed_requests, web.port)
 
 
-async def buy_among_the_dying(shopper: Shopper, web: WebProcesses, cluster: LocalCluster) -> str:
+async def buy_while_killing_processes(shopper: Shopper, web: WebProcesses, cluster: LocalCluster) -> str:
     """Place and pay an order while killing the leader and the web processes. Return the order's URL."""
 
     async def post(url: str, **form: str) -> str:
@@ -82,7 +82,7 @@ async def buy_among_the_dying(shopper: Shopper, web: WebProcesses, cluster: Loca
     return where
 
 
-def strange_requests(port: int) -> None:
+def check_malformed_requests(port: int) -> None:
     """Check that malformed HTTP and oversized request heads also get a problem document."""
     flood = b"GET / HTTP/1.1\r\n" + b"".join(b"x-%d: %s\r\n" % (number, b"a" * 100) for number in range(2_000))
     for sent, status in [(b"what is this?\r\n\r\n", b"400"), (flood, b"431"), (b"GET /" + b"a" * 99_999, b"431")]:

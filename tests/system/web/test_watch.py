@@ -22,7 +22,7 @@ from shop_sm.web.services.change_feed_follower import Feed
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.payments import TestProvider
 from shop_sm.web.services.retrying_client import RetryingShop
-from tests.unit.node.stage import running_cluster
+from tests.unit.node.in_process_cluster import running_cluster
 
 from .processes import PATIENCE_S, captured
 

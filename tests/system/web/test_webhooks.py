@@ -29,7 +29,7 @@ from shop_sm.web.services.retrying_client import RetryingShop
 from shop_sm.web.services.webhook_requests import Failure, parse_retry_after, post, signed_headers, signing_keys
 from shop_sm.web.services.webhook_sender import EndpointGone, WebhookSender, fingerprint_of
 
-from .visiting import ShopSite
+from .asgi_clients import ShopSite
 
 SECRET = b"s" * 32
 ENCODED = base64.b64encode(SECRET).decode()

@@ -15,7 +15,7 @@ import trio
 
 from replog.node.monitoring.status_provider import metrics, told
 from replog.node.server import Node
-from tests.unit.node.stage import running_cluster
+from tests.unit.node.in_process_cluster import running_cluster
 
 KEYS = 100_000
 SESSIONS = 300

@@ -79,7 +79,7 @@ async def listening(node: Node) -> AsyncIterator[str]:
             nursery.cancel_scope.cancel()
 
 
-async def asked(address: str, *lines: str, method: str = "GET") -> tuple[int, dict[str, str], bytes]:
+async def http_request(address: str, *lines: str, method: str = "GET") -> tuple[int, dict[str, str], bytes]:
     """Request one path on a new connection, and return the status, the headers and the body."""
     path, *headers = lines
     host, port = address.split(":")
@@ -97,17 +97,17 @@ async def test_known_routes_are_served_and_others_are_rejected() -> None:
     """The listener serves metrics, probes and the status page's files, and rejects other paths and methods."""
     node = Node()
     async with listening(node) as address:
-        assert (await asked(address, "/metrics"))[2] == b"replog_is_leader 1\n"
-        assert (await asked(address, "/livez"))[::2] == (200, b"ok\n")
-        assert (await asked(address, "/readyz?strict&verbose"))[2].decode().count("ok  ") == 3
+        assert (await http_request(address, "/metrics"))[2] == b"replog_is_leader 1\n"
+        assert (await http_request(address, "/livez"))[::2] == (200, b"ok\n")
+        assert (await http_request(address, "/readyz?strict&verbose"))[2].decode().count("ok  ") == 3
         node.problem = "what is chosen waits here for 9 s"
-        assert (await asked(address, "/readyz"))[::2] == (503, b"what is chosen waits here for 9 s\n")
+        assert (await http_request(address, "/readyz"))[::2] == (503, b"what is chosen waits here for 9 s\n")
         for path in FILES:
-            status, headers, body = await asked(address, path)
+            status, headers, body = await http_request(address, path)
             assert status == 200 and body, path  # noqa: PT018
             assert "default-src 'none'" in headers["content-security-policy"]
-        assert (await asked(address, "/etc/passwd"))[0] == 404
-        assert (await asked(address, "/metrics", method="POST"))[0] == 405
+        assert (await http_request(address, "/etc/passwd"))[0] == 404
+        assert (await http_request(address, "/metrics", method="POST"))[0] == 405
 
 
 async def test_the_listener_replies_without_reading_the_request_body() -> None:
@@ -122,7 +122,7 @@ async def test_the_listener_replies_without_reading_the_request_body() -> None:
 async def test_head_has_no_body() -> None:
     """A HEAD response has no body, but has the ``Content-Length`` of the GET response."""
     async with listening(Node()) as address:
-        status, headers, body = await asked(address, "/metrics", method="HEAD")
+        status, headers, body = await http_request(address, "/metrics", method="HEAD")
         assert (status, headers["content-length"], body) == (200, "19", b"")
 
 
@@ -131,7 +131,7 @@ async def test_concurrent_status_requests_share_one_query() -> None:
     node = Node()
     async with listening(node) as address, trio.open_nursery() as nursery:
         for _ in range(5):
-            nursery.start_soon(asked, address, "/status.json")
+            nursery.start_soon(http_request, address, "/status.json")
     assert node.asked == 1
 
 
@@ -179,7 +179,7 @@ async def test_a_malformed_request_affects_only_its_own_connection(garbage: byte
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 told = b""
         assert told[:10] in (b"", b"HTTP/1.1 4")
-        assert (await asked(address, "/livez"))[0] == 200
+        assert (await http_request(address, "/livez"))[0] == 200
 
 
 async def test_idle_connections_do_not_lock_out_a_new_client() -> None:
@@ -187,7 +187,7 @@ async def test_idle_connections_do_not_lock_out_a_new_client() -> None:
     async with listening(Node()) as address:
         host, port = address.split(":")
         silent = [await trio.open_tcp_stream(host, int(port)) for _ in range(2 * LINKS_MAX)]
-        assert (await asked(address, "/livez"))[0] == 200
+        assert (await http_request(address, "/livez"))[0] == 200
         for stream in silent:
             await stream.aclose()
 
@@ -198,9 +198,9 @@ async def test_a_handler_exception_gives_500_and_the_listener_continues(failure:
     node = Node(failure=failure)
     async with listening(node) as address:
         for path in ("/metrics", "/history.json"):
-            assert (await asked(address, path))[0] == 500
+            assert (await http_request(address, path))[0] == 500
         assert node.events.count("admin_failed") == 1
-        assert (await asked(address, "/livez"))[0] == 200
+        assert (await http_request(address, "/livez"))[0] == 200
 
 
 async def test_handler_failure_logging_is_rate_limited() -> None:
@@ -208,10 +208,10 @@ async def test_handler_failure_logging_is_rate_limited() -> None:
     node = Node(failure=RuntimeError("on purpose"))
     async with listening(node) as address:
         for _ in range(5):
-            assert (await asked(address, "//["))[0] == 400
+            assert (await http_request(address, "//["))[0] == 400
         assert "admin_failed" not in node.events
         for _ in range(5):
-            assert (await asked(address, "/metrics"))[0] == 500
+            assert (await http_request(address, "/metrics"))[0] == 500
         assert node.events.count("admin_failed") == 1
 
 
@@ -229,7 +229,7 @@ async def test_the_listener_listens_again_after_its_socket_is_closed(monkeypatch
             made._listeners[0].socket.close()
             while len(addresses) < 2:  # noqa: ASYNC110
                 await trio.sleep(0.001)
-            assert (await asked(addresses[1], "/livez"))[0] == 200
+            assert (await http_request(addresses[1], "/livez"))[0] == 200
             nursery.cancel_scope.cancel()
     assert addresses[0] == addresses[1]
     assert "admin_failed" in node.events

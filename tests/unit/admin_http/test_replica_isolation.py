@@ -14,7 +14,7 @@ SETTINGS = {**STABLE_LEADER, "admin": {"address": "127.0.0.1:0"}}
 GARBAGE = (b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 50, b"\xff" * 100_000, b"GET /" + b"x" * 9_000, b"")
 
 
-async def pester(address: str, what: bytes) -> None:
+async def send_without_reading(address: str, what: bytes) -> None:
     """Send ``what`` on new connections forever, without reading the responses."""
     host, port = address.split(":")
     while True:
@@ -37,7 +37,7 @@ async def test_a_flood_on_the_admin_listener_disrupts_no_command_or_leadership()
         before = await ask_status(cluster.endpoint(leader), timeout=DEADLINE_S)
         async with cluster.client() as client, trio.open_nursery() as nursery:
             for number in range(20):
-                nursery.start_soon(pester, before.admin_address, GARBAGE[number % len(GARBAGE)])
+                nursery.start_soon(send_without_reading, before.admin_address, GARBAGE[number % len(GARBAGE)])
             for number in range(300):
                 assert (await client.submit(b"%d" % number, timeout=DEADLINE_S)).reply == b"1"
             nursery.cancel_scope.cancel()

@@ -24,7 +24,7 @@ FIRST = genesis_of(LOG[2])
 MIDDLE = 5
 
 
-def live(store: StateStore, through: int = len(LOG), *, is_witness: bool = False) -> StateStore:
+def apply_log(store: StateStore, through: int = len(LOG), *, is_witness: bool = False) -> StateStore:
     """Apply the log up to slot ``through`` with a new applier, flush, and return the store."""
     applier = Applier(Ledger(), store)
     if is_witness:
@@ -50,7 +50,7 @@ def received(sender: StateStore) -> StateStore:
     return installed(snapshot.applied_through, snapshot.name, snapshot.read(0, 2**20)[0])
 
 
-def taught(sender: StateStore) -> StateStore:
+def resumed_witness_store(sender: StateStore) -> StateStore:
     """Return the store of a witness that resumes at slot ``MIDDLE`` from ``sender`` (``node.state_jobs.witnesses``)."""
     records = {META_KEY: encode_meta(Meta(Slot(MIDDLE), 1_000)), BARE_KEY: b"1"}
     if genesis := sender.get_record(GENESIS_KEY):
@@ -69,20 +69,23 @@ def installed(through: Slot, name: bytes, data: bytes) -> StateStore:
 
 new = MemoryStateStore
 WAYS: dict[str, tuple[Callable[[], StateStore], bytes]] = {
-    "applied all of it": (lambda: live(new()), FIRST),
-    "was started again": (lambda: live(live(new(), MIDDLE)), FIRST),
-    "was started again before the first command": (lambda: live(live(new(), 1)), FIRST),
-    "received a state": (lambda: live(received(live(new(), MIDDLE))), FIRST),
-    "received a state from before the first command": (lambda: live(received(live(new(), 1))), FIRST),
-    "is of the release before": (lambda: live(before(live(new(), MIDDLE))), b""),
-    "received a state of the release before": (lambda: live(received(before(live(new(), MIDDLE)))), b""),
-    "is a witness": (lambda: live(new(), is_witness=True), FIRST),
-    "is a witness that was started again": (lambda: live(live(new(), MIDDLE, is_witness=True)), FIRST),
-    "is a witness of the release before": (lambda: live(before(live(new(), MIDDLE, is_witness=True))), b""),
-    "is a witness since it was started again": (lambda: live(live(new(), MIDDLE), is_witness=True), FIRST),
-    "is a witness since the update": (lambda: live(before(live(new(), MIDDLE)), is_witness=True), b""),
-    "is a witness that was taught": (lambda: live(taught(live(new(), MIDDLE))), FIRST),
-    "is a witness that the release before taught": (lambda: live(taught(before(live(new(), MIDDLE)))), b""),
+    "applied all of it": (lambda: apply_log(new()), FIRST),
+    "was started again": (lambda: apply_log(apply_log(new(), MIDDLE)), FIRST),
+    "was started again before the first command": (lambda: apply_log(apply_log(new(), 1)), FIRST),
+    "received a state": (lambda: apply_log(received(apply_log(new(), MIDDLE))), FIRST),
+    "received a state from before the first command": (lambda: apply_log(received(apply_log(new(), 1))), FIRST),
+    "is of the release before": (lambda: apply_log(before(apply_log(new(), MIDDLE))), b""),
+    "received a state of the release before": (lambda: apply_log(received(before(apply_log(new(), MIDDLE)))), b""),
+    "is a witness": (lambda: apply_log(new(), is_witness=True), FIRST),
+    "is a witness that was started again": (lambda: apply_log(apply_log(new(), MIDDLE, is_witness=True)), FIRST),
+    "is a witness of the release before": (lambda: apply_log(before(apply_log(new(), MIDDLE, is_witness=True))), b""),
+    "is a witness since it was started again": (lambda: apply_log(apply_log(new(), MIDDLE), is_witness=True), FIRST),
+    "is a witness since the update": (lambda: apply_log(before(apply_log(new(), MIDDLE)), is_witness=True), b""),
+    "is a witness that was taught": (lambda: apply_log(resumed_witness_store(apply_log(new(), MIDDLE))), FIRST),
+    "is a witness that the release before taught": (
+        lambda: apply_log(resumed_witness_store(before(apply_log(new(), MIDDLE)))),
+        b"",
+    ),
 }
 
 
@@ -98,7 +101,7 @@ def test_the_applier_stops_on_a_log_with_another_genesis() -> None:
     store = MemoryStateStore()
     store.put_record(GENESIS_KEY, genesis_of(LOG[3]))
     with pytest.raises(StorageError, match="copied from a different cluster with the same name"):
-        live(store)
+        apply_log(store)
     store.crash()
     assert store.durable_through == 0
 
@@ -113,11 +116,11 @@ def test_a_restored_cluster_takes_its_genesis_from_the_next_batch() -> None:
 
     A witness that resumed at another position cannot know which batch was the first, so it reports none.
     """
-    saved = live(new(), MIDDLE)
+    saved = apply_log(new(), MIDDLE)
     begin_new_timeline(saved, bytes(16))
     position = Applier(Ledger(), saved).applied_through
     nodes = [Applier(Ledger(), received(saved)) for _ in range(2)]
-    nodes.append(Applier(Ledger(), taught(saved)))
+    nodes.append(Applier(Ledger(), resumed_witness_store(saved)))
     for node in nodes:
         assert node.genesis == b""
         for value in LOG[-2:]:

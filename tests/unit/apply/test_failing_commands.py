@@ -22,7 +22,7 @@ from replog.errors import Lacking, StorageError, error_text
 from replog.process.resource_limits import COMMAND_MEMORY_BYTES, has_memory
 from replog.state_machine import Command, State, StateMachine
 
-from .running import KEY, Run
+from .harness import KEY, Run
 
 
 class Unprintable(Exception):
@@ -30,7 +30,7 @@ class Unprintable(Exception):
         raise SystemExit("in __str__")
 
 
-class Endless(Exception):
+class HugeMessageError(Exception):
     def __str__(self) -> str:
         return "x" * 10_000_000
 
@@ -43,7 +43,7 @@ class Classless(Exception):
         raise ValueError("of no class")
 
 
-class Own(BaseException):
+class CustomBaseException(BaseException):
     """A ``BaseException`` that is not an ``Exception``."""
 
 
@@ -70,10 +70,10 @@ RAISED = {
     "StopIteration": lambda: next(iter(())),
     "CancelledError": lambda: raise_it(asyncio.CancelledError()),
     "RecursionError": recursion,
-    "Own": lambda: raise_it(Own()),
+    "CustomBaseException": lambda: raise_it(CustomBaseException()),
     "Classless": lambda: raise_it(Classless()),
     "Unprintable": lambda: raise_it(Unprintable()),
-    "Endless": lambda: raise_it(Endless()),
+    "HugeMessageError": lambda: raise_it(HugeMessageError()),
     "ValueError": unencodable,
     "ExceptionGroup": lambda: raise_it(ExceptionGroup("two", [ValueError("a"), KeyError("b")])),
     "AssertionError": lambda: raise_it(AssertionError("ours look alike")),
@@ -213,7 +213,7 @@ def test_a_persistent_memory_error_stops_the_node(monkeypatch: pytest.MonkeyPatc
             forbidden()
 
 
-class Hoard:
+class ReferencedObject:
     """An object that a command references when it fails."""
 
 
@@ -223,10 +223,10 @@ def test_a_failed_commands_locals_are_freed_immediately(monkeypatch: pytest.Monk
     Otherwise failed commands would fill the memory, and one that uses all of it would stop every replica at every
     start.
     """
-    hoards: list[weakref.ref[Hoard]] = []
+    hoards: list[weakref.ref[ReferencedObject]] = []
 
     def apply(state: State, command: Command) -> bytes:
-        hoard = Hoard()
+        hoard = ReferencedObject()
         hoards.append(weakref.ref(hoard))
         raise (MemoryError if command.payload == b"greedy" else ValueError)
 
@@ -306,5 +306,5 @@ def test_error_text_is_bounded_and_never_raises() -> None:
     """``error_text`` must handle any exception that user code can raise."""
     assert error_text(ValueError("why")) == b"ValueError: why"
     assert error_text(Unprintable()) == b"Unprintable: its text can't be told"
-    assert len(error_text(Endless())) == 1_000
+    assert len(error_text(HugeMessageError())) == 1_000
     assert error_text(ValueError("\udc80")) == b"ValueError: \\udc80"

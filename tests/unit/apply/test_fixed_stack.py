@@ -17,7 +17,7 @@ from replog.apply import fixed_stack
 from replog.apply.fixed_stack import FRAMES, call_in_thread, call_with_moved_limit, depth
 from replog.state_machine import Command, State
 
-from .running import Run
+from .harness import Run
 
 CALLS: dict[str, Callable[..., int]] = {"thread": call_in_thread}
 if sys.version_info < (3, 12):

@@ -20,7 +20,7 @@ from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateView
 
-from .running import KEY, Machine, Run, new_store
+from .harness import KEY, Machine, Run, new_store
 
 
 class Counter(Machine):
@@ -55,7 +55,7 @@ def encoded(submissions: Sequence[Submitted]) -> bytes:
 PAYLOADS = [b"fail" if number % 7 == 0 else b"%d" % (number % 5) for number in range(100)]
 
 
-def begun(applier: Applier) -> None:
+def begin_slot(applier: Applier) -> None:
     """Begin a slot with 100 commands of one session, without running any of them."""
     applier._pace.step_max = 8
     ((_, opened, _),) = applier.apply(Slot(1), encoded([OpenSession(KEY)]))
@@ -80,7 +80,7 @@ def test_a_slot_applied_in_steps_matches_one_applied_at_once(kind: str, tmp_path
     """A slot run in steps has the same outcomes, digest and state as one run at once. No flush starts between steps."""
     whole, pieces = (Applier(Counter(), new_store(kind, tmp_path / name)) for name in ("whole", "pieces"))
     for applier in (whole, pieces):
-        begun(applier)
+        begin_slot(applier)
     at_once = run_in_steps(whole, lambda: False, lambda: None)
 
     def between() -> None:
@@ -107,10 +107,10 @@ LEFT_BEHIND: dict[bytes, Callable[[], object]] = {
     b"variable": lambda: VARIABLE.set("set"),
     b"deeper": lambda: sys.setrecursionlimit(20_000),
     b"less deep": lambda: sys.setrecursionlimit(300),
-    b"hardly any depth": lambda: least_deep(),
+    b"hardly any depth": lambda: set_lowest_recursion_limit(),
     b"long numbers": lambda: sys.set_int_max_str_digits(0),
     b"long numbers, and fails": lambda: int(f"{sys.set_int_max_str_digits(0)}"),
-    b"hardly any depth, and fails": lambda: int(f"{least_deep()}"),
+    b"hardly any depth, and fails": lambda: int(f"{set_lowest_recursion_limit()}"),
 }
 
 
@@ -121,7 +121,7 @@ def deepest(level: int = 0) -> int:
         return level
 
 
-def least_deep(limit: int = 1) -> None:
+def set_lowest_recursion_limit(limit: int = 1) -> None:
     """Set the lowest recursion limit that Python accepts here, which leaves no room for nested calls."""
     while True:
         try:
@@ -130,7 +130,7 @@ def least_deep(limit: int = 1) -> None:
             limit += 1
 
 
-def leave_or_look(state: State, command: Command) -> bytes:
+def change_or_report_settings(state: State, command: Command) -> bytes:
     """Change an interpreter setting if the payload names one. Otherwise reply with the settings that are visible."""
     next(state.scan(), None)
     if command.payload in LEFT_BEHIND:
@@ -145,9 +145,9 @@ def leave_or_look(state: State, command: Command) -> bytes:
 @pytest.mark.parametrize("left", LEFT_BEHIND)
 def test_interpreter_state_does_not_leak_between_commands(left: bytes) -> None:
     """Otherwise a reply would depend on where the clock interrupted the slot, and replicas would diverge."""
-    clean, *_ = Run(leave_or_look)(b"look")
+    clean, *_ = Run(change_or_report_settings)(b"look")
     for count in (0, 1, 40):
-        together = Run(leave_or_look)(*[b"look"] * count, left, b"look", left, left, b"look")
+        together = Run(change_or_report_settings)(*[b"look"] * count, left, b"look", left, left, b"look")
         assert {reply for reply in together if isinstance(reply, bytes) and reply} == {clean}
 
 
@@ -155,7 +155,7 @@ def test_a_leaked_state_is_unusable_between_steps() -> None:
     """A leaked ``State`` fails between steps as it does between slots, because such an access is not in the log."""
     machine = Counter()
     applier = Applier(machine, new_store("memory", Path()))
-    begun(applier)
+    begin_slot(applier)
 
     def between() -> None:
         with pytest.raises(RuntimeError, match="do not keep it"):
@@ -201,7 +201,7 @@ def test_the_clock_is_checked_more_often_after_slow_commands() -> None:
     """
     machine = Counter()
     applier = Applier(machine, new_store("memory", Path()))
-    begun(applier)
+    begin_slot(applier)
     applier._pace.step_max = 32
     looked_at: list[int] = []
 

@@ -12,7 +12,7 @@ from replog.errors import ConfigError
 from replog.sim import load_workload
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .running import Machine
+from .harness import Machine
 
 BODY = """
 import replog

@@ -7,7 +7,7 @@ from replog.apply.metadata import Safe
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .running import Run
+from .harness import Run
 
 
 def test_a_reported_backup_needs_a_flush_even_without_a_command() -> None:

@@ -23,12 +23,12 @@ from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .running import Machine
+from .harness import Machine
 
 MINE, THEIRS = b"m" * 16, b"t" * 16
 
 
-class Talker(StateMachine):
+class SizedReplyMachine(StateMachine):
     """Replies with the requested number of bytes. ``!`` and a number raises with the excuse repeated that often."""
 
     def __init__(self, excuse: str = "x") -> None:
@@ -51,7 +51,7 @@ class Log:
         self.store = MemoryStateStore()
         if options is not None:
             write_settings(self.store, SessionSettings.of(options))
-        self.applier = Applier(machine or Talker(), self.store, options)
+        self.applier = Applier(machine or SizedReplyMachine(), self.store, options)
         self.slot = 0
 
     def put(self, *submissions: Submission | bytes) -> list[tuple[bytes, object]]:
@@ -255,7 +255,7 @@ def test_commands_beyond_the_slots_write_limit_must_be_resent(monkeypatch: pytes
 
 def test_error_text_affects_no_digest_splitting_or_reply_cache() -> None:
     """Error texts can differ between replicas, so they must not affect the digest, the splitting or the reply cache."""
-    logs = [Log(Talker("x")), Log(Talker("a long excuse "))]
+    logs = [Log(SizedReplyMachine("x")), Log(SizedReplyMachine("a long excuse "))]
     for log in logs:
         session = log.open(MINE)
         told = log.put(Commands(session, 1, 1, [b"!100", b"5", b"!200000"] * 6_000, MINE))
@@ -275,7 +275,7 @@ def test_the_reply_cache_size_survives_a_restart() -> None:
     log.applier.begin_flush()
     log.applier.flush()
     log.applier.end_flush()
-    log.applier = Applier(Talker(), log.store)
+    log.applier = Applier(SizedReplyMachine(), log.store)
     more = Commands(session, 12, 1, [b"%d" % 2**20] * 10, MINE)
     assert log.put(more) == other.put(more)
     assert log.applier.digest == other.applier.digest

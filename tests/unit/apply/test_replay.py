@@ -24,7 +24,7 @@ from replog.state_machine import Command, State
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import SubmissionRefused, Submit, admit
 
-from .running import KEY, Machine, Run
+from .harness import KEY, Machine, Run
 
 
 def slot_of(submission: Submission) -> bytes:

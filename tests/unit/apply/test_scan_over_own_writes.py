@@ -21,7 +21,7 @@ from replog.storage.state.interface import StateStore
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.storage.state.write_buffer import Window
 
-from .running import Run, new_store
+from .harness import Run, new_store
 
 KEYS = (b"a", b"b", b"c", b"d")
 STORED = ("stored", "absent")
@@ -235,7 +235,7 @@ def test_a_dropped_scan_is_freed_immediately() -> None:
     assert list(kept) == []
 
 
-class Torn(MemoryStateStore):
+class FailingStore(MemoryStateStore):
     """A store in which every ``get`` fails, and a scan fails after the first row."""
 
     def get(self, key: bytes) -> bytes | None:
@@ -250,9 +250,9 @@ class Torn(MemoryStateStore):
 @pytest.mark.parametrize("is_staged", [False, True])
 def test_the_first_read_error_is_recorded_even_if_caught(is_staged: bool) -> None:
     """Both a query's view and a command's state record the first read error, even if the state machine catches it."""
-    view: Reader | StagedState = Reader(Torn())
+    view: Reader | StagedState = Reader(FailingStore())
     if is_staged:
-        view = StagedState(Torn())
+        view = StagedState(FailingStore())
         view.begin()
         view.put(b"z", b"own")
         assert view.get(b"z") == b"own"

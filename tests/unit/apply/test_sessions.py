@@ -87,7 +87,7 @@ def test_the_least_recently_opened_unused_session_is_evicted() -> None:
         assert sessions.find(first.number, b"first") is not None
 
 
-def keeping(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Session:
+def open_with_cached_replies(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Session:
     """Open a session that caches ``weight_bytes`` of replies."""
     session = sessions.open(name, Slot(slot), 0, 0)
     session.keep(CachedReplies(1, Slot(slot), 0, [b""], [], weight_bytes))
@@ -102,12 +102,15 @@ def test_the_largest_sessions_are_evicted_above_the_total_cache_limit() -> None:
     """
     options = SessionOptions()
     lived = Sessions(options, ())
-    small = [keeping(lived, b"small %d" % slot, slot, 1_000).number for slot in range(1, 100)]
+    small = [open_with_cached_replies(lived, b"small %d" % slot, slot, 1_000).number for slot in range(1, 100)]
     count = ALL_REPLIES_KEPT_BYTES_MAX // REPLIES_KEPT_BYTES_MAX
-    large = [keeping(lived, b"large %d" % slot, slot, REPLIES_KEPT_BYTES_MAX).number for slot in range(100, 99 + count)]
+    large = [
+        open_with_cached_replies(lived, b"large %d" % slot, slot, REPLIES_KEPT_BYTES_MAX).number
+        for slot in range(100, 99 + count)
+    ]
     started = restored(lived, options)
     for sessions in (lived, started):
-        last = keeping(sessions, b"last", 1_000, REPLIES_KEPT_BYTES_MAX)
+        last = open_with_cached_replies(sessions, b"last", 1_000, REPLIES_KEPT_BYTES_MAX)
         left = [number for number in large if number in sessions._open]
         assert left == large[count // 8 + 1 :]
         assert last.number in sessions._open
@@ -120,13 +123,13 @@ def test_the_largest_sessions_are_evicted_above_the_total_cache_limit() -> None:
 def test_acknowledged_replies_and_closed_sessions_free_cache_space() -> None:
     """Acknowledged replies and closed sessions leave the total, so a client that acknowledges evicts no other."""
     sessions = Sessions(SessionOptions(), ())
-    other = keeping(sessions, b"other", 1, REPLIES_KEPT_BYTES_MAX)
+    other = open_with_cached_replies(sessions, b"other", 1, REPLIES_KEPT_BYTES_MAX)
     for slot in range(2, 6 * ALL_REPLIES_KEPT_BYTES_MAX // REPLIES_KEPT_BYTES_MAX, 2):
         session = sessions.open(b"busy", Slot(slot), 0, 0)
         session.forget_below(session.last_sequence + 1)
         session.keep(CachedReplies(session.last_sequence + 1, Slot(slot), 0, [b""], [], REPLIES_KEPT_BYTES_MAX))
         sessions.touch(session, Slot(slot), 0)
-        gone = keeping(sessions, b"gone", slot + 1, REPLIES_KEPT_BYTES_MAX)
+        gone = open_with_cached_replies(sessions, b"gone", slot + 1, REPLIES_KEPT_BYTES_MAX)
         sessions.close(gone.number)
     assert sessions.find(other.number, b"other") is other
     assert len(sessions) == 2
@@ -138,7 +141,7 @@ def test_acknowledged_replies_and_closed_sessions_free_cache_space() -> None:
     assert sessions._kept_bytes == 0
 
 
-def look_s(sessions: Sessions) -> float:
+def idle_check_cpu_s(sessions: Sessions) -> float:
     """Return the CPU time of 100 checks for idle sessions. The applier runs that check in every slot."""
     return min(timeit.repeat(lambda: sessions.expire(0), timer=time.thread_time, number=100, repeat=5))
 
@@ -153,7 +156,7 @@ def test_a_mass_expiry_does_not_slow_later_expiry_checks() -> None:
         each.open(b"last", Slot(count + 1), 0, 10**9)
         each.expire(10**9)
     assert (len(sessions), sessions.expired) == (1, count)
-    assert look_s(sessions) < 20 * look_s(fresh)
+    assert idle_check_cpu_s(sessions) < 20 * idle_check_cpu_s(fresh)
 
 
 class Watched(list[CachedReplies]):

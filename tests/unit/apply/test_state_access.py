@@ -18,7 +18,7 @@ from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MA
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.storage.state.write_buffer import Window
 
-from .running import Machine, Run, new_store
+from .harness import Machine, Run, new_store
 
 
 class Bytes(bytes):
@@ -309,7 +309,7 @@ def written(state: State) -> Rows:
     return state.scan(b"k")
 
 
-def write_beside(rows: Rows, state: State, levels: int) -> bytes:
+def write_during_scan(rows: Rows, state: State, levels: int) -> bytes:
     """Read a scan's first key, write from ``levels`` frames deeper while the scan is open, and return the key."""
     first = next(rows)[0]
     return in_depth(levels, lambda: state.put(b"k2", b"new") or first)
@@ -323,7 +323,7 @@ READS: dict[str, Callable[[State, int], bytes]] = {
     ),
     "go on": lambda state, levels: rows_from(state.scan(b"k"), levels),
     "go on over own": lambda state, levels: rows_from(written(state), levels),
-    "write beside a scan": lambda state, levels: write_beside(written(state), state, levels),
+    "write beside a scan": lambda state, levels: write_during_scan(written(state), state, levels),
 }
 
 

@@ -27,7 +27,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.storage.state.read_only import inspect_state
 from tests.unit.storage.state_cases import transfer
 
-from .running import KEY, Machine, Run, new_store
+from .harness import KEY, Machine, Run, new_store
 
 Act = Callable[[Any], object]
 

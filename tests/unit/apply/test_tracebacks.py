@@ -19,9 +19,9 @@ from replog.node.clients.queries import answer_query
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State
 from replog.storage.state.memory_store import MemoryStateStore
-from tests.unit.node.clients.test_queries import Careless
+from tests.unit.node.clients.test_queries import ChangesInterpreterSettings
 
-from .running import Apply, Machine, Run
+from .harness import Apply, Machine, Run
 
 
 class Logged(Run):
@@ -174,7 +174,7 @@ def test_an_exception_that_is_its_own_cause_is_logged_once() -> None:
 def test_a_follower_logs_its_failed_query_even_with_no_stack_left() -> None:
     run = Logged(withdraw)
     run.leader_since = None
-    applier = Applier(Careless(), MemoryStateStore(), tracebacks=run.tracebacks)
+    applier = Applier(ChangesInterpreterSettings(), MemoryStateStore(), tracebacks=run.tracebacks)
     limit = sys.getrecursionlimit()
     try:
         for _ in range(2):

@@ -31,7 +31,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit, admit
 
 from .accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
-from .running import KEY
+from .harness import KEY
 
 OLD, NEW = BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
 ACTIVATE = ActivateMachine(2, membership_version=1)

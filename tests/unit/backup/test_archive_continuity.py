@@ -14,7 +14,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.values import Batch, encode_value
 from tests.unit.node.machines import Ledger
 
-from .saved import CLUSTER, sample_history, save
+from .sample_backups import CLUSTER, sample_history, save
 
 
 def write_archive(folder: Path, log: Mapping[Slot, bytes], digests: Mapping[Slot, str]) -> None:

@@ -25,7 +25,7 @@ from replog.storage.datadir.layout import format_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.unit.node.machines import Ledger
 
-from .saved import CLUSTER
+from .sample_backups import CLUSTER
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
@@ -33,7 +33,7 @@ MACHINE = "tests.unit.node.machines:Ledger"
 FOUNDERS = (NodeId(1),)
 
 
-class Generous(Ledger):
+class ChangedReplyLedger(Ledger):
     """A changed state machine that applies the same commands but returns different replies."""
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -98,7 +98,7 @@ async def test_a_restore_reaches_the_archive_end_a_slot_or_a_time(tmp_path: Path
     with pytest.raises(Refused, match="use an older backup"):
         restored("earlier", slot=Slot(2))
     with pytest.raises(Refused, match="the replayed state differs from the replicas' state"):
-        restored("other", machine=Generous)
+        restored("other", machine=ChangedReplyLedger)
     assert not any((tmp_path / "other").iterdir())
 
 

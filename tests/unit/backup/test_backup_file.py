@@ -14,7 +14,7 @@ from replog.storage.files.header import PAGE_BYTES
 from replog.storage.state.backup_file import BackupFile, BackupWriter
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-from .saved import sample_history, save
+from .sample_backups import sample_history, save
 
 
 def test_a_backup_round_trips_all_rows_and_internal_records(quick_path: Path) -> None:

@@ -14,7 +14,7 @@ from replog.errors import Unavailable
 from replog.wire.client_messages import StatePiece
 from tests.unit.cli.fake_nodes import fake_cluster
 
-from .saved import ReplicaHistory, sample_history
+from .sample_backups import ReplicaHistory, sample_history
 
 
 def state_of(life: ReplicaHistory) -> StatePiece:

@@ -71,7 +71,7 @@ async def lost_cluster(folder: Path, *early: str, replicas: int) -> dict[bytes, 
     return acknowledged
 
 
-def ran(directory: Path, payloads: dict[bytes, int]) -> set[bytes]:
+def applied_payloads(directory: Path, payloads: dict[bytes, int]) -> set[bytes]:
     """Return the payloads that the recovered state has applied, and assert that none was applied twice."""
     store = LmdbStateStore.open(directory / "state", map_step_bytes=2**20)
     try:
@@ -95,7 +95,7 @@ async def test_recovery_from_any_minority_keeps_commands_known_to_be_chosen(quic
         directory = quick_path / "-".join(names)
         _, stood, _ = recover(plan, directory, make_machine=Ledger, sessions=SessionOptions())
         assert stood.applied_through == plan.through >= plan.chosen_through
-        there = ran(directory, acknowledged)
+        there = applied_payloads(directory, acknowledged)
         sure = {payload for payload, slot in acknowledged.items() if slot <= plan.chosen_through}
         assert sure <= there, names
         assert not plan.is_complete
@@ -132,7 +132,7 @@ async def test_recovery_keeps_acknowledged_commands_if_all_journals_are_torn(qui
             assert "of the journal is corrupt" in log.recover().damaged_reason
     plan = make_plan(directories)
     recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
-    assert ran(quick_path / "new", acknowledged) == acknowledged.keys()
+    assert applied_payloads(quick_path / "new", acknowledged) == acknowledged.keys()
     assert not plan.is_complete, "nobody can know what stood where the damage is"
 
 
@@ -161,11 +161,11 @@ async def test_a_backup_and_a_witness_log_suffice_for_recovery(quick_path: Path)
     assert facts.slot < plan.chosen_through
     recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
     verify_recovered(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
-    lost = acknowledged.keys() - ran(quick_path / "new", acknowledged)
+    lost = acknowledged.keys() - applied_payloads(quick_path / "new", acknowledged)
     assert all(acknowledged[payload] > plan.chosen_through for payload in lost)
 
 
-async def greeted(endpoint: str, lost: Path) -> str:
+async def handshake_refusal(endpoint: str, lost: Path) -> str:
     """Send the handshake of the lost node to ``endpoint``, and return the refusal."""
     identity = read_identity(lost)
     assert identity is not None
@@ -194,14 +194,14 @@ async def test_a_recovered_cluster_starts_and_accepts_a_new_member(quick_path: P
     identity, *_ = recover(plan, directory, make_machine=Ledger, sessions=SessionOptions())
     verify_recovered(plan, directory, make_machine=Ledger, sessions=SessionOptions())
     assert found == {path: path.read_bytes() for path in found}
-    there = ran(directory, acknowledged)
+    there = applied_payloads(directory, acknowledged)
     (quick_path / "new" / CLUSTER_ID_FILE).write_text(identity.cluster.hex())
     async with local_cluster(state_machine=MACHINE, data_dir=quick_path / "new") as cluster, cluster.client() as client:
         assert await client.query(min(there)) == b"1"
         assert (await client.submit(b"new")).slot > 10**9
         await cluster.join()
         assert (await client.submit(b"new")).reply == b"2"
-        assert "has replaced" in await greeted(cluster.endpoints[0], folder / "n1")
+        assert "has replaced" in await handshake_refusal(cluster.endpoints[0], folder / "n1")
     with pytest.raises(Refused, match="has run since"):
         verify_recovered(plan, directory, make_machine=Ledger, sessions=SessionOptions())
     held = open_directory(left[0])

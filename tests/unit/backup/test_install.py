@@ -26,7 +26,7 @@ from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.unit.storage.log.test_space import small_disk
 
-from .saved import CLUSTER, SECOND_MS, sample_history, save
+from .sample_backups import CLUSTER, SECOND_MS, sample_history, save
 
 N3 = NodeId(3)
 ALONE = Membership(version=1, voters=(N3,))

@@ -16,7 +16,7 @@ from replog.storage.datadir.layout import open_directory
 from replog.storage.state.backup_file import BackupFile
 
 from .interruption import killed_at_each_step
-from .saved import sample_history, save
+from .sample_backups import sample_history, save
 
 
 def refusal_of(directory: Path) -> str:

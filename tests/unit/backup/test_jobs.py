@@ -24,7 +24,7 @@ from replog.errors import Lacking, Refused
 from replog.storage.state.backup_file import BackupFile
 from tests.unit.cli.conftest import Replog, replog
 
-from .saved import sample_history, save
+from .sample_backups import sample_history, save
 
 __all__ = ["replog"]
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]

@@ -39,7 +39,7 @@ def restored_folder(backup: Path, folder: Path) -> Path:
     return folder
 
 
-async def is_told_everywhere(cluster: LocalCluster, made_at_ms: int) -> bool:
+async def all_nodes_report_backup(cluster: LocalCluster, made_at_ms: int) -> bool:
     return all([(await status_of(cluster, name)).backup_time_ms >= made_at_ms for name in cluster.nodes])
 
 
@@ -85,7 +85,7 @@ async def test_a_restored_cluster_has_every_command_acknowledged_before_backup(
             path, facts = await take_backup(cluster.endpoints, tmp_path)
             await the_load.goes_on()
         assert facts.is_compared
-        assert await is_told_everywhere(cluster, facts.made_at_ms)
+        assert await all_nodes_report_backup(cluster, facts.made_at_ms)
         await nursery.start(is_refused, cluster.endpoints, is_restored := trio.Event())
     folder = restored_folder(path, tmp_path / "new")
     async with local_cluster(state_machine=MACHINE, data_dir=folder, base_port=port) as cluster:

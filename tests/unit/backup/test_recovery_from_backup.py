@@ -15,14 +15,14 @@ from replog.storage.datadir.cluster_fingerprint_file import GENESIS_FILE, note_g
 from replog.storage.datadir.inspection import read_genesis_of
 from tests.unit.node.machines import Ledger, OlderLedger
 
-from .saved import SECOND_MS, sample_history, save
+from .sample_backups import SECOND_MS, sample_history, save
 from .test_archive_continuity import write_archive
 from .test_install import log_of, logged
 from .test_salvage import FIVE
 
 
 @pytest.fixture
-def left(quick_path: Path) -> Path:
+def survivor(quick_path: Path) -> Path:
     """Return the only surviving directory of five nodes. It has slots 7 to 10 and the genesis, but no state."""
     directory = logged(quick_path / "n3", membership=FIVE)
     note_genesis(directory, read_genesis_of(directory))
@@ -31,7 +31,7 @@ def left(quick_path: Path) -> Path:
     return directory
 
 
-def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
+def write_sample_backup(path: Path, slot: int, later_ms: int = 0) -> Path:
     """Write a backup of ``sample_history`` at ``slot``."""
     life = sample_history(path.with_name(f"life of {path.name}"), slot - 1, later_ms)
     save(life, path)
@@ -41,11 +41,11 @@ def saved(path: Path, slot: int, later_ms: int = 0) -> Path:
 
 @pytest.mark.parametrize(("slot", "through"), [(6, 10), (8, 10), (10, 10), (12, 12)])
 def test_recovery_replays_the_surviving_slots_on_the_backup(
-    quick_path: Path, left: Path, slot: int, through: int
+    quick_path: Path, survivor: Path, slot: int, through: int
 ) -> None:
     """Recovery replays the surviving slots on a backup that lies before, within or beyond them."""
-    backup = saved(quick_path / "one.backup", slot)
-    plan = make_plan([left], backup=backup)
+    backup = write_sample_backup(quick_path / "one.backup", slot)
+    plan = make_plan([survivor], backup=backup)
     assert (plan.begins_with, plan.chosen_through, plan.through) == (str(backup), through, through)
     _, stood, replayed = recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
     again = verify_recovered(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
@@ -56,12 +56,12 @@ def test_recovery_replays_the_surviving_slots_on_the_backup(
     life.store.close()
 
 
-def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path: Path, left: Path) -> None:
+def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path: Path, survivor: Path) -> None:
     """The archive's digests reveal a recovery with the wrong state machine.
 
     Without them, a state that lacks acknowledged writes could pass as complete.
     """
-    plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
+    plan = make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 6))
     life = sample_history(quick_path / "whole", 7)
     write_archive(quick_path / "log", life.log, {Slot(8): life.applier.digest.hex()})
     life.store.close()
@@ -74,26 +74,26 @@ def test_archive_digests_detect_recovery_with_the_wrong_state_machine(quick_path
         verify_recovered(plan, quick_path / "new", make_machine=OlderLedger, **given)
 
 
-def test_recovery_refuses_an_archive_without_segments_of_the_cluster(quick_path: Path, left: Path) -> None:
-    plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
+def test_recovery_refuses_an_archive_without_segments_of_the_cluster(quick_path: Path, survivor: Path) -> None:
+    plan = make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 6))
     (quick_path / "log").mkdir()
     with pytest.raises(Refused, match="has no segment of cluster"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions(), archive=quick_path / "log")
 
 
 def test_recovery_refuses_a_backup_from_another_python_version(
-    quick_path: Path, left: Path, monkeypatch: pytest.MonkeyPatch
+    quick_path: Path, survivor: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Recovery refuses another Python version than the backup's, because a command's recursion limit depends on it."""
-    plan = make_plan([left], backup=saved(quick_path / "one.backup", 6))
+    plan = make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 6))
     monkeypatch.setattr(offline_replay, "python_tag", lambda: "cpython-399")
     with pytest.raises(Refused, match="cpython-399 might compute a different state"):
         recover(plan, quick_path / "new", make_machine=Ledger, sessions=SessionOptions())
 
 
-def test_recovery_stops_at_a_gap_after_the_backup(quick_path: Path, left: Path) -> None:
+def test_recovery_stops_at_a_gap_after_the_backup(quick_path: Path, survivor: Path) -> None:
     """If slots are missing after the backup, recovery stops there, and the plan says which backup would help."""
-    plan = make_plan([left], backup=saved(quick_path / "one.backup", 4))
+    plan = make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 4))
     assert plan.through == 4
     assert "Slots 5 to 6 were committed" in plan.says[-2]
     assert "Slots 7 to 10 survive and can be replayed on a backup of slot 6 or later" in plan.says[-1]
@@ -102,39 +102,39 @@ def test_recovery_stops_at_a_gap_after_the_backup(quick_path: Path, left: Path) 
 def test_the_backup_is_unused_if_the_nodes_data_suffices(quick_path: Path) -> None:
     """The plan does not use the backup if the node's own data is enough."""
     directory = logged(quick_path / "n3", membership=FIVE)
-    assert not make_plan([directory], backup=saved(quick_path / "one.backup", 8)).begins_with
+    assert not make_plan([directory], backup=write_sample_backup(quick_path / "one.backup", 8)).begins_with
 
 
 def test_recovery_is_refused_if_a_quorum_survives_even_with_a_backup(quick_path: Path) -> None:
     """Recovery is refused if a quorum survives, even with a backup, because no new cluster is needed."""
-    backup = saved(quick_path / "one.backup", 8)
+    backup = write_sample_backup(quick_path / "one.backup", 8)
     with pytest.raises(Refused, match="are a quorum"):
         make_plan([logged(quick_path / "n3")], backup=backup)
 
 
 @pytest.mark.parametrize("later_s", [3_600, -3_600])
-def test_a_backup_of_another_cluster_is_refused(quick_path: Path, left: Path, later_s: int) -> None:
+def test_a_backup_of_another_cluster_is_refused(quick_path: Path, survivor: Path, later_s: int) -> None:
     """Recovery refuses a backup of a recreated cluster with the same id. It would mix the commands of both."""
-    backup = saved(quick_path / "other.backup", 8, later_s * SECOND_MS)
+    backup = write_sample_backup(quick_path / "other.backup", 8, later_s * SECOND_MS)
     with pytest.raises(Refused, match="is from another cluster"):
-        make_plan([left], backup=backup)
+        make_plan([survivor], backup=backup)
 
 
-def test_a_backup_that_cannot_be_matched_to_the_log_is_refused(quick_path: Path, left: Path) -> None:
+def test_a_backup_that_cannot_be_matched_to_the_log_is_refused(quick_path: Path, survivor: Path) -> None:
     """Recovery refuses a backup that it cannot match to the log.
 
     The log starts after the backup's slot, and a directory from an older release has no genesis file.
     """
-    (left / GENESIS_FILE).unlink()
+    (survivor / GENESIS_FILE).unlink()
     with pytest.raises(Refused, match="use a later backup"):
-        make_plan([left], backup=saved(quick_path / "one.backup", 6))
+        make_plan([survivor], backup=write_sample_backup(quick_path / "one.backup", 6))
 
 
-def test_a_corrupt_backup_is_reported_during_planning(quick_path: Path, left: Path) -> None:
+def test_a_corrupt_backup_is_reported_during_planning(quick_path: Path, survivor: Path) -> None:
     """A corrupt backup is reported when the plan is made, before anybody relies on the plan."""
-    backup = saved(quick_path / "one.backup", 8)
+    backup = write_sample_backup(quick_path / "one.backup", 8)
     data = bytearray(backup.read_bytes())
     data[-40] ^= 4
     backup.write_bytes(data)
     with pytest.raises(Damaged, match="take another backup"):
-        make_plan([left], backup=backup)
+        make_plan([survivor], backup=backup)

@@ -18,7 +18,7 @@ from replog.state_machine import Command, State
 from tests.unit.apply.accounts import Accounts
 from tests.unit.cli.conftest import CommandResult, Replog, replog
 
-from .saved import CLUSTER, ReplicaHistory, save
+from .sample_backups import CLUSTER, ReplicaHistory, save
 
 __all__ = ["replog"]
 

@@ -19,12 +19,12 @@ from replog.paxos.values import encode_value, genesis_of
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
 
-from .saved import CLUSTER, KEY, MADE_AT_MS, ReplicaHistory, sample_history
+from .sample_backups import CLUSTER, KEY, MADE_AT_MS, ReplicaHistory, sample_history
 
 DAY_MS = 86_400_000
 
 
-def reborn(life: ReplicaHistory) -> ReplicaHistory:
+def start_new_timeline(life: ReplicaHistory) -> ReplicaHistory:
     """Start a new timeline on the same store, as a restore does."""
     life.flush()
     begin_new_timeline(life.store, CLUSTER)
@@ -38,7 +38,7 @@ def test_a_retry_gets_its_cached_reply_and_later_commands_never_run(quick_path: 
     The old cluster may already have applied them.
     """
     life = sample_history(quick_path, commands=3)
-    life = reborn(life)
+    life = start_new_timeline(life)
     (again,) = life.slot(life.commands(2, b"a"))
     assert isinstance(again, Replies)
     assert again.replies == [b"2"]
@@ -52,7 +52,7 @@ def test_a_retry_gets_its_cached_reply_and_later_commands_never_run(quick_path: 
 
 def test_slots_and_session_ids_resume_after_a_gap(quick_path: Path) -> None:
     """Slots resume ``GAP_SLOTS`` after the backup, so new session ids, which derive from slots, are higher too."""
-    life = reborn(sample_history(quick_path))
+    life = start_new_timeline(sample_history(quick_path))
     old, stood = life.session, life.applier.restored
     assert stood is not None
     assert life.applier.applied_through == stood.slot + GAP_SLOTS
@@ -66,7 +66,7 @@ def test_a_restored_cluster_gets_a_new_genesis(quick_path: Path) -> None:
     life = sample_history(quick_path)
     first = life.store.get_record(GENESIS_KEY)
     assert first == genesis_of(life.log[Slot(1)])
-    life = reborn(life)
+    life = start_new_timeline(life)
     assert life.store.get_record(GENESIS_KEY) is None
     for number in range(2):
         life.slot(OpenSession(session_key(b"%016d" % number)))
@@ -78,7 +78,7 @@ def test_downtime_before_a_restore_expires_no_session(quick_path: Path) -> None:
 
     A replica that has restarted expires them like one that has not.
     """
-    life = reborn(sample_history(quick_path))
+    life = start_new_timeline(sample_history(quick_path))
     later_ms = MADE_AT_MS + DAY_MS
     (again,) = life.slot(life.commands(1, b"a"), time_ms=later_ms)
     assert isinstance(again, Replies)
@@ -99,7 +99,7 @@ def test_a_restore_drops_the_old_membership(quick_path: Path) -> None:
     slot = Slot(life.applier.applied_through + 1)
     life.applier.apply(slot, encode_value(Membership(2, (NodeId(4),))))
     assert life.applier.membership is not None
-    life = reborn(life)
+    life = start_new_timeline(life)
     assert life.applier.membership is None
 
 
@@ -111,7 +111,7 @@ def test_a_restore_refuses_an_empty_state(quick_path: Path) -> None:
 
 def test_a_repeated_open_session_returns_the_old_session(quick_path: Path) -> None:
     """A repeated ``OpenSession`` returns the old session, but new commands in it get ``SessionGone``."""
-    life = reborn(sample_history(quick_path))
+    life = start_new_timeline(sample_history(quick_path))
     (opened,) = life.slot(OpenSession(KEY))
     assert opened == SessionOpened(KEY, life.session)
     assert life.slot(life.commands(4, b"a")) == [SessionGone(life.session)]

@@ -11,13 +11,13 @@ from replog.backup import retention
 from replog.backup.retention import StoredBackup, list_backups, parse_keep, partial_of, place_of, surplus
 from replog.errors import ConfigError
 
-from .saved import sample_history, save
+from .sample_backups import sample_history, save
 
 NOON = datetime(2026, 12, 18, 12, tzinfo=UTC)
 
 
 @pytest.fixture
-def is_all_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def always_intact(monkeypatch: pytest.MonkeyPatch) -> None:
     """Treat every backup as intact, for tests that have only names and no files."""
     monkeypatch.setattr(retention, "_is_intact", lambda _path: True)
 
@@ -31,7 +31,7 @@ def at(log_time: datetime, made: datetime, name: str, cluster_id: str = "c", slo
     return StoredBackup(int(log_time.timestamp() * 1000), slot, made, Path(name), cluster_id)
 
 
-@pytest.mark.usefixtures("is_all_whole")
+@pytest.mark.usefixtures("always_intact")
 def test_the_newest_backup_of_each_period_is_kept() -> None:
     """``7d4w12m`` keeps the newest backup of each of 7 days, 4 weeks and 12 months. One may count for several."""
     backups = every(12, 730)
@@ -48,14 +48,14 @@ def test_the_only_backup_is_never_deleted() -> None:
     assert surplus([only], parse_keep("1y")) == ([], [])
 
 
-@pytest.mark.usefixtures("is_all_whole")
+@pytest.mark.usefixtures("always_intact")
 def test_retention_applies_to_each_cluster_separately() -> None:
     """If two clusters share a directory, the policy applies to each cluster separately."""
     gone, _ = surplus([*every(1, 3, "a"), *every(2, 3, "b")], parse_keep("1d"))
     assert [backup.path.name for backup in gone] == ["a1218T11", "a1218T10", "b1218T10", "b1218T08"]
 
 
-@pytest.mark.usefixtures("is_all_whole")
+@pytest.mark.usefixtures("always_intact")
 def test_a_backup_from_a_fast_clock_displaces_no_newer_backup() -> None:
     """Backups are ordered by log time, so one from a machine with a fast clock displaces no newer backup.
 

@@ -18,7 +18,7 @@ from replog.paxos.values import NO_OP, STAMPS_SLOTS, Batch, encode_value
 from replog.storage.datadir.cluster_fingerprint_file import note_genesis
 from replog.storage.state.interface import MEMBERSHIP_KEY
 
-from .saved import SECOND_MS, sample_history
+from .sample_backups import SECOND_MS, sample_history
 from .test_install import BALLOT, log_of, logged
 
 FIVE = Membership(version=1, voters=tuple(map(NodeId, range(1, 6))))

@@ -70,12 +70,12 @@ MANY = [
 
 def test_labels_do_not_overlap_for_equally_fast_systems() -> None:
     """Labels do not overlap even when two systems are equally fast."""
-    assert labels_apart(ROWS) == len(ROWS)
+    assert check_labels_do_not_overlap(ROWS) == len(ROWS)
 
 
 def test_labels_do_not_overlap_in_a_crowded_chart() -> None:
     """In a crowded chart, replog's line labels every point and the other lines only their ends."""
-    assert labels_apart(MANY) <= len(MANY_CLIENTS) + 2 * len(SYSTEM_TITLES)
+    assert check_labels_do_not_overlap(MANY) <= len(MANY_CLIENTS) + 2 * len(SYSTEM_TITLES)
 
 
 def test_a_label_of_a_point_at_the_edge_stays_inside() -> None:
@@ -94,7 +94,7 @@ def test_a_label_of_a_point_at_the_edge_stays_inside() -> None:
         assert axes.bbox.padded(2).containsx(box.x1)
 
 
-def labels_apart(rows: list[dict[str, Any]]) -> int:
+def check_labels_do_not_overlap(rows: list[dict[str, Any]]) -> int:
     """Assert that no labels overlap or leave the axes, and return the number of labels."""
     figure = chart(comparison.charts(result(summaries=rows)), "compare-throughput-latency").draw(LIGHT)
     figure.draw_without_rendering()
@@ -160,7 +160,7 @@ def test_shorter_panels_mark_where_their_measurement_ended() -> None:
     assert said == [["not measured"], []]
 
 
-def steady_facts(servers: int = 3) -> dict[str, Any]:
+def soak_result(servers: int = 3) -> dict[str, Any]:
     """Build a soak test result in which the first server was down for a while."""
     names = [f"n{number}" for number in range(1, servers + 1)]
     samples = []
@@ -184,7 +184,7 @@ def steady_facts(servers: int = 3) -> dict[str, Any]:
 def test_the_soak_chart_shows_every_replica_and_its_downtime() -> None:
     """End labels do not overlap, downtime leaves a gap in a line, and the caption reports the checks."""
     settings = {"clients": 1_024, "connections": 16, "value_bytes": 175, "replicas": 3}
-    figure = chart(soak.charts(result(facts=[steady_facts()], settings=settings)), "steady").draw(LIGHT)
+    figure = chart(soak.charts(result(facts=[soak_result()], settings=settings)), "steady").draw(LIGHT)
     figure.draw_without_rendering()
     memory = figure.axes[2]
     for axes in figure.axes[2:5]:  # memory without file-backed pages, resident memory, file sizes

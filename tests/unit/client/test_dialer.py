@@ -22,7 +22,7 @@ A, B = "127.0.0.1:1", "127.0.0.1:2"
 TIMEOUT_S = 0.5
 
 
-class Way:
+class FakeNetwork:
     """A fake network on which every handshake takes ``takes_s``. It records the timeout of each dial."""
 
     def __init__(self, takes_s: float) -> None:
@@ -51,7 +51,7 @@ async def test_the_dial_timeout_grows_while_all_nodes_time_out(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The dial timeout doubles, up to a limit, while all nodes time out. One fast dial resets it."""
-    way = Way(takes_s=60.0)
+    way = FakeNetwork(takes_s=60.0)
     dialler = Dialer(endpoints, TIMEOUT_S, way.dial)
     await dial(dialler, *(4 * (A, B)))
     assert way.given_s == [TIMEOUT_S * times for times in (1, 1, 2, 2, 4, 4, LONGER_TIMES_MAX, LONGER_TIMES_MAX)]
@@ -67,7 +67,7 @@ async def test_the_dial_timeout_does_not_grow_for_one_unresponsive_node(
     endpoints: Endpoints, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The dial timeout does not grow for one dead or hung node while another node answers quickly."""
-    way = Way(takes_s=0.1)
+    way = FakeNetwork(takes_s=0.1)
     dialler = Dialer(endpoints, TIMEOUT_S, way.dial)
     for takes_s, address in ((60.0, A), (0.1, B), (60.0, A), (0.1, B), (60.0, A)):
         way.takes_s = takes_s

@@ -31,7 +31,7 @@ KEY = session_key(b"0" * 16)
 QUICK = ClientOptions(ping_after_s=0.05, hung_after_s=0.1, timeout_s=1.0)
 
 
-def tells(*slots: int, then: str = "waits") -> Script:
+def sends_slots(*slots: int, then: str = "waits") -> Script:
     """Return a script that sends these slots to ``follow``, then answers pings, hangs or disconnects."""
 
     async def script(connection: ScriptedConnection) -> None:
@@ -49,7 +49,7 @@ def tells(*slots: int, then: str = "waits") -> Script:
     return script
 
 
-async def has_dropped_it(connection: ScriptedConnection) -> None:
+async def has_compacted(connection: ScriptedConnection) -> None:
     connection.welcome()
     await connection.heard()
     connection.say(Entries([], Slot(41)))
@@ -80,11 +80,13 @@ async def test_follow_raises_unavailable_if_the_only_node_hangs_after_the_handsh
 
 
 @pytest.mark.parametrize(
-    "first", [tells(1, 2, then="hangs"), tells(1, 2, then="ends"), tells(1, 3)], ids=["hangs", "ends", "skips a slot"]
+    "first",
+    [sends_slots(1, 2, then="hangs"), sends_slots(1, 2, then="ends"), sends_slots(1, 3)],
+    ids=["hangs", "ends", "skips a slot"],
 )
 async def test_follow_resumes_on_another_node_after_a_hang_disconnect_or_gap(first: Script) -> None:
     """If a node hangs, disconnects or skips a slot, ``follow`` resumes on another node without a gap."""
-    async with scripted_nodes(first, tells(1, 2, 3, 4), first) as nodes:
+    async with scripted_nodes(first, sends_slots(1, 2, 3, 4), first) as nodes:
         assert await read_slots([node.address for node in nodes], 4) == [1, 2, 3, 4]
 
 
@@ -111,7 +113,7 @@ async def test_through_outages_reports_an_outage_once_and_resumes() -> None:
     told: list[str] = []
 
     async def comes_back(connection: ScriptedConnection) -> None:
-        await (tells(1) if told else greets)(connection)
+        await (sends_slots(1) if told else greets)(connection)
 
     async with (
         scripted_nodes(comes_back) as (node,),
@@ -151,7 +153,7 @@ async def test_follow_leaves_a_node_that_knows_no_leader() -> None:
                 elif isinstance(message, Ping):
                     connection.say(Pong(message.nonce))
 
-    async with scripted_nodes(is_cut_off, tells(1, 2, 3), is_cut_off) as nodes:
+    async with scripted_nodes(is_cut_off, sends_slots(1, 2, 3), is_cut_off) as nodes:
         assert await read_slots([node.address for node in nodes], 3) == [1, 2, 3]
 
 
@@ -186,7 +188,7 @@ async def test_follow_raises_cluster_replaced_if_the_last_read_entry_changed() -
             await read_slots([node.address], 3)
 
 
-def began_with(genesis: bytes, *slots: int) -> Script:
+def sends_genesis(genesis: bytes, *slots: int) -> Script:
     """Return a script that sends a genesis and then no-op slots, which are identical in every log."""
 
     async def script(connection: ScriptedConnection) -> None:
@@ -205,7 +207,7 @@ async def test_follow_raises_cluster_replaced_if_the_genesis_changed() -> None:
     A new leader's entries are the same in every log. Comparing only entries could silently skip commands of the new
     log.
     """
-    scripts = iter([began_with(b"old", 1, 2), began_with(b"new", 1, 2, 3)])
+    scripts = iter([sends_genesis(b"old", 1, 2), sends_genesis(b"new", 1, 2, 3)])
 
     async def begun_anew(connection: ScriptedConnection) -> None:
         await next(scripts)(connection)
@@ -218,7 +220,7 @@ async def test_follow_raises_cluster_replaced_if_the_genesis_changed() -> None:
 async def test_follow_checks_a_saved_genesis_when_resuming() -> None:
     """A reader can resume with a saved genesis. A mismatch raises at once, even if the log is still shorter."""
     async with (
-        scripted_nodes(began_with(b"one", 1, 2, 3)) as (node,),
+        scripted_nodes(sends_genesis(b"one", 1, 2, 3)) as (node,),
         connect([node.address], options=QUICK) as client,
         aclosing(client.follow(1)) as log,
         aclosing(client.follow(3, genesis=b"one".hex())) as same,
@@ -243,7 +245,7 @@ async def test_follow_raises_cluster_replaced_after_a_restore() -> None:
             connection.link.write(encode_frame(Kind.WELCOME, told))
             await connection.heard()
         else:
-            await tells(1, then="ends")(connection)
+            await sends_slots(1, then="ends")(connection)
 
     async with scripted_nodes(is_restored) as (node,):
         with pytest.raises(ClusterReplaced, match="taken its place"):
@@ -280,7 +282,7 @@ async def test_follow_continues_after_compaction_through_the_last_read_entry() -
 
 async def test_follow_stays_connected_to_an_idle_node() -> None:
     """``follow`` stays connected to an idle node that answers pings."""
-    async with scripted_nodes(tells(1)) as (node,), connect([node.address], options=QUICK) as client:
+    async with scripted_nodes(sends_slots(1)) as (node,), connect([node.address], options=QUICK) as client:
         async with aclosing(client.follow(1)) as entries:
             assert (await anext(entries)).slot == 1
             with trio.move_on_after(0.5):
@@ -290,7 +292,7 @@ async def test_follow_stays_connected_to_an_idle_node() -> None:
 
 async def test_follow_raises_compacted_or_unavailable_when_it_cannot_read() -> None:
     """``follow`` raises ``Compacted`` if no node has the slot, and ``Unavailable`` if no node is reachable."""
-    async with scripted_nodes(has_dropped_it) as (node,), connect([node.address], options=QUICK) as client:
+    async with scripted_nodes(has_compacted) as (node,), connect([node.address], options=QUICK) as client:
         with pytest.raises(Compacted, match=r"begins at slot 42\. Query the state") as caught:
             await anext(client.follow(1))
         assert caught.value.first_slot == 42
@@ -312,7 +314,7 @@ async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:
     """
     options = ClientOptions(dial_timeout_s=0.1, avoid_failed_s=0.1)
     async with (
-        scripted_nodes(has_dropped_it, hangs, has_dropped_it, hangs) as nodes,
+        scripted_nodes(has_compacted, hangs, has_compacted, hangs) as nodes,
         connect([nodes[0].address], options=options) as client,
     ):
         with trio.fail_after(5.0), pytest.raises(Compacted, match="begins at slot 42"):
@@ -321,7 +323,7 @@ async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:
 
 async def test_follow_tries_every_member_for_a_compacted_slot() -> None:
     """``follow`` tries every member for a slot that other members have compacted."""
-    async with scripted_nodes(has_dropped_it, has_dropped_it, hangs, tells(1)) as nodes:
+    async with scripted_nodes(has_compacted, has_compacted, hangs, sends_slots(1)) as nodes:
         assert await read_slots([node.address for node in nodes[:3]], 1) == [1]
 
 
@@ -359,7 +361,7 @@ def test_no_op_membership_and_malformed_entries_are_decoded_as_such() -> None:
 
 async def test_iteration_resumes_after_a_cancelled_anext() -> None:
     """After a cancelled ``anext``, iteration resumes after the last delivered entry. A closed log yields nothing."""
-    scripts = iter([tells(1, 2), tells(1, 2, 3, 4)])
+    scripts = iter([sends_slots(1, 2), sends_slots(1, 2, 3, 4)])
 
     async def grows(connection: ScriptedConnection) -> None:
         await next(scripts)(connection)
@@ -376,7 +378,7 @@ async def test_iteration_resumes_after_a_cancelled_anext() -> None:
     assert slots == [1, 2, 3, 4]
 
 
-async def glances(entries: AsyncIterator[LogEntry], count: int) -> int:
+async def count_unavailable_polls(entries: AsyncIterator[LogEntry], count: int) -> int:
     """Poll the log ``count`` times for 50 ms each, and return how many polls raised ``Unavailable``."""
     outages = 0
     for _ in range(count):
@@ -392,13 +394,13 @@ async def test_polling_an_idle_log_reports_no_outage() -> None:
     """Polling an idle log for longer than ``timeout_s`` reports no outage."""
     options = ClientOptions(timeout_s=0.2)
     async with scripted_nodes(greets) as (node,), connect([node.address], options=options) as client:
-        assert await glances(client.follow(1), 12) == 0
+        assert await count_unavailable_polls(client.follow(1), 12) == 0
 
 
 async def test_short_polls_still_report_an_outage() -> None:
     """Short polls still report an outage, once for each ``timeout_s`` without a reachable node."""
     async with connect(["127.0.0.1:9"], options=ClientOptions(timeout_s=0.2)) as client:
-        assert 2 <= await glances(client.follow(1), 20) <= 5
+        assert 2 <= await count_unavailable_polls(client.follow(1), 20) <= 5
 
 
 async def test_polls_cancelled_before_the_handshake_are_not_an_outage() -> None:
@@ -411,13 +413,13 @@ async def test_polls_cancelled_before_the_handshake_are_not_an_outage() -> None:
 
     options = ClientOptions(timeout_s=0.2)
     async with scripted_nodes(is_far_away) as (node,), connect([node.address], options=options) as client:
-        assert await glances(client.follow(1), 12) == 0
+        assert await count_unavailable_polls(client.follow(1), 12) == 0
 
 
 async def test_a_log_may_be_closed_by_another_task() -> None:
     """Closing the log ends another task's iteration, and does not mark the node as failed."""
     rest: list[LogEntry] = []
-    async with scripted_nodes(tells(1)) as (node,), connect([node.address], options=QUICK) as client:
+    async with scripted_nodes(sends_slots(1)) as (node,), connect([node.address], options=QUICK) as client:
         entries = client.follow(1)
         assert (await anext(entries)).slot == 1
 
@@ -433,7 +435,7 @@ async def test_a_log_may_be_closed_by_another_task() -> None:
     assert rest == []
 
 
-def struck_at(moment: int, failure: type[BaseException], log: blocking.FollowedLog) -> LogEntry | None:
+def interrupt_at(moment: int, failure: type[BaseException], log: blocking.FollowedLog) -> LogEntry | None:
     """Call ``next(log)`` and raise ``failure`` at its ``moment``-th call or return, as a signal handler could.
 
     Return the entry, or None if the failure was raised first.
@@ -442,7 +444,7 @@ def struck_at(moment: int, failure: type[BaseException], log: blocking.FollowedL
     step = type(log).__next__.__code__
 
     def strike(frame: FrameType, event: str, _: object) -> None:
-        is_inside = frame.f_code is not struck_at.__code__ and (frame.f_code, event) != (step, "return")
+        is_inside = frame.f_code is not interrupt_at.__code__ and (frame.f_code, event) != (step, "return")
         if is_inside and next(moments) == moment:
             raise failure
 
@@ -465,7 +467,7 @@ async def test_an_exception_from_a_signal_handler_loses_no_entry(failure: type[B
             log = client.follow()
             slots = [next(log).slot]
             for moment in itertools.count():
-                entry = struck_at(moment, failure, log)
+                entry = interrupt_at(moment, failure, log)
                 slots.append((entry or next(log)).slot)
                 if entry is not None:
                     break
@@ -474,7 +476,7 @@ async def test_an_exception_from_a_signal_handler_loses_no_entry(failure: type[B
             return slots
 
     with trio.fail_after(15.0):
-        async with scripted_nodes(tells(*range(1, 200))) as (node,):
+        async with scripted_nodes(sends_slots(*range(1, 200))) as (node,):
             slots = await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)
     assert len(slots) > 10
     assert slots == list(range(1, len(slots) + 1))
@@ -499,5 +501,5 @@ async def test_a_blocking_log_rejects_a_second_reader_thread() -> None:
             assert rest == []
 
     with trio.fail_after(15.0):
-        async with scripted_nodes(tells(1)) as (node,):
+        async with scripted_nodes(sends_slots(1)) as (node,):
             await trio.to_thread.run_sync(program, node.address, abandon_on_cancel=True)

@@ -49,7 +49,7 @@ def test_finding_the_first_unanswered_command_stays_fast_after_many_replies() ->
     assert used.first == MANY + 1
 
 
-def crowded(count: int) -> ClientSession:
+def full_session(count: int) -> ClientSession:
     """Return an unconnected session whose queue is full with ``count`` calls."""
     session = ClientSession(lambda _: None, lambda: bytes(16), ClientOptions(waiting_commands_max=count))
     for _ in range(count):
@@ -62,14 +62,14 @@ def refuse(session: ClientSession) -> None:
         session.add(Call([b"x"], 1_000.0))
 
 
-def leave_and_return(session: ClientSession) -> None:
+def cancel_and_resubmit(session: ClientSession) -> None:
     """Cancel the last call and submit a new one."""
     last = session._backlog.calls[-1]
     session.abandon_call(last if isinstance(last, Call) else last.split()[-1])
     session.join(b"x", 1_000.0)
 
 
-@pytest.mark.parametrize("work", [refuse, leave_and_return, lambda session: session.end_overdue(0.0)])
+@pytest.mark.parametrize("work", [refuse, cancel_and_resubmit, lambda session: session.end_overdue(0.0)])
 def test_rejection_cancellation_and_deadline_checks_do_not_scan_the_queue(
     work: Callable[[ClientSession], object],
 ) -> None:
@@ -77,13 +77,13 @@ def test_rejection_cancellation_and_deadline_checks_do_not_scan_the_queue(
 
     They run on the program's event loop, and the deadline check runs 20 times a second.
     """
-    few, many = crowded(10), crowded(MANY)
+    few, many = full_session(10), full_session(MANY)
     assert took_s(lambda: work(many)) < 20 * took_s(lambda: work(few))
 
 
 def test_an_abandoned_call_frees_its_capacity_once_and_is_dequeued_later() -> None:
     """An abandoned call frees its capacity exactly once, and the next deadline check removes it from the queue."""
-    session = crowded(10)
+    session = full_session(10)
     gone, late, *others = session._backlog
     session.abandon_call(gone)
     session.abandon_call(gone)

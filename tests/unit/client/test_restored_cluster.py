@@ -21,49 +21,49 @@ from replog.wire.client_messages import StatusRequest, TransferRequest
 from .sessions import Recorder, SessionHarness
 
 
-def restore(bench: SessionHarness) -> None:
+def restore(harness: SessionHarness) -> None:
     """Simulate a restore: keep what was applied so far, and lose the submissions that are still in flight."""
-    store = bench.applier._store
-    assert bench.applier.begin_flush()
-    bench.applier.flush()
-    bench.applier.end_flush()
-    bench.slot = begin_new_timeline(store, b"c" * 16).applied_through
-    bench.applier = Applier(Recorder(), store)
+    store = harness.applier._store
+    assert harness.applier.begin_flush()
+    harness.applier.flush()
+    harness.applier.end_flush()
+    harness.slot = begin_new_timeline(store, b"c" * 16).applied_through
+    harness.applier = Applier(Recorder(), store)
 
 
 @pytest.fixture
-def bench() -> SessionHarness:
-    bench = SessionHarness()
-    bench.call(b"first")
-    bench.run()
-    return bench
+def harness() -> SessionHarness:
+    harness = SessionHarness()
+    harness.call(b"first")
+    harness.run()
+    return harness
 
 
-def test_pending_commands_get_a_reply_or_an_accurate_error_after_a_restore(bench: SessionHarness) -> None:
+def test_pending_commands_get_a_reply_or_an_accurate_error_after_a_restore(harness: SessionHarness) -> None:
     """After a restore, each pending command gets its reply or an accurate error, and none runs again.
 
     ``saved`` was applied before the backup and gets its cached reply. ``late`` was sent but is not in the backup, so
     its outcome is unknown. ``waiting`` was never sent and gets ``ClusterReplaced``.
     """
-    saved = bench.call(b"saved")
-    bench.order(*bench.take())
-    bench.answers.clear()
-    late = bench.call(b"late")
-    bench.take()
-    restore(bench)
-    bench.session.on_disconnected()
-    waiting = bench.call(b"waiting")
-    bench.session.retire("another cluster has taken its place")
+    saved = harness.call(b"saved")
+    harness.order(*harness.take())
+    harness.answers.clear()
+    late = harness.call(b"late")
+    harness.take()
+    restore(harness)
+    harness.session.on_disconnected()
+    waiting = harness.call(b"waiting")
+    harness.session.retire("another cluster has taken its place")
     assert isinstance(waiting.error, ClusterReplaced)
     assert "definitely not done" in str(waiting.error)
-    bench.session.on_connected(1)
-    bench.run()
+    harness.session.on_connected(1)
+    harness.run()
     assert saved.error is None
     assert saved.left == 0
     assert isinstance(late.error, OutcomeUnknown)
     assert "taken its place" in str(late.error)
-    assert [bench.count(payload) for payload in (b"first", b"saved", b"late", b"waiting")] == [1, 1, 0, 0]
-    assert bench.session.sessions_opened == 1
+    assert [harness.count(payload) for payload in (b"first", b"saved", b"late", b"waiting")] == [1, 1, 0, 0]
+    assert harness.session.sessions_opened == 1
 
 
 def test_pending_requests_fail_with_cluster_replaced_or_outcome_unknown() -> None:

@@ -16,7 +16,7 @@ from replog.client import ClientOptions, connect, tracing
 from replog.client.pending_submits import Timing
 from replog.client.tracing import PARTS, parts
 from replog.errors import CommandFailed
-from tests.unit.node.stage import running_cluster
+from tests.unit.node.in_process_cluster import running_cluster
 
 TRACING = ClientOptions(tracing=True)
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.unit.node.stage import DEADLINE_S, running_cluster
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
 
 async def test_code_that_parks_or_wakes_a_task_is_protected_from_keyboard_interrupt(

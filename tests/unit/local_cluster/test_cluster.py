@@ -21,7 +21,7 @@ from replog.storage.datadir.layout import DirectoryLock, format_directory
 from tests.unit.node.machines import Ledger
 
 
-class Ending(replog.LocalCluster):
+class ExitingCluster(replog.LocalCluster):
     """A local cluster whose processes exit immediately, as they do when their port is in use."""
 
     def _command(self, name: str) -> list[str]:
@@ -37,7 +37,7 @@ async def test_another_clusters_node_at_the_same_address_is_not_mistaken_for_our
     replog.format_directory(tmp_path / "other", node="n1", members=members, cluster="other")
     async with replog.open_replica(replog.ReplicaConfig(data_dir=tmp_path / "other", members=members), Ledger()) as n1:
         await n1.submit(b"it leads")
-        cluster = Ending(tmp_path, {replog.NodeId(1): members["n1"]}, "shop_sm:Shop", {})
+        cluster = ExitingCluster(tmp_path, {replog.NodeId(1): members["n1"]}, "shop_sm:Shop", {})
         cluster._format()
         cluster._spawn("n1")
         with pytest.raises(Unavailable, match="n1 exited with code 1"):

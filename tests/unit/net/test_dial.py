@@ -22,7 +22,7 @@ from replog.wire.client_messages import Ping, Pong
 from replog.wire.codec import Kind, Welcome, encode_frame
 from tests.unit.client.admin.test_requests import answers
 from tests.unit.client.scripted_nodes import scripted_nodes
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, ROOT_HOST, eventually, running_cluster
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, ROOT_HOST, eventually, running_cluster
 
 NAME = "three.addresses.test"
 SYN_SENT = "02"
@@ -45,7 +45,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     return give
 
 
-class Deaf:
+class BlackholeListener:
     """A listener with a full accept queue, so the kernel drops further SYN packets as a firewall would."""
 
     def __init__(self, host: str, port: int) -> None:
@@ -86,8 +86,8 @@ class Deaf:
 
 
 @contextmanager
-def deaf(host: str = FULL, number: int = 0) -> Iterator[Deaf]:
-    port = Deaf(host, number)
+def blackhole_listener(host: str = FULL, number: int = 0) -> Iterator[BlackholeListener]:
+    port = BlackholeListener(host, number)
     try:
         yield port
     finally:
@@ -108,7 +108,7 @@ async def test_an_address_that_drops_packets_does_not_block_the_others(
 ) -> None:
     """An address that drops packets does not block the others, because the attempts run in parallel."""
     names(*hosts)
-    with deaf() as port, live(port.port):
+    with blackhole_listener() as port, live(port.port):
         with trio.fail_after(DEADLINE_S):
             sock = await connected_socket(NAME, port.port)
         assert sock.getpeername()[0] == LIVE
@@ -121,7 +121,7 @@ async def test_after_a_timeout_the_next_dial_starts_at_the_next_address(names: C
     Even short dials therefore reach a working address. Later dials start at the address whose handshake succeeded.
     """
     names(FULL, OTHER_FULL, LIVE)
-    with deaf() as port, deaf(OTHER_FULL, port.port), live(port.port):
+    with blackhole_listener() as port, blackhole_listener(OTHER_FULL, port.port), live(port.port):
         for _ in range(2):
             with pytest.raises(TimeoutError, match="timed out"):
                 await connected_socket(NAME, port.port, timeout_s=ATTEMPT_S / 2)
@@ -197,7 +197,7 @@ async def test_a_node_tries_the_next_address_if_the_wrong_peer_answers(
 
 async def test_the_dialer_starts_new_attempts_while_the_first_is_pending() -> None:
     """The dialer starts new attempts alongside the first, because the kernel's SYN retransmissions back off."""
-    with deaf() as port:
+    with blackhole_listener() as port:
         found: list[socket.socket] = []
 
         async def connect() -> None:
@@ -220,7 +220,7 @@ async def test_a_slow_tcp_connect_extends_the_handshake_timeout(monkeypatch: pyt
     async def come_late(_sock: object) -> None:
         await trio.sleep(ATTEMPT_S / 2)
 
-    with deaf() as port:
+    with blackhole_listener() as port:
         port.listen()
 
         async def greet_late() -> None:
@@ -276,5 +276,5 @@ async def test_a_name_without_addresses_is_an_unknown_host(names: Callable[..., 
 
 async def test_a_cancelled_dial_closes_all_its_sockets() -> None:
     """The caller's deadline cancels the dial, which closes all its sockets. Pytest would report a leaked one."""
-    with deaf() as port, pytest.raises(trio.TooSlowError), trio.fail_after(2.5 * ATTEMPT_S):
+    with blackhole_listener() as port, pytest.raises(trio.TooSlowError), trio.fail_after(2.5 * ATTEMPT_S):
         await connected_socket(FULL, port.port)

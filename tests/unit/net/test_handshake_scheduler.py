@@ -13,7 +13,7 @@ from replog.node.transport.transport import AT_ONCE_MAX, accepted
 
 
 @attrs.define(eq=False)
-class Guest:
+class FakeConnection:
     peer_address: str
     is_closed: bool = False
 
@@ -21,17 +21,17 @@ class Guest:
 async def test_handshake_steps_are_scheduled_fairly_and_skip_closed_connections() -> None:
     """Handshake steps run one at a time, and a connection from another host waits for at most one step."""
     turns, seen = HandshakeScheduler(), list[str]()
-    flood = [Guest(f"10.0.0.9:{port}") for port in range(100)]
+    flood = [FakeConnection(f"10.0.0.9:{port}") for port in range(100)]
 
-    async def shake(guest: Guest) -> None:
+    async def shake(guest: FakeConnection) -> None:
         async with turns.turn(guest):
             if not guest.is_closed:
                 seen.append(guest.peer_address)
                 await trio.testing.wait_all_tasks_blocked()
                 assert seen[-1] == guest.peer_address
 
-    async with trio.open_nursery() as nursery, turns.turn(Guest("10.0.0.9:999")):
-        for guest in [*flood, Guest("10.0.0.1:1")]:
+    async with trio.open_nursery() as nursery, turns.turn(FakeConnection("10.0.0.9:999")):
+        for guest in [*flood, FakeConnection("10.0.0.1:1")]:
             nursery.start_soon(shake, guest)
             await trio.testing.wait_all_tasks_blocked()
         for guest in flood[:90]:
@@ -46,16 +46,16 @@ async def test_a_cancelled_handshake_does_not_block_the_next_one() -> None:
 
     async def give_up(scope: trio.CancelScope) -> None:
         with scope:
-            async with turns.turn(Guest("10.0.0.2:1")):
+            async with turns.turn(FakeConnection("10.0.0.2:1")):
                 raise AssertionError("it was cancelled")
 
     async def shake() -> None:
-        async with turns.turn(Guest("10.0.0.3:1")):
+        async with turns.turn(FakeConnection("10.0.0.3:1")):
             is_done.set()
 
     with trio.fail_after(5):
         async with trio.open_nursery() as nursery:
-            async with turns.turn(Guest("10.0.0.1:1")):
+            async with turns.turn(FakeConnection("10.0.0.1:1")):
                 scope = trio.CancelScope()
                 nursery.start_soon(give_up, scope)
                 await trio.testing.wait_all_tasks_blocked()

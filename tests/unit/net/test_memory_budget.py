@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.net.memory_budget import Budget
 
 
-class Holding:
+class FakeConnection:
     """A fake connection with only the attributes that ``Budget`` uses."""
 
     def __init__(self, budget: Budget) -> None:
@@ -24,7 +24,7 @@ class Holding:
 def test_an_exceeded_budget_closes_the_largest_connection() -> None:
     """An exceeded budget closes the largest connection, not the newest, and frees its bytes."""
     budget = Budget(100)
-    small, large, newest = (Holding(budget) for _ in range(3))
+    small, large, newest = (FakeConnection(budget) for _ in range(3))
     small.hold(20)
     large.hold(70)
     newest.hold(30)
@@ -35,7 +35,7 @@ def test_an_exceeded_budget_closes_the_largest_connection() -> None:
 def test_only_the_growing_connection_is_closed_if_it_is_the_largest() -> None:
     """If the growing connection is the largest, the budget closes only that one."""
     budget = Budget(100)
-    first, second = Holding(budget), Holding(budget)
+    first, second = FakeConnection(budget), FakeConnection(budget)
     first.hold(40)
     second.hold(61)
     assert (first.is_closed, second.is_closed, budget.held_bytes) == (False, True, 40)
@@ -44,7 +44,7 @@ def test_only_the_growing_connection_is_closed_if_it_is_the_largest() -> None:
 def test_a_single_connection_may_exceed_the_budget() -> None:
     """A single connection may exceed the budget, because its large reply harms no other connection."""
     budget = Budget(100)
-    only = Holding(budget)
+    only = FakeConnection(budget)
     only.hold(500)
     assert not only.is_closed
     only.hold(0)
@@ -55,7 +55,7 @@ def test_a_single_connection_may_exceed_the_budget() -> None:
 def test_a_stalled_connection_is_closed_only_under_memory_pressure() -> None:
     """The budget closes a stalled connection only when memory is tight. A slow one that makes progress stays open."""
     budget = Budget(100)
-    standing, taking = Holding(budget), Holding(budget)
+    standing, taking = FakeConnection(budget), FakeConnection(budget)
     standing.hold(30)
     taking.hold(20)
     budget.look()

@@ -22,7 +22,7 @@ from replog.wire.client_messages import Ping
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
 from tests.certificates import cluster_certificates
 from tests.unit.net.test_tls_links import ANYTHING, LARGE, linked
-from tests.unit.node.stage import DEADLINE_S, running_cluster
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 
 Run = Callable[[Callable[[], Awaitable[None]]], None]
 

@@ -19,7 +19,7 @@ from replog.net.dial import connected_socket
 from replog.net.resolver import NAMES, Address, Names, UnknownHost, look_up
 from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
-from tests.unit.node.stage import DEADLINE_S, eventually
+from tests.unit.node.in_process_cluster import DEADLINE_S, eventually
 
 NAME = "slow.name.test"
 
@@ -30,7 +30,7 @@ class Resolver:
     def __init__(self) -> None:
         self.may_answer = threading.Event()
         self.asked = 0
-        self.answer: list[Address] | UnknownHost = [here("127.0.0.1")]
+        self.answer: list[Address] | UnknownHost = [ipv4_address("127.0.0.1")]
 
     def __call__(self, host: str) -> list[Address]:
         self.asked += 1
@@ -40,7 +40,7 @@ class Resolver:
         return self.answer
 
 
-def here(ip: str) -> Address:
+def ipv4_address(ip: str) -> Address:
     return Address(socket.AF_INET, ip)
 
 
@@ -66,7 +66,7 @@ async def test_concurrent_callers_share_one_lookup(resolver: Resolver) -> None:
             nursery.start_soon(one)
         await eventually(lambda: resolver.asked == 1)
         resolver.may_answer.set()
-    assert answers == [[here("127.0.0.1")]] * 20
+    assert answers == [[ipv4_address("127.0.0.1")]] * 20
     assert resolver.asked == 1
 
 
@@ -87,7 +87,7 @@ async def test_cached_addresses_are_used_while_a_lookup_hangs(resolver: Resolver
     resolver.may_answer.set()
     await names.addresses_of(NAME)
     resolver.may_answer.clear()
-    assert await names.addresses_of(NAME) == [here("127.0.0.1")]
+    assert await names.addresses_of(NAME) == [ipv4_address("127.0.0.1")]
     assert resolver.asked == 2
     assert NAME in names._in_flight, "the resolver has been waited for"
 
@@ -98,7 +98,7 @@ async def test_a_failed_lookup_falls_back_to_cached_addresses(resolver: Resolver
     resolver.may_answer.set()
     await names.addresses_of(NAME)
     resolver.answer = UnknownHost("unknown host")
-    assert await names.addresses_of(NAME) == [here("127.0.0.1")]
+    assert await names.addresses_of(NAME) == [ipv4_address("127.0.0.1")]
     with pytest.raises(UnknownHost, match="unknown host"):
         await names.addresses_of("other.test")
 
@@ -107,10 +107,10 @@ async def test_a_new_lookup_result_replaces_the_cached_addresses(resolver: Resol
     """A new lookup result replaces the cache: new addresses come first, and removed ones are dropped."""
     names = Names()
     resolver.may_answer.set()
-    resolver.answer = [here("127.0.0.1"), here("127.0.0.2")]
+    resolver.answer = [ipv4_address("127.0.0.1"), ipv4_address("127.0.0.2")]
     await names.addresses_of(NAME)
-    resolver.answer = [here("127.0.0.2"), here("127.0.0.3")]
-    assert await names.addresses_of(NAME) == [here("127.0.0.3"), here("127.0.0.2")]
+    resolver.answer = [ipv4_address("127.0.0.2"), ipv4_address("127.0.0.3")]
+    assert await names.addresses_of(NAME) == [ipv4_address("127.0.0.3"), ipv4_address("127.0.0.2")]
 
 
 async def test_the_address_of_the_last_successful_handshake_is_tried_first(resolver: Resolver) -> None:
@@ -120,9 +120,9 @@ async def test_the_address_of_the_last_successful_handshake_is_tried_first(resol
     """
     names = Names()
     resolver.may_answer.set()
-    resolver.answer = [here("127.0.0.1"), here("127.0.0.2"), here("127.0.0.3")]
+    resolver.answer = [ipv4_address("127.0.0.1"), ipv4_address("127.0.0.2"), ipv4_address("127.0.0.3")]
     await names.addresses_of(NAME)
-    names.put_last(NAME, here("127.0.0.1"))
+    names.put_last(NAME, ipv4_address("127.0.0.1"))
     with socket.create_server(("127.0.0.3", 0)) as listener, socket.create_connection(listener.getsockname()) as sock:
         names.put_first(NAME, sock)
     names.put_first(NAME, sock)  # a closed socket changes nothing
@@ -142,7 +142,7 @@ async def test_the_name_cache_is_bounded(resolver: Resolver, monkeypatch: pytest
 async def test_ip_literals_are_not_looked_up(resolver: Resolver) -> None:
     """IP literals need no lookup, including link-local IPv6 addresses with an interface."""
     names = Names()
-    assert await names.addresses_of("127.0.0.9") == [here("127.0.0.9")]
+    assert await names.addresses_of("127.0.0.9") == [ipv4_address("127.0.0.9")]
     assert await names.addresses_of("::1") == [Address(socket.AF_INET6, "::1")]
     assert await names.addresses_of("fe80::1%1") == [Address(socket.AF_INET6, "fe80::1", 1)]
     assert (await names.addresses_of("fe80::1%lo"))[0].at(7) == ("fe80::1", 7, 0, socket.if_nametoindex("lo"))
@@ -244,4 +244,4 @@ def test_a_forked_child_starts_its_own_lookup(resolver: Resolver) -> None:
     assert names.is_unanswered(NAME)
     names.on_forked()
     resolver.may_answer.set()
-    assert trio.run(names.addresses_of, NAME) == [here("127.0.0.1")]
+    assert trio.run(names.addresses_of, NAME) == [ipv4_address("127.0.0.1")]

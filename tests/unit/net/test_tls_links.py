@@ -29,7 +29,7 @@ from replog.pki.ca import Authority
 from replog.wire.client_messages import Ping, Pong, QueryAnswers
 from replog.wire.codec import Kind, encode_frame
 from tests.certificates import cluster_certificates
-from tests.unit.node.stage import DEADLINE_S
+from tests.unit.node.in_process_cluster import DEADLINE_S
 
 ANYTHING = frozenset(Kind)
 LARGE = encode_frame(Kind.NODE, [QueryAnswers(1, [bytes(range(256)) * 40_000], 5)])

@@ -27,8 +27,8 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Follow, Ping, Query, QueryAnswers, StatusRequest, Submit
 from replog.wire.codec import Hello, Kind, decode_payload, encode_frame
 
+from .in_process_cluster import DEADLINE_S, Member, eventually, running_cluster
 from .machines import Ledger
-from .stage import DEADLINE_S, Member, eventually, running_cluster
 from .test_failures import Broken, broken, within
 from .transport.test_transport import is_dropped, is_serving, say_hello
 
@@ -281,7 +281,7 @@ def test_the_applier_refuses_to_use_a_partly_applied_state(monkeypatch: pytest.M
 # --- failures that affect only one connection ---
 
 
-class Wicked(Ledger):
+class RaisingLedger(Ledger):
     """A ledger whose queries raise ``SystemExit``, ``MemoryError`` or ``StorageError`` on request."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
@@ -297,7 +297,7 @@ class Wicked(Ledger):
 
 async def test_an_exception_in_a_query_does_not_stop_the_node(tmp_path: Path) -> None:
     """The node survives any exception from a query, whether the query comes over the network or in-process."""
-    async with running_cluster(tmp_path, count=1, machine=lambda _number: Wicked()) as cluster:
+    async with running_cluster(tmp_path, count=1, machine=lambda _number: RaisingLedger()) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Query(1, True, [b"exit", b"memory", b"disk"])]))
         answers: list[QueryAnswers] = []

@@ -37,7 +37,7 @@ from replog.wire.codec import HEADER_BYTES, MESSAGES_MAX, FrameError, Kind, deco
 from .drivers import Drivers, FakeClientLink
 
 
-def opening(number: int) -> Submit:
+def open_session_request(number: int) -> Submit:
     secret = number.to_bytes(16, "big")
     return Submit(0, msgspec.msgpack.encode(OpenSession(session_key(secret))), secret)
 
@@ -46,14 +46,14 @@ def test_sessions_per_connection_are_limited() -> None:
     """The leader refuses sessions beyond a connection's limit before proposing them. Open sessions keep working."""
     cluster = Drivers()
     leader = cluster.leader()
-    leader.ask(*(opening(number) for number in range(200)))
+    leader.ask(*(open_session_request(number) for number in range(200)))
     cluster.settle()
     assert len(leader.heard(SessionOpened)) == SESSIONS_A_LINK_MAX
     refused = leader.heard(SubmissionRefused)
     assert len(refused) == 201 - SESSIONS_A_LINK_MAX
     assert {message.code for message in refused} == {"overloaded"}
     leader.submit(b"a")
-    leader.ask(opening(3))
+    leader.ask(open_session_request(3))
     cluster.until(lambda: leader.driver.applier.commands_applied == 1)
     assert leader.driver.applier.sessions_open == SESSIONS_A_LINK_MAX
 
@@ -64,7 +64,7 @@ def test_closed_sessions_do_not_count_towards_the_connections_limit() -> None:
     leader = cluster.leader()
     before = len(leader.heard(SessionOpened))
     for number in range(SESSIONS_A_LINK_MAX + 5):
-        leader.ask(opening(number))
+        leader.ask(open_session_request(number))
         cluster.settle()
         session = leader.heard(SessionOpened)[-1]
         secret = number.to_bytes(16, "big")
@@ -188,7 +188,7 @@ def test_the_decoder_limits_the_reads_in_one_message() -> None:
         decode_payload(Kind.CLIENT, msgspec.msgpack.encode([[21, 1, True, [b""] * 65_537]]), list)
 
 
-class Wordy(StateMachine):
+class LargeReplyMachine(StateMachine):
     """A state machine that answers every query with 1 MiB."""
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -200,7 +200,7 @@ class Wordy(StateMachine):
 
 def test_query_answer_bytes_per_turn_are_limited_and_the_rest_follow() -> None:
     """One turn builds a limited volume of query answers and sends them. Later turns deliver the rest in order."""
-    cluster = Drivers(machine=lambda _clock: Wordy())
+    cluster = Drivers(machine=lambda _clock: LargeReplyMachine())
     leader = cluster.leader()
     for first in range(40):
         leader.ask(Query(first, True, [b""]))

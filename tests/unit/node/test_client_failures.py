@@ -34,7 +34,7 @@ from .drivers import SECRET, FakeClientLink
 from .machines import Ledger
 
 
-class Nowhere:
+class EmptyNode:
     """A node that has applied nothing and knows of no leader."""
 
     applied_through = verified_through = Slot(0)
@@ -55,7 +55,7 @@ def link() -> Iterator[Link]:
         yield Link(here, frozenset({Kind.CLIENT}))
 
 
-class Torn(MemoryStateStore):
+class UnreadableState(MemoryStateStore):
     """A state whose rows can't be read."""
 
     def __init__(self, error: StorageError) -> None:
@@ -71,7 +71,7 @@ class Torn(MemoryStateStore):
         raise self._error
 
 
-class Asker(Ledger):
+class QueryLedger(Ledger):
     """A ledger whose query scans, reads, raises or swallows errors, depending on the request."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
@@ -88,7 +88,7 @@ class Asker(Ledger):
         return view.get(b"total", b"0")
 
 
-class Untold(Exception):
+class UnprintableError(Exception):
     """An exception whose ``__str__`` raises."""
 
     def __str__(self) -> str:
@@ -123,12 +123,12 @@ MISTAKES: dict[bytes, BaseException] = {
     b"cancelled": kept_cancellation(),
     b"surrogate": ValueError("\ud800"),
     b"long": ValueError("x" * 10**8),
-    b"untold": Untold(),
+    b"untold": UnprintableError(),
 }
 
 
 def new_clients() -> Clients:
-    return Clients(cast("NodePosition", Nowhere()), structlog.get_logger(), MemoryQuota(2**20, 100))
+    return Clients(cast("NodePosition", EmptyNode()), structlog.get_logger(), MemoryQuota(2**20, 100))
 
 
 def caller(link: ClientLink) -> Caller:
@@ -138,7 +138,7 @@ def caller(link: ClientLink) -> Caller:
 
 def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMessage]:
     """Run ``request`` and a valid query for one client, and return the reply messages before they are encoded."""
-    applier = Applier(Asker(), store)
+    applier = Applier(QueryLedger(), store)
     clients = new_clients()
     clients.open(link)
     clients.reads.answer_soon(caller(link), Query(1, True, [request, b"good"]))
@@ -154,7 +154,7 @@ def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMe
 def test_a_storage_error_during_a_query_stops_the_node(link: Link, error: StorageError, request_: bytes) -> None:
     """A storage error during a query is fatal even if the query swallows it, because the answer could be wrong."""
     with pytest.raises(StorageError) as raised:
-        answered(link, Torn(error), request_)
+        answered(link, UnreadableState(error), request_)
     assert raised.value is error
 
 
@@ -200,12 +200,12 @@ def test_the_text_of_an_error_is_short_and_valid(error: BaseException, bytes_max
 REPLY = Replies(7, 1, Slot(1), 0, [b"done"], [])
 
 
-def shown(clients: Clients, link: FakeClientLink) -> None:
+def present_secret(clients: Clients, link: FakeClientLink) -> None:
     """Present the session's secret on this connection."""
     clients.on_submit(link, Submit(0, b"", SECRET), OpenSession(session_key(SECRET)), None)
 
 
-def told(clients: Clients, *links: FakeClientLink) -> list[int]:
+def deliver_reply(clients: Clients, *links: FakeClientLink) -> list[int]:
     """Deliver a reply for the session, and return the numbers of the connections that have received one."""
     clients.on_outcomes([(session_key(SECRET), REPLY, 0)])
     clients.send()
@@ -220,10 +220,10 @@ def test_replies_go_to_a_clients_newest_connection(order: tuple[int, ...]) -> No
     for link in links.values():
         clients.open(link)
     for number in order:
-        shown(clients, links[number])
-    assert told(clients, *links.values()) == [2]
+        present_secret(clients, links[number])
+    assert deliver_reply(clients, *links.values()) == [2]
     clients.close(links[1])
-    assert told(clients, *links.values()) == [2]
+    assert deliver_reply(clients, *links.values()) == [2]
 
 
 def test_replies_to_a_closed_connection_are_dropped() -> None:
@@ -231,12 +231,12 @@ def test_replies_to_a_closed_connection_are_dropped() -> None:
     clients = new_clients()
     first, second = FakeClientLink(1), FakeClientLink(2)
     clients.open(first)
-    shown(clients, first)
+    present_secret(clients, first)
     clients.close(first)
     clients.open(second)
-    assert told(clients, first, second) == []
-    shown(clients, second)
-    assert told(clients, first, second) == [2]
+    assert deliver_reply(clients, first, second) == []
+    present_secret(clients, second)
+    assert deliver_reply(clients, first, second) == [2]
 
 
 # --- pending reads ---

@@ -14,14 +14,14 @@ from replog.net.link import Link
 from replog.wire.client_messages import Submit
 from replog.wire.codec import Hello, Kind, encode_frame
 
-from .stage import DEADLINE_S, Member, running_cluster
-from .transport.test_transport import opened_session, said, say_hello, submit
+from .in_process_cluster import DEADLINE_S, Member, running_cluster
+from .transport.test_transport import opened_session, receive_messages, say_hello, submit
 
 OWN = b"a strangers word"
 DEEP = b"\x91" * 100_000 + b"\xc0"
 
 
-async def stranger(leader: Member) -> Link:
+async def second_client(leader: Member) -> Link:
     """Connect a second client that has its own session."""
     link, _ = await say_hello(leader, Hello(b"", 0, b""))
     await opened_session(link, OWN)
@@ -38,16 +38,16 @@ async def test_a_session_cannot_be_used_or_closed_by_guessing_its_number(tmp_pat
         leader = await cluster.leader()
         await victim.submit(b"first")
         session, key = victim._io_loop.session.number, victim._io_loop.session.identity.key
-        link = await stranger(leader)
+        link = await second_client(leader)
 
         def forged(key: bytes) -> Submission:
             return CloseSession(session, key) if kind == "close" else Commands(session, 2, 2, [b"stolen"], key)
 
         link.write(submit(forged(session_key(OWN)), OWN, session))
-        assert await said(link) == [SessionGone(session)]
+        assert await receive_messages(link) == [SessionGone(session)]
         for secret in (OWN, b""):
             link.write(submit(forged(key), secret, session))
-            (refused,) = await said(link)
+            (refused,) = await receive_messages(link)
             assert isinstance(refused, SubmissionRefused)
             assert refused.code == "not_yours"
         assert (await victim.submit(b"second", timeout=DEADLINE_S)).reply == b"1"
@@ -61,17 +61,17 @@ async def test_replies_go_only_to_the_holder_of_the_session_secret(tmp_path: Pat
     """The leader refuses a client that has a session's key but not its secret. Replies go only to the owner."""
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        link = await stranger(leader)
+        link = await second_client(leader)
         holder, _ = await say_hello(leader, Hello(b"", 0, b""))
         secret = b"the holders word"
         session = await opened_session(holder, secret)
         link.write(submit(OpenSession(session_key(secret)), OWN))
-        (refused,) = await said(link)
+        (refused,) = await receive_messages(link)
         assert isinstance(refused, SubmissionRefused)
         holder.write(submit(Commands(session, 1, 1, [b"a"], session_key(secret)), secret, session))
         link.write(submit(Commands(session, 1, 1, [b"a"], session_key(OWN)), OWN, session))
-        assert len(await said(holder)) == 1
-        assert await said(link) == [SessionGone(session)]
+        assert len(await receive_messages(holder)) == 1
+        assert await receive_messages(link) == [SessionGone(session)]
         link.close()
         holder.close()
 
@@ -80,13 +80,13 @@ async def test_a_deeply_nested_submission_is_refused_before_it_is_proposed(tmp_p
     """The leader refuses a submission with a deeply nested unknown field before proposing it, and keeps serving."""
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         leader = await cluster.leader()
-        link = await stranger(leader)
+        link = await second_client(leader)
         await client.submit(b"a")
         before = leader.node.applier.applied_through
         good = msgspec.msgpack.encode(Commands(1, 1, 1, [b"b"], session_key(OWN)))
         for data in (b"\x97" + good[1:] + DEEP, b"\x93\x01" + DEEP, b"\x96\x00" + DEEP):
             link.write(encode_frame(Kind.CLIENT, [Submit(1, data, OWN)]))
-            (refused,) = await said(link)
+            (refused,) = await receive_messages(link)
             assert isinstance(refused, SubmissionRefused)
             assert refused.code == "malformed"
         assert leader.node.applier.applied_through == before
@@ -123,7 +123,7 @@ async def test_replies_are_split_into_frames_of_bounded_size(tmp_path: Path) -> 
     """The node splits the replies for one client in one turn into frames of bounded size."""
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        link = await stranger(leader)
+        link = await second_client(leader)
         session = await opened_session(link, OWN)
         link.write(submit(Commands(session, 1, 1, [b"?500000"] * 30, session_key(OWN)), OWN, session))
         replies, sizes = 0, []

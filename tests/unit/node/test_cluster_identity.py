@@ -25,8 +25,8 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.codec import Kind, Welcome, decode_payload, encode_frame
 
+from .in_process_cluster import CLUSTER, DEADLINE_S, eventually, running_cluster
 from .machines import Ledger
-from .stage import CLUSTER, DEADLINE_S, eventually, running_cluster
 from .transport.test_transport import hello_of, is_dropped, say_hello
 
 ANOTHER = Lineage(b"another command.")
@@ -136,7 +136,7 @@ async def test_an_empty_state_gets_the_genesis_from_the_data_directory(tmp_path:
         assert Applier(Ledger(), state).genesis == cluster[1].node.applier.genesis != b""
 
 
-def left_of_another(directory: Path, *founders: int) -> Path:
+def directory_of_other_cluster(directory: Path, *founders: int) -> Path:
     """Create an intact data directory for n3 whose cluster has a different genesis."""
     membership = Membership(1, tuple(map(NodeId, founders)))
     format_directory(directory, node=NodeId(3), cluster=CLUSTER, membership=membership)
@@ -157,8 +157,8 @@ async def test_join_and_rejoin_refuse_another_clusters_directory(tmp_path: Path)
 
     The directory has the right cluster id, and its state would replace that of the members.
     """
-    directory = left_of_another(tmp_path / "left", 1)
-    founded_otherwise = left_of_another(tmp_path / "founded otherwise", 1, 3)
+    directory = directory_of_other_cluster(tmp_path / "left", 1)
+    founded_otherwise = directory_of_other_cluster(tmp_path / "founded otherwise", 1, 3)
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit(b"a")
         for bring_in in (rejoin_directory, join_directory):
@@ -175,7 +175,7 @@ async def test_rejoin_refuses_another_clusters_directory_with_a_members_id(tmp_p
 
     Otherwise the operator would start a node that every peer rejects.
     """
-    directory = left_of_another(tmp_path / "left", 1, 2, 3)
+    directory = directory_of_other_cluster(tmp_path / "left", 1, 2, 3)
     async with running_cluster(tmp_path, starts=False) as cluster:
         await cluster[1].start()
         await cluster[2].start()

@@ -31,8 +31,8 @@ from replog.state_machine import Command, State
 from replog.storage.datadir.layout import format_directory
 from tests.loop_clock import LoopClock
 
+from .in_process_cluster import CLUSTER, DEADLINE_S, eventually, running_cluster
 from .machines import Ledger
-from .stage import CLUSTER, DEADLINE_S, eventually, running_cluster
 
 
 def config_of(path: Path, number: int, ports: list[int]) -> ReplicaConfig:
@@ -488,7 +488,7 @@ async def test_malformed_endpoints_are_rejected_before_connecting(endpoints: lis
             pass
 
 
-class Wanderer(Ledger):
+class ChangesDirectory(Ledger):
     """Changes the working directory, as a script may."""
 
     def apply(self, state: State, command: Command) -> bytes:
@@ -502,9 +502,9 @@ async def test_a_relative_data_dir_keeps_working_after_chdir(
     """A relative ``data_dir`` keeps working after ``chdir``. Otherwise missing files would look like lost state."""
     monkeypatch.chdir(tmp_path)
     config = formatted(Path(), 1, unused_ports[:1])
-    async with replog.open_replica(config, Wanderer()) as replica:
+    async with replog.open_replica(config, ChangesDirectory()) as replica:
         assert (await replica.submit(b"a")).reply == b"1"
         assert (await replica.submit(b"a")).reply == b"2"
     os.chdir(tmp_path)
-    async with replog.open_replica(config, Wanderer()) as replica:
+    async with replog.open_replica(config, ChangesDirectory()) as replica:
         assert await replica.query(b"a") == b"2"

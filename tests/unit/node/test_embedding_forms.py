@@ -25,8 +25,8 @@ from replog.errors import StorageError
 from replog.recipes import Store
 from replog.state_machine import Command, State, StateView
 
+from .in_process_cluster import DEADLINE_S
 from .machines import Ledger
-from .stage import DEADLINE_S
 from .test_embedding import formatted
 
 Run = Callable[[Callable[[], Awaitable[None]]], None]

@@ -34,7 +34,7 @@ from replog.paxos.replica import Replica
 from replog.wire.client_messages import MEMBERS_MAX, ChangeMembersRequest, ClientMessage, Ping, Query
 from replog.wire.codec import FrameError, Hello, Kind, encode_frame
 
-from .stage import CLUSTER, DEADLINE_S, InProcessCluster, Member, running_cluster
+from .in_process_cluster import CLUSTER, DEADLINE_S, InProcessCluster, Member, running_cluster
 from .transport.test_transport import say_hello
 
 NUMBERS = [0, 1, -1, -(2**63), 2**31, 2**32 - 1, 2**32, 2**62, 2**63 - 1, 2**63, 2**64 - 1]
@@ -90,7 +90,7 @@ def kinds_of(union: Any) -> list[type[msgspec.Struct]]:
     return list(typing.get_args(union))
 
 
-def said_by(message: type[msgspec.Struct]) -> list[list[Any]]:
+def extreme_instances(message: type[msgspec.Struct]) -> list[list[Any]]:
     kind = msgspec.inspect.type_info(message)
     assert isinstance(kind, msgspec.inspect.StructType)
     return list(messages_of(kind))
@@ -106,7 +106,7 @@ async def is_alive(member: Member) -> bool:
     return member.is_running
 
 
-async def say_all(member: Member, hello: Hello, kind: Kind, messages: list[list[Any]]) -> int:
+async def send_all(member: Member, hello: Hello, kind: Kind, messages: list[list[Any]]) -> int:
     """Send each message in its own frame, reconnecting as needed. Return how often the node closed the connection."""
     link: Link | None = None
     ended = 0
@@ -129,7 +129,7 @@ async def say_all(member: Member, hello: Hello, kind: Kind, messages: list[list[
     return ended
 
 
-async def goes_on(cluster: InProcessCluster) -> None:
+async def check_progress(cluster: InProcessCluster) -> None:
     async with cluster.client() as client:
         reply = (await client.submit(b"next", timeout=DEADLINE_S)).reply
         assert await client.query(b"next", timeout=DEADLINE_S) == reply
@@ -139,11 +139,11 @@ async def goes_on(cluster: InProcessCluster) -> None:
 async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """An extreme client message may close its connection, but the cluster still serves other clients."""
     async with running_cluster(tmp_path) as cluster:
-        await goes_on(cluster)
-        await say_all(await cluster.leader(), Hello(b"", 0, b""), Kind.CLIENT, said_by(message))
-        await goes_on(cluster)
-        await say_all((await cluster.followers())[0], Hello(b"", 0, b""), Kind.CLIENT, said_by(message))
-        await goes_on(cluster)
+        await check_progress(cluster)
+        await send_all(await cluster.leader(), Hello(b"", 0, b""), Kind.CLIENT, extreme_instances(message))
+        await check_progress(cluster)
+        await send_all((await cluster.followers())[0], Hello(b"", 0, b""), Kind.CLIENT, extreme_instances(message))
+        await check_progress(cluster)
         assert len(cluster.running) == len(cluster.members)
 
 
@@ -151,15 +151,15 @@ async def test_extreme_client_messages_do_not_stop_a_node(tmp_path: Path, messag
 async def test_extreme_peer_messages_do_not_stop_a_node(tmp_path: Path, message: type[msgspec.Struct]) -> None:
     """The two real nodes keep serving, whatever a fake third member sends to the leader or the follower."""
     async with running_cluster(tmp_path) as cluster:
-        await goes_on(cluster)
+        await check_progress(cluster)
         await cluster[DOUBLE].crash()
         double = cluster[DOUBLE]
         terms = compatibility_parameters(double.config.sessions)
         hello = Hello(CLUSTER, DOUBLE, double.log.identity.incarnation, terms=terms)
         for number in (1, 2):
-            ended = await say_all(cluster[number], hello, Kind.PEER, said_by(message))
+            ended = await send_all(cluster[number], hello, Kind.PEER, extreme_instances(message))
             assert ended > 0 or not message.__struct_fields__
-        await goes_on(cluster)
+        await check_progress(cluster)
         assert len(cluster.running) == len(cluster.members) - 1
 
 

@@ -19,8 +19,8 @@ from replog.paxos.effects import LogWrite
 from replog.storage.log.space import LogLimits
 from replog.wire.client_messages import Ping
 
+from .in_process_cluster import DEADLINE_S, InProcessCluster, Member, eventually, running_cluster
 from .machines import AllDivergeLedger, OneDivergesLedger
-from .stage import DEADLINE_S, InProcessCluster, Member, eventually, running_cluster
 
 
 class Broken(Exception):

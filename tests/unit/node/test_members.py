@@ -18,7 +18,7 @@ from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member
 
-from .stage import DEADLINE_S, ROOT_HOST, InProcessCluster, eventually, running_cluster
+from .in_process_cluster import DEADLINE_S, ROOT_HOST, InProcessCluster, eventually, running_cluster
 
 
 def numbers(*nodes: int) -> tuple[NodeId, ...]:

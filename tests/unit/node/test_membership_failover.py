@@ -13,7 +13,7 @@ from replog.node.driver.peer_sender import PeerSender
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.effects import NoChange
 
-from .stage import DEADLINE_S, running_cluster
+from .in_process_cluster import DEADLINE_S, running_cluster
 
 
 async def test_join_finishes_when_the_leader_is_partitioned_while_it_proposes(

@@ -17,11 +17,11 @@ from replog.apply.applier import Applier
 from replog.apply.fixed_stack import in_place
 from replog.embedding.node_thread import run_in_node_thread
 from replog.state_machine import Command, State
-from tests.unit.apply.running import Run
+from tests.unit.apply.harness import Run
 from tests.unit.apply.test_fixed_stack import deepest_json, deepest_python
 
+from .in_process_cluster import DEADLINE_S
 from .machines import Ledger
-from .stage import DEADLINE_S
 from .test_embedding import formatted
 
 

@@ -12,7 +12,7 @@ import pytest
 from replog.errors import StorageError
 from replog.storage.files.fail_stop import Failure
 
-from .stage import DEADLINE_S
+from .in_process_cluster import DEADLINE_S
 from .test_embedding import formatted
 
 PROGRAM = """

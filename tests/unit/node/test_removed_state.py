@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from .stage import MemoryState, eventually, running_cluster
+from .in_process_cluster import MemoryState, eventually, running_cluster
 
 
 @pytest.mark.parametrize("tail_slots", [2, 1000])

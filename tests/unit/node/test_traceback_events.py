@@ -8,7 +8,7 @@ import pytest
 
 from replog.errors import CommandFailed
 
-from .stage import running_cluster
+from .in_process_cluster import running_cluster
 
 
 async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from replog.wire.codec import Hello, Welcome, hello_of
 from replog.wire.version_negotiation import BASE_PROFILE, RELEASE, Profile
 from tests.unit.apply.accounts import Accounts, AccountsOnlyV2, AccountsV2, BrokenMigration
 
-from .stage import InProcessCluster, Member, eventually, running_cluster
+from .in_process_cluster import InProcessCluster, Member, eventually, running_cluster
 from .transport.test_transport import is_dropped, say_hello
 
 NEW = NEWEST_CLUSTER_VERSION
@@ -47,7 +47,7 @@ async def fill(client: Client) -> None:
     await client.submit_many([b"a", b"b", b"c", b"d", b"e"])
 
 
-def greeting_of(member: Member, profile: Profile | None = None, python: str = "") -> Hello:
+def handshake_of(member: Member, profile: Profile | None = None, python: str = "") -> Hello:
     """Return the handshake of a stopped member, as another release or another Python would send it."""
     hello = hello_of(member.node.link_handler.welcome(""))
     terms = dict(compatibility_parameters(SessionOptions()) if profile else hello.terms)
@@ -55,7 +55,7 @@ def greeting_of(member: Member, profile: Profile | None = None, python: str = ""
     return replace(hello, profile=profile or hello.profile, terms=tuple(terms.items()))
 
 
-async def greet_all(cluster: InProcessCluster, hello: Hello) -> list[tuple[Link, Welcome]]:
+async def handshake_with_all(cluster: InProcessCluster, hello: Hello) -> list[tuple[Link, Welcome]]:
     return [await say_hello(member, hello) for member in cluster.running]
 
 
@@ -80,7 +80,7 @@ async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) ->
         status = await client.upgrade_status()
         assert (status.cluster_version, status.cluster_version_available, status.members[2].versions) == (9, None, None)
 
-        greeted = await greet_all(cluster, greeting_of(cluster[3], BASE_PROFILE))
+        greeted = await handshake_with_all(cluster, handshake_of(cluster[3], BASE_PROFILE))
         assert [welcome.refusal for _, welcome in greeted] == ["", ""]
         with pytest.raises(Refused, match=r"n3 runs replog 0\.1\.0|not connected to n3") as refused:
             await client.finalize_upgrade()
@@ -102,7 +102,7 @@ async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) ->
 async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(tmp_path: Path) -> None:
     async def refusals(profile: Profile | None = None, python: str = "") -> set[str]:
         await cluster[3].stop()
-        greeted = await greet_all(cluster, greeting_of(cluster[3], profile, python))
+        greeted = await handshake_with_all(cluster, handshake_of(cluster[3], profile, python))
         for link, _ in greeted:
             link.close()
         await cluster[3].start()
@@ -121,7 +121,7 @@ async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(
 async def test_finalizing_disconnects_a_joining_node_of_the_previous_release(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1, newcomers=1) as cluster, cluster.client(1) as client:
         await client.submit(b"a")
-        hello = replace(greeting_of(cluster[1], BASE_PROFILE), node=2, incarnation=b"j" * 16, version=2)
+        hello = replace(handshake_of(cluster[1], BASE_PROFILE), node=2, incarnation=b"j" * 16, version=2)
         link, welcome = await say_hello(cluster[1], hello)
         assert not welcome.refusal
         await client.finalize_upgrade()

@@ -29,7 +29,7 @@ class Acceptor:
     chosen_through: int = 0
 
 
-class Past:
+class RandomHistory:
     """A random history in which several leaders each reach some of the voters. It is a minimal model of P1 to P6."""
 
     def __init__(self, random: random.Random, voters: int) -> None:
@@ -109,7 +109,7 @@ class Past:
         )
 
 
-def patterns(past: Past) -> Iterator[tuple[NodeId, ...]]:
+def patterns(past: RandomHistory) -> Iterator[tuple[NodeId, ...]]:
     """Yield every non-empty set of survivors that is smaller than a quorum."""
     for count in range(1, past.membership.quorum_count):
         yield from combinations(past.membership.voters, count)
@@ -123,7 +123,7 @@ def test_recovered_slots_are_correct_and_possible_loss_is_reported(voters: int) 
     """
     met: Counter[str] = Counter()
     for seed in range(400):
-        past = Past(random.Random(seed), voters)
+        past = RandomHistory(random.Random(seed), voters)
         for nodes in patterns(past):
             remains = past.left(nodes)
             found = judge(past.membership, remains)

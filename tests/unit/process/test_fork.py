@@ -19,8 +19,8 @@ from replog.paxos.membership import Membership
 from replog.ports import free_ports
 from replog.state_machine import Command, State, StateMachine, StateView
 from replog.storage.datadir.layout import DirectoryLock, format_directory, holder_of
+from tests.unit.node.in_process_cluster import DEADLINE_S
 from tests.unit.node.machines import Ledger
-from tests.unit.node.stage import DEADLINE_S
 
 PROGRAM = """
 import multiprocessing, os, signal, sys, time

@@ -80,7 +80,7 @@ def broken_open(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     monkeypatch.setattr(environment.lmdb, "open", refuse_lmdb)
 
 
-def said(error: ReplogError) -> str:
+def checked_message(error: ReplogError) -> str:
     """Check that ``error`` reports resource exhaustion with the right advice, and return its text.
 
     The text must not advise touching the stored data. It must not advise starting a node either, because the error may
@@ -115,7 +115,7 @@ def test_opening_files_raises_lacking_while_a_resource_is_exhausted(
             broken_open(broken, code)
             with pytest.raises(ReplogError) as raised:
                 opened()
-        said(raised.value)
+        checked_message(raised.value)
     directory.open_log().close()
     LmdbStateStore.open(path / "state").close()
     directory.close()
@@ -170,7 +170,7 @@ def test_a_first_start_on_a_full_disk_fails_with_a_retryable_error(tmp_path: Pat
             refusal = peers.refusal_of(NodeId(2), b"2" * 16)
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-        assert "free some space" in said(raised.value)
+        assert "free some space" in checked_message(raised.value)
         assert "can't be stored at this moment" in refusal
         opened().close()
 
@@ -192,7 +192,7 @@ def test_no_space_for_the_lmdb_lock_file_is_not_reported_as_corruption(tmp_path:
                     opened()
             finally:
                 resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-            assert "free some space" in said(raised.value)
+            assert "free some space" in checked_message(raised.value)
             opened().close()
 
 
@@ -229,7 +229,7 @@ def test_an_lmdb_map_that_cannot_grow_stays_usable(tmp_path: Path) -> None:
     with address_space(2**28):
         with pytest.raises(Lacking) as raised:
             enlarge_map(env, 2**30)
-        said(raised.value)
+        checked_message(raised.value)
         begin_reading(env).abort()
         enlarge_map(env, 2**25)
     assert env.info()["map_size"] == 2**25
@@ -388,7 +388,7 @@ def test_a_pid_collision_across_containers_is_not_reported_as_corruption(tmp_pat
         for opened in (directory.open_log, lambda: LmdbStateStore.open(path / "state")):
             with pytest.raises(ReplogError) as raised:
                 opened()
-            assert "docker exec" in said(raised.value)
+            assert "docker exec" in checked_message(raised.value)
         other.communicate()
     directory.open_log().close()
     LmdbStateStore.open(path / "state").close()

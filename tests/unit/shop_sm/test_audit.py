@@ -33,7 +33,7 @@ def product(shop: ShopUnderTest, sku: str) -> records.Product:
     return records.decode_product(shop.store.get(keys.PRODUCT + sku.encode()) or b"")
 
 
-def lose_a_piece(shop: ShopUnderTest) -> None:
+def lose_a_stock_unit(shop: ShopUnderTest) -> None:
     tea = product(shop, "tea")
     tea.on_hand -= 1
     shop.store.write({b"ptea": records.encode(tea)})
@@ -74,11 +74,11 @@ def change_a_price_and_total(shop: ShopUnderTest) -> None:
     shop.store.write({b"oo-1": records.encode(order)})
 
 
-def take_another_name(shop: ShopUnderTest) -> None:
+def change_a_customer_name(shop: ShopUnderTest) -> None:
     shop.store.write({b"cann": records.encode(records.Customer("Anna", 1))})
 
 
-def add_a_stranger(shop: ShopUnderTest) -> None:
+def add_an_unknown_key(shop: ShopUnderTest) -> None:
     shop.store.write({b"zebra": b""})
 
 
@@ -94,21 +94,21 @@ def miscount_customers(shop: ShopUnderTest) -> None:
     shop.store.write({keys.COUNTS: records.encode(records.Counts(product_count=2, customer_count=2))})
 
 
-def lead_a_payment_elsewhere(shop: ShopUnderTest) -> None:
+def misdirect_a_payment(shop: ShopUnderTest) -> None:
     shop.store.write({keys.PAYMENT + b"payment": b"o-2"})
 
 
 DAMAGES = [
-    lead_a_payment_elsewhere,
-    lose_a_piece,
+    misdirect_a_payment,
+    lose_a_stock_unit,
     swap_reservations,
     drop_an_order,
     drop_a_list_entry,
     drop_a_status_entry,
     change_a_total,
     change_a_price_and_total,
-    take_another_name,
-    add_a_stranger,
+    change_a_customer_name,
+    add_an_unknown_key,
     spoil_a_record,
     postpone_expiry,
     miscount_customers,
@@ -197,14 +197,14 @@ async def test_replicas_that_differ_at_the_same_slot_are_reported() -> None:
     assert disagreements([one, other, ahead]) == [f"n1 and n2 differ at slot {one.applied_through}"]
 
 
-def as_told_before(answer: Any) -> Any:
+def in_older_format(answer: Any) -> Any:
     """Return ``answer`` as an older replica would send it, without the newer fields that have defaults."""
     match answer:
         case list():
-            return [as_told_before(item) for item in answer]
+            return [in_older_format(item) for item in answer]
         case msgspec.Struct():
             first = len(answer.__struct_fields__) - len(answer.__struct_defaults__)
-            return type(answer)(*(as_told_before(getattr(answer, name)) for name in answer.__struct_fields__[:first]))
+            return type(answer)(*(in_older_format(getattr(answer, name)) for name in answer.__struct_fields__[:first]))
     return answer
 
 
@@ -213,7 +213,7 @@ async def test_an_audit_ignores_fields_that_older_replicas_do_not_send() -> None
     shop = busy_shop()
     shop.do(SetTerms("USD", 190_000))
     newer = await audit_replica(OneReplica(shop))
-    older = attrs.evolve(newer, name="n2", totals=as_told_before(newer.totals))
+    older = attrs.evolve(newer, name="n2", totals=in_older_format(newer.totals))
     assert older.totals != newer.totals
     assert disagreements([newer, older]) == []
 

@@ -19,7 +19,7 @@ from .conftest import Shop
 from .memory_log import MemoryLog
 
 
-def open_for_business(shop: Shop) -> None:
+def stock_shop(shop: Shop) -> None:
     assert shop("product", "put", "tea-250", "--name", "Green tea", "--price", "2.50").code == 0
     assert shop("stock", "adjust", "tea-250", "100", "--reference", "d-1").code == 0
     assert shop("customer", "add", "c-1", "--name", "Ann").code == 0
@@ -27,7 +27,7 @@ def open_for_business(shop: Shop) -> None:
 
 def test_an_order_from_the_command_line(shop: Shop) -> None:
     """The CLI places, pays, ships and delivers an order, and shows its lines and total."""
-    open_for_business(shop)
+    stock_shop(shop)
     placed = shop("order", "place", "o-1001", "--customer", "c-1", "tea-250=2")
     assert placed.code == 0
     assert "o-1001 placed: 2 units, 5.00 USD" in placed.out
@@ -41,7 +41,7 @@ def test_an_order_from_the_command_line(shop: Shop) -> None:
 
 def test_a_refusal_prints_to_stderr_and_exits_with_4(shop: Shop) -> None:
     """A refused command writes its message to stderr and nothing to stdout, so a pipe receives no false result."""
-    open_for_business(shop)
+    stock_shop(shop)
     refused = shop("order", "place", "o-1", "--customer", "c-1", "tea-250=101")
     assert (refused.code, refused.out) == (ExitCode.REFUSED, "")
     assert "101 wanted, 100 on hand" in refused.err
@@ -54,7 +54,7 @@ def test_a_refusal_prints_to_stderr_and_exits_with_4(shop: Shop) -> None:
 
 def test_every_output_has_a_json_form(shop: Shop) -> None:
     """``--json`` prints one object with a schema version and named fields. Statuses are words, and days are dates."""
-    open_for_business(shop)
+    stock_shop(shop)
     shop("order", "place", "o-1", "--customer", "c-1", "tea-250=2")
     order = shop("order", "show", "o-1", "--json").fields
     assert (order["schema"], order["status"], order["total_minor"]) == (1, "placed", 500)
@@ -175,7 +175,7 @@ def test_names_are_printed_without_markup_or_raw_control_characters(shop: Shop, 
 )
 def test_order_commands_refuse_an_invalid_id_cleanly(shop: Shop, word: str) -> None:
     """Each order command refuses an invalid id, without reporting a defect or echoing terminal escapes."""
-    open_for_business(shop)
+    stock_shop(shop)
     for step in ("pay", "ship", "deliver", "cancel", "refund --amount=1", "show"):
         told = shop("order", *step.split(), "--", word)
         assert told.code == ExitCode.REFUSED, (step, told.err)
@@ -187,7 +187,7 @@ def test_order_commands_refuse_an_invalid_id_cleanly(shop: Shop, word: str) -> N
 @pytest.mark.parametrize("quantity", ["\u0662", "1.5", "1_0", "+-1", "--1", "2\u00b2", "1e3", "9" * 5_000, ""])
 def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> None:
     """A quantity that is not an integer in ASCII digits is a usage error; it is never rounded or converted."""
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", f"tea-250={quantity}").code == ExitCode.USAGE
     assert shop("stock", "adjust", "--reference", "r", "--", "tea-250", quantity).code == ExitCode.USAGE
 
@@ -195,7 +195,7 @@ def test_a_quantity_is_written_in_ascii_digits(shop: Shop, quantity: str) -> Non
 @pytest.mark.parametrize("seconds", ["nan", "inf", "-1", "0", "1e300", "\u0661", "1_0", "x"])
 def test_an_invalid_duration_is_a_usage_error(shop: Shop, seconds: str) -> None:
     """``--timeout`` and ``--pay-within-s`` reject invalid durations with a usage error."""
-    open_for_business(shop)
+    stock_shop(shop)
     place = ("order", "place", "o-1", "--customer", "c-1", "tea-250=1")
     for option in ("--pay-within-s", "--timeout"):
         told = shop(*place, f"{option}={seconds}")
@@ -205,7 +205,7 @@ def test_an_invalid_duration_is_a_usage_error(shop: Shop, seconds: str) -> None:
 
 def test_paying_a_cancelled_order_reports_a_refund_due(shop: Shop) -> None:
     """Paying a cancelled order reports that the payment is recorded and a refund is due. ``order show`` lists it."""
-    open_for_business(shop)
+    stock_shop(shop)
     shop("order", "place", "o-1", "--customer", "c-1", "tea-250=2")
     shop("order", "cancel", "o-1")
     paid = shop("order", "pay", "o-1", "--reference", "p-1")
@@ -271,7 +271,7 @@ def test_a_name_that_is_not_valid_utf_8_is_refused(shop: Shop) -> None:
 
 def test_shipping_with_the_wrong_unit_count_asks_for_a_recount(shop: Shop) -> None:
     """Shipping with the wrong ``--units`` asks for a recount. An order or return without lines is a usage error."""
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
     assert "has 3 units, not 2. Nothing was recorded: count again" in shop("order", "ship", "o-1", "--units", "2").err
@@ -285,7 +285,7 @@ def test_order_show_itemizes_the_total(shop: Shop, log: MemoryLog) -> None:
 
     A product whose SKU is "total" does not collide with the total row.
     """
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("product", "put", "total", "--name", "Total", "--price", "1").code == 0
     assert shop("stock", "adjust", "total", "5", "--reference", "d-1").code == 0
     log.shop.do(SetTerms("USD", 190_000, shipping_minor=490))
@@ -349,7 +349,7 @@ def test_only_the_password_command_changes_a_password(shop: Shop, log: MemoryLog
 
 def test_order_refund_covers_a_cancelled_part_the_remainder_or_both(shop: Shop, log: MemoryLog) -> None:
     """``order refund`` records the refund of a cancelled part, of the remainder, or of both at once."""
-    open_for_business(shop)
+    stock_shop(shop)
     for order in ("o-1", "o-2"):
         assert shop("order", "place", order, "--customer", "c-1", "tea-250=3").code == 0
         assert shop("order", "pay", order).code == 0
@@ -371,7 +371,7 @@ def test_order_refund_covers_a_cancelled_part_the_remainder_or_both(shop: Shop, 
 
 
 def test_a_refund_needs_no_amount_unless_parts_were_cancelled(shop: Shop, log: MemoryLog) -> None:
-    open_for_business(shop)
+    stock_shop(shop)
     for order in ("whole", "parts"):
         assert shop("order", "place", order, "--customer", "c-1", "tea-250=3").code == 0
         assert shop("order", "pay", order).code == 0
@@ -392,7 +392,7 @@ def test_a_retried_refund_returns_its_original_result(shop: Shop, log: MemoryLog
 
     A retry after a lost reply must not mark other money as refunded.
     """
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
     log.shop.do(CancelLines("o-1", "b1", [Wanted("tea-250", 1)]))
@@ -412,7 +412,7 @@ def test_a_retried_refund_returns_its_original_result(shop: Shop, log: MemoryLog
 
 def test_a_refund_with_nothing_owed_is_refused_with_the_reason(shop: Shop, log: MemoryLog) -> None:
     """A refund with nothing owed is refused, and the error lists earlier refunds or the unknown cancellation."""
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1").code == 0
     refund = ("order", "refund", "o-1", "--amount", "7.5")
@@ -435,7 +435,7 @@ def test_a_refund_or_payment_of_the_wrong_amount_is_refused(shop: Shop, log: Mem
     For example, a second parcel is returned while the clerk refunds the first, or a part is cancelled before the
     payment arrives.
     """
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     log.shop.do(CancelLines("o-1", "fewer", [Wanted("tea-250", 1)]))
     assert "costs exactly 500 minor units of USD" in shop("order", "pay", "o-1", "--amount", "7.50").err
@@ -453,7 +453,7 @@ def test_a_refund_or_payment_of_the_wrong_amount_is_refused(shop: Shop, log: Mem
 
 def test_a_payment_repeated_after_cancellation_reports_the_current_status(shop: Shop) -> None:
     """Repeating a payment after cancellation reports the current status, so that nobody ships the order as paid."""
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     for _ in range(2):
         assert shop("order", "pay", "o-1").out == "o-1 is paid\n"
@@ -475,7 +475,7 @@ def test_a_conflicting_reference_id_or_name_gives_an_error_with_advice(
     shop: Shop, words: tuple[str, ...], step: str
 ) -> None:
     """When a reference, id or name is already used with other content, the error says what to do instead."""
-    open_for_business(shop)
+    stock_shop(shop)
     done = shop(*words)
     assert done.code == ExitCode.REFUSED
     assert step in done.err
@@ -486,7 +486,7 @@ def test_refunding_a_card_order_requires_the_by_hand_option(shop: Shop, log: Mem
 
     Otherwise the order would be marked as refunded while the shop still had the money.
     """
-    open_for_business(shop)
+    stock_shop(shop)
     assert shop("order", "place", "o-1", "--customer", "c-1", "tea-250=3").code == 0
     assert shop("order", "pay", "o-1", "--reference", "o-1~1-2ee").code == 0
     log.shop.do(CancelLines("o-1", "part", [Wanted("tea-250", 1)]))

@@ -17,11 +17,11 @@ KNOWN = KnownTotals(orders=6_919, customers=2_357, units=16_479, revenue_minor=2
 DEADLINE_S = 120
 
 
-def shown(node: str, *, slot: int = 40, digest: str = "a1", totals: KnownTotals = KNOWN) -> ReplicaSummary:
+def replica_summary(node: str, *, slot: int = 40, digest: str = "a1", totals: KnownTotals = KNOWN) -> ReplicaSummary:
     return ReplicaSummary(node, slot, digest, totals)
 
 
-ONE, TWO, THREE = (shown(node) for node in ("n1", "n2", "n3"))
+ONE, TWO, THREE = (replica_summary(node) for node in ("n1", "n2", "n3"))
 
 
 def outcome_of(*replicas: ReplicaSummary) -> Outcome:
@@ -76,10 +76,10 @@ def test_the_outcome_is_right_if_all_replicas_match_the_expected_totals() -> Non
 @pytest.mark.parametrize(
     "replicas",
     [
-        (ONE, TWO, shown("n3", digest="b2")),
-        (ONE, TWO, shown("n3", slot=41)),
-        (ONE, TWO, shown("n3", totals=attrs.evolve(KNOWN, revenue_minor=KNOWN.revenue_minor - 1))),
-        (ONE, TWO, shown("n3", totals=attrs.evolve(KNOWN, orders=KNOWN.orders + 1))),
+        (ONE, TWO, replica_summary("n3", digest="b2")),
+        (ONE, TWO, replica_summary("n3", slot=41)),
+        (ONE, TWO, replica_summary("n3", totals=attrs.evolve(KNOWN, revenue_minor=KNOWN.revenue_minor - 1))),
+        (ONE, TWO, replica_summary("n3", totals=attrs.evolve(KNOWN, orders=KNOWN.orders + 1))),
         (ONE, TWO),
         (),
     ],
@@ -99,11 +99,11 @@ def test_a_differing_or_missing_replica_makes_the_outcome_wrong(
 def test_the_worst_replica_is_the_one_reported() -> None:
     """The JSON output reports the totals of the replica with the lowest figures."""
     short = attrs.evolve(KNOWN, orders=1, revenue_minor=5)
-    fields = outcome_of(ONE, shown("n2", totals=short), THREE).fields()
+    fields = outcome_of(ONE, replica_summary("n2", totals=short), THREE).fields()
     assert (fields["orders"], fields["revenue_minor"]) == (1, 5)
 
 
 def test_the_outcome_is_wrong_if_all_replicas_agree_on_wrong_totals() -> None:
     """The outcome is wrong if all replicas agree on wrong totals, as when they all lose the same order."""
     short = attrs.evolve(KNOWN, orders=KNOWN.orders - 1)
-    assert not outcome_of(*(shown(node, totals=short) for node in ("n1", "n2", "n3"))).is_right
+    assert not outcome_of(*(replica_summary(node, totals=short) for node in ("n1", "n2", "n3"))).is_right

@@ -23,7 +23,7 @@ def first_orders(count: int) -> Import:
         return Import("sample", read_purchases(path)[:count])
 
 
-def shown(shop: ShopUnderTest) -> KnownTotals:
+def reported_totals(shop: ShopUnderTest) -> KnownTotals:
     totals = shop.totals()
     (row,) = totals.currencies
     return KnownTotals(row.orders, totals.customer_count, row.units, row.revenue_minor)
@@ -34,7 +34,7 @@ async def test_loading_the_whole_sample_gives_the_exact_totals() -> None:
     imported, log = first_orders(10_000), MemoryLog()
     progress = await Loader(ShopClient(log), imported).load()
     assert (progress.done, progress.refused) == (6_919, 0)
-    assert shown(log.shop) == totals_of(imported.purchases)
+    assert reported_totals(log.shop) == totals_of(imported.purchases)
     assert log.shop.totals().currencies[0].revenue_minor == 24_409_194
     assert log.shop.violations() == []
 
@@ -44,7 +44,7 @@ async def test_failures_neither_lose_nor_duplicate_an_order(autojump_clock: obje
     imported, log = first_orders(600), MemoryLog(trouble=0.2)
     progress = await Loader(ShopClient(log), imported, outstanding=32).load()
     assert progress.repeats > 50
-    assert shown(log.shop) == totals_of(imported.purchases)
+    assert reported_totals(log.shop) == totals_of(imported.purchases)
     assert log.shop.violations() == []
 
 
@@ -61,7 +61,7 @@ async def test_an_interrupted_load_resumes_and_gives_the_exact_totals(seed: int,
     log.stop_after = None
     progress = await Loader(ShopClient(log), imported, outstanding=16, as_history=True).load()
     resumed_at.append(progress.resumed_at)
-    assert shown(log.shop) == totals_of(imported.purchases)
+    assert reported_totals(log.shop) == totals_of(imported.purchases)
     assert resumed_at[-1] > 0
     assert log.shop.violations() == []
 
@@ -81,7 +81,7 @@ async def test_lines_appended_to_a_file_are_loaded() -> None:
         imported = first_orders(count)
         progress = await Loader(ShopClient(log), imported, outstanding=8).load()
         assert (progress.refusals, progress.differences.count) == ([], 0)
-        assert shown(log.shop) == totals_of(imported.purchases)
+        assert reported_totals(log.shop) == totals_of(imported.purchases)
         assert not any(log.shop.stock(command.sku)[0] for command in imported.catalogue())
     assert log.shop.violations() == []
 
@@ -123,7 +123,7 @@ async def test_an_edited_file_is_reported_by_line_and_not_loaded(version: int, e
 async def test_a_history_load_marks_orders_delivered_and_lists_no_products() -> None:
     imported, log = first_orders(50), MemoryLog(ShopUnderTest(version=2))
     await Loader(ShopClient(log), imported, as_history=True).load()
-    assert shown(log.shop) == totals_of(imported.purchases)
+    assert reported_totals(log.shop) == totals_of(imported.purchases)
     assert (log.shop.totals().product_count, log.shop.totals().currencies[0].by_status[Status.DELIVERED]) == (0, 50)
 
 
@@ -136,4 +136,4 @@ async def test_a_version_1_load_resumes_as_paid_and_can_be_marked_delivered() ->
     await loader.mark_delivered()
     assert log.shop.totals().currencies[0].by_status[Status.DELIVERED] == 50
     assert {product.is_withdrawn async for product in ShopClient(log).products()} == {True}
-    assert shown(log.shop) == totals_of(first_orders(50).purchases)
+    assert reported_totals(log.shop) == totals_of(first_orders(50).purchases)

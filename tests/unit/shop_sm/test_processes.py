@@ -66,7 +66,7 @@ async def load_first(cluster: LocalCluster, count: int) -> None:
         await Loader(client, imported).load()
 
 
-async def break_off_a_load(cluster: LocalCluster, client: ShopClient, orders: int, by: signal.Signals) -> int:
+async def interrupt_load(cluster: LocalCluster, client: ShopClient, orders: int, by: signal.Signals) -> int:
     """Start ``shop load``, send it signal ``by`` once the shop has ``orders`` orders, and return its exit code."""
     command = shop("load", "--endpoints", ",".join(cluster.endpoints), "--outstanding", "64")
     quiet = partial(trio.run_process, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
@@ -86,9 +86,9 @@ async def test_a_load_resumed_after_sigint_and_sigkill_gives_exact_totals() -> N
         known = totals_of(read_purchases(path))
     async with local_cluster(state_machine="shop_sm:Shop") as cluster:
         async with opened_shop(cluster) as client:
-            assert await break_off_a_load(cluster, client, 500, signal.SIGINT) == 130
+            assert await interrupt_load(cluster, client, 500, signal.SIGINT) == 130
             assert orders_in(await client.totals()) < known.orders
-            assert await break_off_a_load(cluster, client, 1_500, signal.SIGKILL) == -signal.SIGKILL
+            assert await interrupt_load(cluster, client, 1_500, signal.SIGKILL) == -signal.SIGKILL
             assert orders_in(await client.totals()) < known.orders
             code, fields = await run_shop(cluster, "load")
             assert (code, fields["orders"], fields["refused"]) == (0, known.orders, 0)

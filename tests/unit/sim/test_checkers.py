@@ -50,7 +50,7 @@ def record(slot: int, ballot: Ballot, value: bytes = NO_OP) -> AcceptedSlot:
     return AcceptedSlot(Slot(slot), ballot, crc32c.crc32c(value), value)
 
 
-def holding(checker: ProtocolChecker, node: NodeId, *records: AcceptedSlot) -> SimLogStore:
+def store_records(checker: ProtocolChecker, node: NodeId, *records: AcceptedSlot) -> SimLogStore:
     """Simulate a node that receives an Accept for each of ``records`` and stores them durably."""
     store = disk(node)
     write = LogWrite(max(one.ballot for one in records), records, None)
@@ -76,7 +76,7 @@ def test_accepted_must_not_be_sent_before_the_record_is_durable() -> None:
     checker = ProtocolChecker(THREE)
     empty = disk()
     assert caught(lambda: checker.on_sent(N1, 1, empty, Accepted(LOW, Slot(1), Slot(1)))) == "durable acceptance"
-    old = holding(checker, N1, record(1, LOW))
+    old = store_records(checker, N1, record(1, LOW))
     checker.on_sent(N1, 1, old, Accepted(LOW, Slot(1), Slot(1)))
     assert caught(lambda: checker.on_sent(N1, 1, old, Accepted(HIGH, Slot(1), Slot(1)))) == "durable acceptance"
 
@@ -117,7 +117,7 @@ def test_a_ballot_must_not_be_reused_after_a_restart() -> None:
 def test_a_node_with_a_damaged_log_must_abstain(damage: Callable[[SimLogStore], None], message: Message) -> None:
     """P9, P10: a node with a damaged log must not promise, accept, prepare or confirm, even after new writes."""
     checker = ProtocolChecker(THREE)
-    store = holding(checker, N1, record(1, LOW))
+    store = store_records(checker, N1, record(1, LOW))
     checker.on_sent(N1, 1, store, Confirmed(LOW, 1))
     damage(store)
     assert store.recover().damaged_reason
@@ -139,7 +139,7 @@ def test_a_learned_record_does_not_count_as_a_vote() -> None:
     """A record from a Learn message may be stored below the promise, and does not count towards a quorum."""
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
-    store = holding(checker, N1, one)
+    store = store_records(checker, N1, one)
     checker.on_learn_arrived(N2, N1, Learn(Slot(1), (one,)))
     checker.on_durable(N2, HIGH, LogWrite(None, (one,), None))
     assert caught(lambda: checker.on_released(N1, one, store)) == "chosen by a quorum"
@@ -164,8 +164,8 @@ def test_a_value_adopted_from_an_older_ballot_may_have_an_older_timestamp() -> N
     """P4: a leader must adopt an old ballot's value unchanged, even if an earlier slot has a later timestamp."""
     checker = ProtocolChecker(THREE)
     late = record(1, HIGH, encode_value(Batch(700, [])))
-    holding(checker, N1, stamped(2, 600))
-    holding(checker, N2, late)
+    store_records(checker, N1, stamped(2, 600))
+    store_records(checker, N2, late)
     checker.on_stamped(late, 0.0)
     checker.on_stamped(record(2, Ballot(3, N3), stamped(2, 600).value), 0.0)
     assert checker.stamp_ms == 700
@@ -184,9 +184,9 @@ def test_a_learn_message_must_carry_only_chosen_values() -> None:
     """P8: a Learn must not carry a value that is only accepted, or one that differs from the chosen value."""
     checker = ProtocolChecker(THREE)
     one = record(1, LOW)
-    store = holding(checker, N1, one)
+    store = store_records(checker, N1, one)
     assert caught(lambda: checker.on_sent(N1, 1, store, Learn(Slot(1), (one,)))) == "a Learn carries only chosen values"
-    holding(checker, N2, one)
+    store_records(checker, N2, one)
     checker.on_released(N1, one, store)
     checker.on_sent(N1, 1, store, Learn(Slot(1), (one,)))
     lost = record(1, HIGH, encode_value(Batch(7, [])))
@@ -200,13 +200,13 @@ def test_a_slot_marked_as_chosen_must_not_be_overwritten() -> None:
     """P7: neither a late acceptance nor a restart may put another value in a slot that the log marks as chosen."""
     checker = ProtocolChecker(THREE)
     one, other = record(1, LOW), record(1, HIGH, encode_value(Batch(7, [])))
-    store = holding(checker, N1, one)
-    holding(checker, N2, one)
+    store = store_records(checker, N1, one)
+    store_records(checker, N2, one)
     checker.on_released(N1, one, store)
     checker.on_durable(N3, LOW, LogWrite(None, (one,), Slot(1)))
     write = LogWrite(HIGH, (other,), None)
     assert caught(lambda: checker.on_durable(N3, LOW, write, Slot(1))) == "the log keeps what is chosen"
-    astray = holding(checker, N3, other)
+    astray = store_records(checker, N3, other)
     astray.write([LogWrite(None, (), Slot(1))])
     assert caught(lambda: checker.on_recovered(N3, disk(N3), astray)) == "the log keeps what is chosen"
 
@@ -225,7 +225,7 @@ def test_a_slot_marked_as_chosen_must_not_be_overwritten() -> None:
 def test_a_restart_must_recover_all_durable_data(forgotten: LogWrite) -> None:
     """P1: a restart must recover all durable data, unless the node abstains because its disk is damaged."""
     checker = ProtocolChecker(THREE)
-    before, found = holding(checker, N1, record(1, LOW)), holding(checker, N1, record(1, LOW))
+    before, found = store_records(checker, N1, record(1, LOW)), store_records(checker, N1, record(1, LOW))
     checker.on_recovered(N1, before, found)
     before.write([forgotten])
     assert caught(lambda: checker.on_recovered(N1, before, found)) == "durable data survives a restart"
@@ -236,14 +236,14 @@ def test_a_restart_must_recover_all_durable_data(forgotten: LogWrite) -> None:
 def test_a_restart_must_not_recover_a_record_that_was_never_durable() -> None:
     """P1: recovery must not return a record that was never durable, such as a torn write."""
     checker = ProtocolChecker(THREE)
-    found = holding(checker, N1, record(1, LOW))
+    found = store_records(checker, N1, record(1, LOW))
     assert caught(lambda: checker.on_recovered(N1, disk(N1), found)) == "durable data survives a restart"
 
 
 def test_a_log_read_must_return_the_durable_record() -> None:
     """A log read must return the durable record, or nothing if the slot is empty or damaged."""
     checker = ProtocolChecker(THREE)
-    store = holding(checker, N1, record(1, LOW), record(2, LOW))
+    store = store_records(checker, N1, record(1, LOW), record(2, LOW))
     store.damage(Slot(2))
     checker.on_read(N1, store, Slot(1), [record(1, LOW)])
     checker.on_read(N1, store, Slot(2), [])
@@ -271,10 +271,10 @@ def test_log_positions_may_decrease_only_across_a_restart() -> None:
 def test_chosen_needs_a_quorum_at_one_ballot() -> None:
     """P5: two nodes hold the slot, but not at the same ballot."""
     checker = ProtocolChecker(THREE)
-    store = holding(checker, N1, record(1, LOW))
-    holding(checker, N2, record(1, HIGH))
+    store = store_records(checker, N1, record(1, LOW))
+    store_records(checker, N2, record(1, HIGH))
     assert caught(lambda: checker.on_released(N1, record(1, LOW), store)) == "chosen by a quorum"
-    holding(checker, N3, record(1, LOW))
+    store_records(checker, N3, record(1, LOW))
     checker.on_released(N1, record(1, LOW), store)
 
 
@@ -282,18 +282,18 @@ def test_a_slot_has_only_one_chosen_value() -> None:
     """P5: a node must not release a value other than the chosen one, even if its own log holds that value."""
     checker = ProtocolChecker(THREE)
     other = encode_value(Batch(7, []))
-    store = holding(checker, N1, record(1, LOW))
-    holding(checker, N2, record(1, LOW))
+    store = store_records(checker, N1, record(1, LOW))
+    store_records(checker, N2, record(1, LOW))
     checker.on_released(N1, record(1, LOW), store)
-    astray = holding(checker, N3, record(1, HIGH, other))
+    astray = store_records(checker, N3, record(1, HIGH, other))
     assert caught(lambda: checker.on_released(N3, record(1, HIGH, other), astray)) == "one chosen value per slot"
 
 
 def test_a_chosen_slot_must_be_durable_on_the_node_that_applies_it() -> None:
     """P7: a chosen slot must also be durable on the node that applies it."""
     checker = ProtocolChecker(THREE)
-    holding(checker, N1, record(1, LOW))
-    holding(checker, N2, record(1, LOW))
+    store_records(checker, N1, record(1, LOW))
+    store_records(checker, N2, record(1, LOW))
     assert caught(lambda: checker.on_released(N3, record(1, LOW), disk(N3))) == "a slot is durable before it is applied"
     floored = disk(N3)
     floored.install_floor(Slot(1), THREE)
@@ -312,8 +312,8 @@ def test_a_damaged_value_is_not_chosen() -> None:
     """P10: a value with a wrong checksum must not be chosen, even if a quorum holds it."""
     checker = ProtocolChecker(THREE)
     damaged = AcceptedSlot(Slot(1), LOW, crc32c.crc32c(NO_OP) ^ 1, NO_OP)
-    store = holding(checker, N1, damaged)
-    holding(checker, N2, damaged)
+    store = store_records(checker, N1, damaged)
+    store_records(checker, N2, damaged)
     assert caught(lambda: checker.on_released(N1, damaged, store)) == "a corrupt value is never chosen"
 
 
@@ -440,8 +440,8 @@ class Log:
             encoded = msgspec.msgpack.encode(submission)
             self.checker.taken[encoded] += 1
             value = encode_value(Batch(0, [encoded]))
-            store = holding(self.checker, N1, record(number, LOW, value))
-            holding(self.checker, N2, record(number, LOW, value))
+            store = store_records(self.checker, N1, record(number, LOW, value))
+            store_records(self.checker, N2, record(number, LOW, value))
             self.checker.on_released(N1, record(number, LOW, value), store)
             self.replies += [told for _, told, _ in applier.apply(Slot(number), value) if isinstance(told, Replies)]
             self.checker.on_applied(N1, Slot(number), applier.digest)

@@ -13,7 +13,7 @@ SEEDS = (2246, 2239)
 """The first seed changes membership and the second keeps it fixed."""
 
 
-def story(seed: int, hash_seed: str) -> list[str]:
+def trace_lines(seed: int, hash_seed: str) -> list[str]:
     """Replay ``seed`` in a subprocess with the given hash seed, and return the lines of its trace."""
     done = subprocess.run(
         [sys.executable, "-m", "replog", "sim", "--replay", str(seed)],
@@ -28,15 +28,15 @@ def story(seed: int, hash_seed: str) -> list[str]:
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS[1:])])
 def test_the_same_seed_gives_the_same_trace_under_any_hash_seed(seed: int) -> None:
     """The simulation must not depend on set order, on hash values or on ``id()``."""
-    told = story(seed, "0")
+    told = trace_lines(seed, "0")
     assert len(told) > 400
-    assert told == story(seed, "1")
-    assert told == story(seed, "random")
+    assert told == trace_lines(seed, "1")
+    assert told == trace_lines(seed, "random")
 
 
 def test_different_seeds_give_different_traces() -> None:
     """Traces differ between seeds, which shows that comparing them for equality is meaningful."""
-    assert story(SEEDS[0], "0") != story(SEEDS[1], "0")
+    assert trace_lines(SEEDS[0], "0") != trace_lines(SEEDS[1], "0")
 
 
 def test_hash_seed_checks_import_a_machine_from_the_working_directory(tmp_path: Path) -> None:

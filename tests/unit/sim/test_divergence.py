@@ -19,7 +19,7 @@ from replog.sim.workload import Register, RegisterWorkload
 from replog.state_machine import Command, State
 
 
-class Signed(Register):
+class DivergingRegister(Register):
     """A register that also stores the marker ``hand``, if it is not empty, so that its state diverges."""
 
     def __init__(self, hand: bytes) -> None:
@@ -57,7 +57,7 @@ def simulate(
     faults, hosts, scheduler = simulation.faults, simulation.hosts, simulation.scheduler
     faults._mix = ["crash", "crash_all", "pause", "partition", "one_way_cut", "flap", "slow_disk", "hand_over"]
     for node, host in hosts.items():
-        host.code = Code(fingerprint, partial(Signed, hands.get(node, b"")))
+        host.code = Code(fingerprint, partial(DivergingRegister, hands.get(node, b"")))
         host.options.node = attrs.evolve(
             host.options.node, log_tail_slots=10_000
         )  # a snapshot could copy the divergent state to a second node

@@ -44,11 +44,11 @@ SEED = 15
 """A seed that gives three long process runs with many commands and reads."""
 
 
-def as_it_is(answer: Any) -> Any:
+def unchanged(answer: Any) -> Any:
     return answer
 
 
-class Eavesdropper(Recorder):
+class SensitiveDataCollector(Recorder):
     """A recorder that also collects the sensitive data which a redacted recording must not contain."""
 
     def __init__(self, path: Path, **options: Any) -> None:
@@ -66,7 +66,7 @@ class Eavesdropper(Recorder):
             elif isinstance(message, Query):
                 self.heard.update(message.requests)
 
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = as_it_is) -> _T:
+    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
         answer = super().call(line, kind, act, hide)
         if isinstance(answer, Applied):
             told = [told for key, told, weight in answer.outcomes or () if self.concerns((key, told, weight))]
@@ -77,22 +77,22 @@ class Eavesdropper(Recorder):
         return answer
 
 
-def record_lives(
+def record_runs(
     folder: Path,
     seed: int = SEED,
     *,
     is_with_contents: bool = False,
     bytes_max: int = ROOM_BYTES,
     tune: Callable[[HostOptions], None] = lambda _options: None,
-    on_record: Callable[[Eavesdropper], None] = lambda _recorder: None,
+    on_record: Callable[[SensitiveDataCollector], None] = lambda _recorder: None,
 ) -> list[Path]:
     """Simulate a cluster, and return the path of the recording of each process run."""
     simulation = Simulation(seed, replicas=3, workload=RegisterWorkload(), steps=STEPS, trace=None)
-    recorders: list[Eavesdropper] = []
+    recorders: list[SensitiveDataCollector] = []
 
     def new_recorder() -> Recorder:
         path = folder / f"{seed}-{len(recorders)}.record"
-        recorders.append(Eavesdropper(path, bytes_max=bytes_max, is_with_contents=is_with_contents))
+        recorders.append(SensitiveDataCollector(path, bytes_max=bytes_max, is_with_contents=is_with_contents))
         return recorders[-1]
 
     for host in simulation.hosts.values():
@@ -140,7 +140,7 @@ def rewrite(path: Path, change: Callable[[Turn], Turn]) -> None:
 @pytest.mark.parametrize("seed", [1, 2, 8, 20, 103])
 def test_every_simulated_node_run_can_be_replayed(tmp_path: Path, seed: int, is_with_contents: bool) -> None:
     """A recording holds everything needed to replay elections, snapshot installs, corruption and disk failures."""
-    for path in record_lives(tmp_path, seed, is_with_contents=is_with_contents):
+    for path in record_runs(tmp_path, seed, is_with_contents=is_with_contents):
         told = replayed(path)
         assert told.difference is None, str(told.difference)
         assert told.turns == len(list(turns_of(path))) > 0
@@ -153,7 +153,7 @@ def test_replay_interrupts_applying_at_the_recorded_point(tmp_path: Path) -> Non
         options.apply_s = 0.007
         options.node = attrs.evolve(options.node, apply_slots_max=64, log_tail_slots=0, turn_s_max=0.01)
 
-    paths = record_lives(tmp_path, 11, tune=tune)
+    paths = record_runs(tmp_path, 11, tune=tune)
     turns = [turn for path in paths for turn in turns_of(path)]
     assert any(turn.over_at for turn in turns)
     for path in paths:
@@ -171,7 +171,7 @@ def test_an_event_queued_during_a_driver_iteration_is_recorded_in_order(
         return write(port, ticket, asked, may_wait=may_wait)
 
     monkeypatch.setattr(SimLogPort, "write", talkative)
-    paths = record_lives(tmp_path, 11)
+    paths = record_runs(tmp_path, 11)
     assert any(isinstance(entry, Put) for path in paths for turn in turns_of(path) for entry in turn.entries)
     for path in paths:
         assert replayed(path).difference is None
@@ -189,7 +189,7 @@ def test_the_recorder_fails_if_the_driver_reads_an_unrecorded_value(
 
     monkeypatch.setattr(ApplyQueue, "_propose_settings", look_past)
     with pytest.raises(AssertionError, match="the driver goes by digest, which is in no record"):
-        record_lives(tmp_path)
+        record_runs(tmp_path)
 
 
 @pytest.mark.parametrize("is_right", [True, False])
@@ -220,14 +220,14 @@ def test_contents_are_recorded_only_if_enabled(tmp_path: Path, is_with_contents:
     heard: set[bytes] = set()
     found: set[bytes] = set()
 
-    def look(recorder: Eavesdropper) -> None:
+    def look(recorder: SensitiveDataCollector) -> None:
         written = b"".join(map(msgspec.msgpack.encode, read_frames(recorder.path)))
         telling = {one for one in recorder.heard if len(one) > 4}
         heard.update(telling)
         found.update(one for one in telling if one in written)
 
     for seed in range(SEED, SEED + 10):  # Some seeds send few requests.
-        record_lives(tmp_path, seed, is_with_contents=is_with_contents, on_record=look)
+        record_runs(tmp_path, seed, is_with_contents=is_with_contents, on_record=look)
         if len(heard) > 30:
             break
     assert len(heard) > 30
@@ -238,7 +238,7 @@ def test_replay_reports_changed_code_at_the_first_differing_event(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the replayed code ignores an Accept, the replay reports a difference at that event."""
-    path, turn = first_accept(record_lives(tmp_path))
+    path, turn = first_accept(record_runs(tmp_path))
     (event,) = turn.events
     assert isinstance(event, PeerMessages)
     (lying,) = event.messages
@@ -259,7 +259,7 @@ def test_replay_reports_changed_code_at_the_first_differing_event(
 
 def test_replay_reports_a_removed_event_in_its_driver_iteration(tmp_path: Path) -> None:
     """If an event is removed from the recording, the replay reports a difference in that driver iteration."""
-    path, accepting = first_accept(record_lives(tmp_path))
+    path, accepting = first_accept(record_runs(tmp_path))
     rewrite(path, lambda turn: msgspec.structs.replace(turn, events=[]) if turn == accepting else turn)
     difference = replayed(path).difference
     assert difference is not None
@@ -269,7 +269,7 @@ def test_replay_reports_a_removed_event_in_its_driver_iteration(tmp_path: Path) 
 
 def test_replay_reports_a_state_difference_even_if_all_calls_match(tmp_path: Path) -> None:
     """The replay reports a different node state after a driver iteration, even if all calls were the same."""
-    path = longest(record_lives(tmp_path))
+    path = longest(record_runs(tmp_path))
 
     def elsewhere(turn: Turn) -> Turn:
         return msgspec.structs.replace(turn, stands=turn.stands + " or so") if turn.number == 7 else turn
@@ -282,7 +282,7 @@ def test_replay_reports_a_state_difference_even_if_all_calls_match(tmp_path: Pat
 
 def test_a_truncated_or_corrupt_recording_replays_up_to_the_damage(tmp_path: Path) -> None:
     """The replay stops without a difference at a truncated frame, as a killed process leaves, or at a corrupt byte."""
-    path = longest(record_lives(tmp_path))
+    path = longest(record_runs(tmp_path))
     data, turns = path.read_bytes(), replayed(path).turns
     for cut in range(len(data) // 2, len(data), 997):
         path.write_bytes(data[:cut])
@@ -310,10 +310,10 @@ def test_a_recording_at_its_size_limit_drops_the_middle(tmp_path: Path, monkeypa
     The beginning is replayed, and the newest driver iterations are only printed.
     """
     monkeypatch.setattr(recording, "RECORD_BYTES_MIN", 0)
-    whole = longest(record_lives(tmp_path))
+    whole = longest(record_runs(tmp_path))
     (tmp_path / "small").mkdir()
     small = tmp_path / "small" / whole.name
-    record_lives(small.parent, bytes_max=16_384)
+    record_runs(small.parent, bytes_max=16_384)
     assert sum(path.stat().st_size for path in small.parent.glob(f"{small.name}*")) <= 16_384
     story: list[str] = []
     told = replay_record(small, story.append)
@@ -327,13 +327,13 @@ def test_a_recording_at_its_size_limit_drops_the_middle(tmp_path: Path, monkeypa
 
 def test_a_restart_keeps_only_the_previous_runs_recording(tmp_path: Path) -> None:
     """A restart keeps the previous run's recording as ``.before``, and replaces any older one."""
-    path = longest(record_lives(tmp_path))
+    path = longest(record_runs(tmp_path))
     data = path.read_bytes()
     path.with_name(path.name + ".newest").write_bytes(MAGIC)
-    record_lives(tmp_path)
+    record_runs(tmp_path)
     assert path.with_name(path.name + ".before").read_bytes() == data
     assert path.with_name(path.name + ".before.newest").read_bytes() == MAGIC
-    record_lives(tmp_path)
+    record_runs(tmp_path)
     assert not path.with_name(path.name + ".before.newest").exists()
 
 
@@ -346,7 +346,7 @@ def test_a_node_continues_after_a_failed_recording_write(tmp_path: Path, monkeyp
         return write(descriptor, data) if left[0] > 0 else write(descriptor, data[:7])
 
     monkeypatch.setattr("replog.node.recording.recorder.os.write", fill)
-    path = record_lives(tmp_path)[0]
+    path = record_runs(tmp_path)[0]
     told = replayed(path)
     assert told.difference is None
     assert 0 < told.turns < 40
@@ -356,7 +356,7 @@ def test_the_replay_command_exits_with_0_if_identical_and_1_if_different(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The command exits with 0 for an identical replay and 1 for a difference, in text and in JSON mode."""
-    path = longest(record_lives(tmp_path))
+    path = longest(record_runs(tmp_path))
     words = ["sim", "--replay-record", str(path)]
     assert run(build_app(words), words) == 0
     lines = capsys.readouterr().out.splitlines()

@@ -26,7 +26,7 @@ from replog.storage.state import compaction
 from replog.storage.state.lmdb_store import LmdbStateStore
 from tests.system.faults.directories import ROOT
 from tests.unit.storage.log.test_space import BALLOT, opened, record, small_disk
-from tests.unit.storage.state.test_lmdb_store import reader_beside
+from tests.unit.storage.state.test_lmdb_store import reader_process
 
 MIB = 2**20
 Rows = dict[bytes, bytes | None]
@@ -159,7 +159,7 @@ def test_compaction_fails_on_a_corrupt_row(quick_path: Path) -> None:
 def test_a_stalled_reader_is_reported_and_detached(quick_path: Path) -> None:
     with closing(LmdbStateStore.open(quick_path / "state")) as store:
         commit(store, {b"key": b"old"})
-        with reader_beside(quick_path / "state") as reader:
+        with reader_process(quick_path / "state") as reader:
             while not store.is_bloated_by_reader:
                 commit(store, {b"key": bytes(MIB)})
                 assert store.file_bytes < 100 * MIB

@@ -41,7 +41,7 @@ def submit(values: list[Any], is_own: bool) -> list[Any]:
 SUBMITTED = st.lists(st.builds(submit, SUBMISSIONS.filter(lambda values: isinstance(values, list)), st.booleans()))
 
 
-def hear(node: DrivenNode, content: list[Any]) -> None:
+def deliver_frame(node: DrivenNode, content: list[Any]) -> None:
     """One frame over its client's link, checked as at the door; what can't be meant would end the link."""
     try:
         messages = decode_payload(Kind.CLIENT, encode_frame(Kind.CLIENT, content)[HEADER_BYTES:], list)
@@ -51,7 +51,7 @@ def hear(node: DrivenNode, content: list[Any]) -> None:
     node.ask(*messages)
 
 
-def goes_on(cluster: Drivers) -> None:
+def check_progress(cluster: Drivers) -> None:
     """The client's own command is done once, whatever was said in between."""
     for node in cluster.nodes:
         node.link.is_closed = False
@@ -69,9 +69,9 @@ def test_fuzzed_client_frames_do_not_crash_a_driver(said: list[tuple[int, list[A
     cluster = Drivers()
     cluster.leader()
     for number, content in said:
-        hear(cluster[number], content)
+        deliver_frame(cluster[number], content)
         cluster.settle()
-    goes_on(cluster)
+    check_progress(cluster)
 
 
 @pytest.mark.parametrize("message", kinds_of(Message), ids=lambda message: message.__name__)

@@ -17,7 +17,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.messages import DigestReport, VerificationMessage
 from replog.wire.codec import HEADER_BYTES, FrameError, Kind, decode_payload, encode_frame
 from tests.unit.apply.test_verified_results import Log, flush
-from tests.verification.scenarios.stage import ScenarioInterpreter
+from tests.verification.scenarios.interpreter import ScenarioInterpreter
 
 from .wire_values import kinds_of, message_values
 

@@ -29,7 +29,7 @@ from replog.wire.version_negotiation import Profile, allows_mixed_python, peer_r
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import Drivers
 
-from .test_live_driver import SETTINGS, goes_on
+from .test_live_driver import SETTINGS, check_progress
 from .wire_values import kinds_of, message_values
 
 CLUSTERS, MACHINES = st.sampled_from([9, 10, 10, 10, 11]), st.sampled_from([1, 1, 2, 2, 3])
@@ -99,4 +99,4 @@ def test_the_leader_answers_every_request_whatever_its_peers_claim(steps: list[t
         leader.ask(UpgradeRequest(1, version))
         cluster.settle()
     assert len(leader.heard(UpgradeAnswer)) == len(steps)
-    goes_on(cluster)
+    check_progress(cluster)

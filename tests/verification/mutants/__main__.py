@@ -28,8 +28,8 @@ from rich.console import Console
 from rich.table import Table
 
 from .catalogue import CATALOGUE, MUTANTS
-from .judging import SCENARIOS, Verdict, Witness, judge
-from .planting import ROOT, Mutant, copy_program
+from .detection import SCENARIOS, Verdict, Witness, judge
+from .mutation import ROOT, Mutant, copy_program
 
 WITNESSES = Path(__file__).with_name("witnesses.json")
 

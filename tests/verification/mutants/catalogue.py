@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from . import client, core, deploys, disk, edges, feed, journal, members, reads, versions
-from .planting import Mutant
+from .mutation import Mutant
 
 CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "core": core.MUTANTS,

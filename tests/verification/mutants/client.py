@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 TESTS = (
     "tests/unit/client/core/test_session.py",

@@ -6,7 +6,7 @@ it.
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 ACCEPTOR = "paxos/replication/acceptor.py"
 PROPOSER = "paxos/replication/proposer.py"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 LEDGER = "apply/verified_results.py"
 TALLY = "node/verification/digest_tally.py"

@@ -5,7 +5,7 @@ Mutants of the journal's bytes, threads and fsyncs are in ``journal``.
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 JOURNALED, TURNS = "storage/log/journal/store.py", "storage/log/group_commit.py"
 READING = "storage/log/journal/recovery.py"

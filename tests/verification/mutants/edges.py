@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import attrs
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 
 @attrs.frozen

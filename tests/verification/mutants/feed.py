@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 TIMERS = "apply/timers.py"
 HISTORY = "apply/change_feed.py"

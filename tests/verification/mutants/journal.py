@@ -5,7 +5,7 @@ Most are visible in the files' contents. Only a power cut reveals an omitted fsy
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 TESTS = (
     "tests/unit/storage/log/test_journal_opening.py",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 FOLLOWER = "paxos/replication/follower_reads.py"
 LEADER = "paxos/replication/read_index.py"

@@ -12,8 +12,8 @@ import pytest
 
 from .__main__ import SavedVerdict, read_saved_verdicts
 from .catalogue import MUTANTS
-from .judging import Verdict, judge
-from .planting import ROOT, UNCHECKED, Change, Mutant
+from .detection import Verdict, judge
+from .mutation import ROOT, UNCHECKED, Change, Mutant
 
 
 def undefined_names(text: str) -> set[str]:

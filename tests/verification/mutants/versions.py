@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .planting import Change, Mutant
+from .mutation import Change, Mutant
 
 GATE = "apply/version_gate.py"
 UPGRADES = "node/driver/upgrades.py"

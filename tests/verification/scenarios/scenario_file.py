@@ -11,7 +11,7 @@ text is unchanged. ``expect`` and ``until`` commands must succeed whatever outpu
 
 from __future__ import annotations
 
-from .stage import ScenarioInterpreter
+from .interpreter import ScenarioInterpreter
 
 
 class ScenarioFailed(AssertionError):

@@ -26,7 +26,7 @@ def refuse(nodes: Sequence[FakeNode], reason: str, *, may_pass: bool = False) ->
     nodes[0].on_transfer = lambda request: TransferAnswer(request.request, False, reason, may_pass)
 
 
-def asked(node: FakeNode) -> list[TransferRequest]:
+def transfer_requests(node: FakeNode) -> list[TransferRequest]:
     return [question for question in node.questions if isinstance(question, TransferRequest)]
 
 
@@ -35,7 +35,7 @@ def test_a_transfer_via_a_follower_makes_the_target_the_leader(replog: Replog) -
     with fake_cluster(3) as nodes:
         hand_over_to(nodes, 3)
         done = replog("leader", "transfer", "n3", "--endpoints", nodes[1].address)
-        assert [request.target for request in asked(nodes[0])] == [3]
+        assert [request.target for request in transfer_requests(nodes[0])] == [3]
     assert (done.code, done.out) == (0, "n3 leads at ballot 18.n3 (before: n1 at 17.n1)\n")
 
 
@@ -44,7 +44,7 @@ def test_without_a_target_the_leader_picks_its_successor(replog: Replog) -> None
     with fake_cluster(3) as nodes:
         hand_over_to(nodes, 2)
         done = replog("leader", "transfer", "--endpoints", nodes[0].address, "--json")
-        assert [request.target for request in asked(nodes[0])] == [0]
+        assert [request.target for request in transfer_requests(nodes[0])] == [0]
     assert (done.fields["from"], done.fields["leader"], done.fields["ballot"]) == ("n1", "n2", "18.n2")
 
 
@@ -52,7 +52,7 @@ def test_a_transfer_to_the_current_leader_sends_no_request(replog: Replog) -> No
     """A transfer to the current leader succeeds without sending a request."""
     with fake_cluster(3) as nodes:
         done = replog("leader", "transfer", "n1", "--endpoints", nodes[0].address)
-        assert asked(nodes[0]) == []
+        assert transfer_requests(nodes[0]) == []
     assert done.code == 0
     assert "n1 leads already" in done.err
 
@@ -62,7 +62,7 @@ def test_a_permanent_refusal_prints_its_reason_and_is_not_retried(replog: Replog
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 is not a voter of this cluster")
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address)
-        assert len(asked(nodes[0])) == 1
+        assert len(transfer_requests(nodes[0])) == 1
     assert done.code == 4
     assert "n1 refused to transfer leadership: n2 is not a voter of this cluster." in done.err
 
@@ -72,7 +72,7 @@ def test_a_temporary_refusal_is_retried(replog: Replog) -> None:
     with fake_cluster(3) as nodes:
 
         def on_transfer(request: TransferRequest) -> TransferAnswer:
-            if len(asked(nodes[0])) == 3:
+            if len(transfer_requests(nodes[0])) == 3:
                 hand_over_to(nodes, 2)
             return TransferAnswer(request.request, False, "n2 has not answered lately", True)
 
@@ -86,7 +86,7 @@ def test_a_temporary_refusal_that_outlasts_the_timeout_exits_with_4(replog: Repl
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 has not answered lately", may_pass=True)
         done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")
-        assert len(asked(nodes[0])) > 1
+        assert len(transfer_requests(nodes[0])) > 1
     assert done.code == 4
     assert "n1 refused to transfer leadership: n2 has not answered lately." in done.err
 
@@ -96,7 +96,11 @@ def test_a_redirect_from_a_former_leader_is_followed(replog: Replog) -> None:
     with fake_cluster(3) as nodes:
 
         def send_away(_request: TransferRequest) -> NotLeader:
-            return NotLeader(NodeId(2), nodes[1].address) if len(asked(nodes[0])) > 2 else NotLeader(NodeId(0), "")
+            return (
+                NotLeader(NodeId(2), nodes[1].address)
+                if len(transfer_requests(nodes[0])) > 2
+                else NotLeader(NodeId(0), "")
+            )
 
         nodes[0].on_transfer = send_away
 
@@ -124,7 +128,7 @@ def test_no_second_transfer_is_requested_if_leadership_already_moved(replog: Rep
 
         nodes[0].on_transfer = has_moved
         done = replog("leader", "transfer", "--endpoints", nodes[0].address)
-        assert not asked(nodes[1])
+        assert not transfer_requests(nodes[1])
     assert (done.code, done.out) == (0, "n2 leads at ballot 18.n2 (before: n1 at 17.n1)\n")
 
 

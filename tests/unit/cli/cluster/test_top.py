@@ -23,7 +23,7 @@ BUSY = Activity(
 )
 
 
-def seen(node: FakeNode) -> ClusterObservation:
+def observe(node: FakeNode) -> ClusterObservation:
     async def ask() -> ClusterObservation:
         return await look([node.address], timeout_s=5.0)
 
@@ -42,7 +42,7 @@ def test_top_shows_rates_and_times() -> None:
     with fake_cluster(3) as nodes:
         nodes[0].status = {"activity": BUSY, "answers_ms": {"n2": 1.5}}
         nodes[1].status = {"activity": Activity(at_ms=1, seconds=2.0, commands=3_000)}
-        sight = seen(nodes[0])
+        sight = observe(nodes[0])
     verdict, heading, first, second, _ = text_of(sight, 220)
     assert "HEALTHY" in verdict
     assert heading.split()[:5] == ["NODE", "ROLE", "COMMANDS/s", "p50", "p99"]
@@ -57,7 +57,7 @@ def test_top_fits_a_narrow_terminal() -> None:
     """On a narrow terminal, the least important columns are dropped first."""
     with fake_cluster(3) as nodes:
         nodes[0].status = {"activity": BUSY}
-        lines = text_of(seen(nodes[0]), 70)
+        lines = text_of(observe(nodes[0]), 70)
     (heading,) = [line for line in lines if line.startswith("NODE")]
     assert max(map(len, lines)) <= 70
     assert "p99" in heading

@@ -13,7 +13,7 @@ from replog.ports import free_ports
 from replog.wire.version_negotiation import RELEASE
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.cli.conftest import CommandResult, Replog
-from tests.unit.node.stage import running_cluster
+from tests.unit.node.in_process_cluster import running_cluster
 
 
 async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import pytest
 from replog.backup.retention import place_of
 from replog.storage.datadir.layout import read_identity
 from tests.system.faults.directories import quick_path
-from tests.unit.backup.saved import MADE_AT_MS, sample_history, save
+from tests.unit.backup.sample_backups import MADE_AT_MS, sample_history, save
 from tests.unit.cli.conftest import Replog
 
 __all__ = ["quick_path"]

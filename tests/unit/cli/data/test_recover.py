@@ -7,17 +7,17 @@ from pathlib import Path
 import pytest
 
 from tests.system.faults.directories import quick_path
-from tests.unit.backup.test_recovery_from_backup import left, saved
+from tests.unit.backup.test_recovery_from_backup import survivor, write_sample_backup
 from tests.unit.cli.conftest import Replog
 
-__all__ = ["left", "quick_path"]
+__all__ = ["quick_path", "survivor"]
 
 
 @pytest.mark.parametrize(
     ("machine", "failed", "verdict"), [("Ledger", 0, "right"), ("OlderLedger", 4, "right, provided that these")]
 )
 def test_commands_that_fail_on_replay_are_reported(
-    replog: Replog, quick_path: Path, left: Path, machine: str, failed: int, verdict: str
+    replog: Replog, quick_path: Path, survivor: Path, machine: str, failed: int, verdict: str
 ) -> None:
     """Recovery reports commands that fail on replay, and qualifies its verdict.
 
@@ -26,10 +26,10 @@ def test_commands_that_fail_on_replay_are_reported(
     """
     plan, new, config = quick_path / "plan.json", quick_path / "new", quick_path / "replica.toml"
     config.write_text(
-        f'data_dir = "{left}"\nstate_machine = "tests.unit.node.machines:{machine}"\n[members]\nn3 = "[::1]:7101"\n'
+        f'data_dir = "{survivor}"\nstate_machine = "tests.unit.node.machines:{machine}"\n[members]\nn3 = "[::1]:7101"\n'
     )
-    backup = saved(quick_path / "one.backup", 6)
-    assert replog("recover", "survey", left, "--backup", backup, "--plan", plan).code == 0
+    backup = write_sample_backup(quick_path / "one.backup", 6)
+    assert replog("recover", "survey", survivor, "--backup", backup, "--plan", plan).code == 0
     for word in ("apply", "verify"):
         done = replog("recover", word, plan, new, "--config", config)
         assert done.code == 0, done.err

@@ -18,7 +18,7 @@ from replog.paxos.ballot import NodeId
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership
 from replog.storage.datadir.layout import format_directory, open_directory
-from tests.unit.backup.saved import sample_history
+from tests.unit.backup.sample_backups import sample_history
 from tests.unit.cli.conftest import Replog
 
 CLUSTER = "e4" * 16

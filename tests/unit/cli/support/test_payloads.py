@@ -47,7 +47,7 @@ async def test_a_non_blocking_stdin_yields_only_complete_lines(pieces: Callable[
     assert [group async for group in payloads.lines(is_hex=False)] == [[b"a"], [b"bb"]]
 
 
-class Leaving:
+class FailingClient:
     """A fake client that raises ``Unavailable`` after ``count`` successful submissions."""
 
     def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -55,7 +55,7 @@ class Leaving:
         monkeypatch.setattr("replog.client.connect", self._connect)
 
     @asynccontextmanager
-    async def _connect(self, *_arguments: object, **_named: object) -> AsyncIterator[Leaving]:
+    async def _connect(self, *_arguments: object, **_named: object) -> AsyncIterator[FailingClient]:
         yield self
 
     async def submit_many(self, payloads: Sequence[bytes], *, timeout: float) -> list[Receipt]:  # noqa: ASYNC109
@@ -70,7 +70,7 @@ def test_a_failure_after_some_lines_were_applied_exits_with_6(
     replog: Replog, pieces: Callable[..., None], monkeypatch: pytest.MonkeyPatch, count: int, code: int
 ) -> None:
     """After some lines were applied, a failure exits with 6. Exit code 3 would make a script resend all lines."""
-    Leaving(count, monkeypatch)
+    FailingClient(count, monkeypatch)
     pieces(b"a\n", b"b\n")
     done = replog("submit", "--lines")
     assert (done.code, done.out) == (code, "a\n" * count)
@@ -89,7 +89,7 @@ def test_thread_exhaustion_after_a_line_was_applied_exits_with_6(
             return arrived.pop()
         raise RuntimeError("can't start new thread")
 
-    Leaving(9, monkeypatch)
+    FailingClient(9, monkeypatch)
     monkeypatch.setattr(payloads, "_read_available", read)
     done = replog("submit", "--lines")
     assert (done.code, done.out) == (6, "a\n")

@@ -31,7 +31,7 @@ n2    follower  10.0.0.2:7101  ok     1,204,311  1,204,309    2    1.9 ms
 n3    follower  10.0.0.3:7101  ok     1,204,311  1,204,309    2    1.9 ms"""
 
 
-def drawn(renderable: object, width: int) -> str:
+def rendered(renderable: object, width: int) -> str:
     console = Console(width=width, color_system=None, highlight=False)
     with console.capture() as capture:
         console.print(renderable)
@@ -41,7 +41,7 @@ def drawn(renderable: object, width: int) -> str:
 def test_a_wide_terminal_shows_all_columns() -> None:
     """A wide terminal shows the verdict, one row per node with all columns, and the next step."""
     report = judge([up(1), up(2), down(3, "timed out")], voter_count=3)
-    assert drawn(render_cluster(report, width=115), 115) == WIDE
+    assert rendered(render_cluster(report, width=115), 115) == WIDE
 
 
 def test_the_monitoring_page_example_has_the_real_column_headings() -> None:
@@ -54,7 +54,7 @@ def test_the_monitoring_page_example_has_the_real_column_headings() -> None:
 def test_a_narrow_terminal_drops_columns_instead_of_wrapping() -> None:
     """At 80 columns, the table drops columns instead of wrapping rows."""
     report = judge([up(1), up(2), up(3)], voter_count=3)
-    assert drawn(member_table(report, width=80), 80) == NARROW
+    assert rendered(member_table(report, width=80), 80) == NARROW
 
 
 @pytest.mark.parametrize("width", [60, 70, 80, 90, 100, 120])
@@ -62,7 +62,7 @@ def test_a_narrow_terminal_drops_columns_instead_of_wrapping() -> None:
 def test_every_row_is_one_line_at_every_width(width: int, third: MemberReport) -> None:
     """Three nodes always take a heading and three lines, because rows never wrap."""
     report = judge([up(1), up(2), third], voter_count=3)
-    assert len(drawn(member_table(report, width=width), width).splitlines()) == 4
+    assert len(rendered(member_table(report, width=width), width).splitlines()) == 4
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_a_broken_link_is_shown_in_the_reporting_nodes_row() -> None:
     """A broken connection is shown in the row of the node that reports it. A node of another cluster is marked."""
     links = {"n2": "", "n3": "timed out"}
     report = judge([up(1, links=links), up(2), up(3), up(3, cluster_id="ff" * 16)], voter_count=3)
-    rows = drawn(member_table(report, width=115), 115).splitlines()[1:]
+    rows = rendered(member_table(report, width=115), 115).splitlines()[1:]
     wanted = ("does not hear n3 ", " ok ", " ok ", "of another cluster")
     assert all(words in row for words, row in zip(wanted, rows, strict=True))
 

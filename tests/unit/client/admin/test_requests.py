@@ -46,11 +46,11 @@ async def follows(connection: ScriptedConnection) -> None:
     """A node that does not lead."""
     connection.welcome()
     for message in await connection.heard():
-        connection.say(*_of_a_follower(message))
+        connection.say(*_follower_replies(message))
     await connection.heard()
 
 
-def _of_a_follower(message: ClientMessage) -> tuple[NodeMessage, ...]:
+def _follower_replies(message: ClientMessage) -> tuple[NodeMessage, ...]:
     match message:
         case StatusRequest():
             return (Status(message.request, encode_status(NodeStatus(node="n1", cluster_id=""))),)

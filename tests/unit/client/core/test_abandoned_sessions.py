@@ -19,7 +19,7 @@ from replog.wire.client_messages import Query, Submit
 from tests.unit.client.sessions import decoded
 
 
-def _asking(
+def _client_with_call(
     options: ClientOptions, call: Call, *, submission_bytes_max: int = 2**20, submissions: int = 1
 ) -> ClientProtocol:
     """Return a client that has sent this call to a leader."""
@@ -43,7 +43,7 @@ def test_a_linearizable_read_waits_for_an_abandoned_command_in_flight(is_cancell
     Otherwise the read could show the command as not applied, and the command could be applied afterwards.
     """
     call = Call((b"a",), 1.0)
-    client = _asking(ClientOptions(), call)
+    client = _client_with_call(ClientOptions(), call)
     if is_cancelled:
         client.session.abandon_call(call)
     else:
@@ -58,7 +58,7 @@ def test_a_linearizable_read_waits_for_an_abandoned_command_in_flight(is_cancell
 
 def test_a_read_does_not_wait_for_a_concurrent_command() -> None:
     """A read does not wait for a command whose caller is still waiting, because the two calls are concurrent."""
-    client = _asking(ClientOptions(), Call((b"a",), 9.0))
+    client = _client_with_call(ClientOptions(), Call((b"a",), 9.0))
     client.read(Read(b"what is there?", 9.0, is_stale=False))
     assert len(client.take(0.0)) == 1
 
@@ -66,7 +66,7 @@ def test_a_read_does_not_wait_for_a_concurrent_command() -> None:
 def test_a_read_does_not_wait_for_commands_abandoned_after_it() -> None:
     """A read waits only for commands that were abandoned before it, so later ones cannot starve it."""
     first, second = Call((b"a",), 9.0), Call((b"b",), 9.0)
-    client = _asking(ClientOptions(), first)
+    client = _client_with_call(ClientOptions(), first)
     client.session.abandon_call(first)
     client.read(Read(b"was a done?", 9.0, is_stale=False))
     client.session.add(second)
@@ -80,7 +80,7 @@ def test_a_read_does_not_wait_for_commands_abandoned_after_it() -> None:
 def test_abandoning_a_finished_call_delays_no_read() -> None:
     """Abandoning a finished call delays no read. Its sequence number would mean nothing in the next session."""
     call = Call((b"a",), 9.0)
-    client = _asking(ClientOptions(), call)
+    client = _client_with_call(ClientOptions(), call)
     client.on_messages([Replies(7, 1, Slot(2), 0, [b"done"])], 1.0)
     client.session.abandon_call(call)
     client.read(Read(b"what is there?", 9.0, is_stale=False))
@@ -90,7 +90,7 @@ def test_abandoning_a_finished_call_delays_no_read() -> None:
 def test_a_read_waits_for_the_accepted_part_of_a_partly_refused_call() -> None:
     """A read waits for the accepted part of a partly refused call, because that part may still be applied."""
     call = Call((b"a" * 600, b"b" * 600), 9.0)
-    client = _asking(ClientOptions(), call, submission_bytes_max=1_000, submissions=2)
+    client = _client_with_call(ClientOptions(), call, submission_bytes_max=1_000, submissions=2)
     client.on_messages([SubmissionRefused(7, 2, "overloaded", "no room")], 1.0)
     assert isinstance(call.error, OutcomeUnknown)
     client.read(Read(b"was a done?", 9.0, is_stale=False))
@@ -102,7 +102,7 @@ def test_a_read_waits_for_the_accepted_part_of_a_partly_refused_call() -> None:
 def test_a_read_that_was_already_sent_is_resent_at_once_after_a_reconnect() -> None:
     """After a reconnect, a read that was already sent is resent at once, even if later reads must wait."""
     call = Call((b"a",), 9.0)
-    client = _asking(ClientOptions(), call)
+    client = _client_with_call(ClientOptions(), call)
     client.read(Read(b"what is there?", 9.0, is_stale=False))
     client.take(0.0)
     client.session.abandon_call(call)
@@ -116,7 +116,7 @@ def test_a_read_that_was_already_sent_is_resent_at_once_after_a_reconnect() -> N
     assert queries == [[b"what is there?"]]
 
 
-def _asked_again(client: ClientProtocol, now_s: float) -> list[Submit]:
+def _resent_submissions(client: ClientProtocol, now_s: float) -> list[Submit]:
     """Reconnect, queue a linearizable read, and return the submissions that the client resends."""
     client.on_lost(None, now_s)
     client.connection.rest()
@@ -135,9 +135,9 @@ def test_a_read_waits_for_session_close_if_an_abandoned_resend_is_refused(code: 
     An earlier leader has the command and may still commit it.
     """
     call = Call((b"a",), 1.0)
-    client = _asking(ClientOptions(), call)
+    client = _client_with_call(ClientOptions(), call)
     client.end_overdue(2.0)
-    (again,) = _asked_again(client, 2.0)
+    (again,) = _resent_submissions(client, 2.0)
     client.on_messages([SubmissionRefused(again.session, 1, code, "no")], 2.0)
     closings: list[Submit] = []
     for now_s in (10.0, 20.0, 30.0):
@@ -159,9 +159,9 @@ def test_reads_fail_if_the_abandoned_session_cannot_be_closed() -> None:
 
     This happens when the client's identity has changed. Under its old identity, the client can close the session.
     """
-    client = _asking(ClientOptions(), Call((b"a",), 1.0))
+    client = _client_with_call(ClientOptions(), Call((b"a",), 1.0))
     client.end_overdue(2.0)
-    (again,) = _asked_again(client, 2.0)
+    (again,) = _resent_submissions(client, 2.0)
     client.on_messages([SubmissionRefused(again.session, 1, "not_yours", "another owner")], 2.0)
     (closing,) = client.take(10.0)
     assert isinstance(closing, Submit)
@@ -172,6 +172,6 @@ def test_reads_fail_if_the_abandoned_session_cannot_be_closed() -> None:
     assert [type(message) for message in client.take(10.0)] == [Query]
     assert isinstance(read.error, Refused)
     assert "Create a new client" in str(read.error)
-    assert _asked_again(client, 20.0) == [closing]
+    assert _resent_submissions(client, 20.0) == [closing]
     client.on_messages([SessionGone(7)], 20.0)
     assert [type(message) for message in client.take(20.0)] == [Query]

@@ -189,7 +189,7 @@ def test_a_silent_node_is_pinged_and_then_disconnected(connection: Connection) -
     assert connection.judge(Flow(25), 6.2, is_waiting=True) is Verdict.LEAVE
 
 
-def silence_borne_s(connection: Connection, begins_s: float) -> float:
+def silence_tolerated_s(connection: Connection, begins_s: float) -> float:
     """Return how long the client tolerates silence before it leaves the node."""
     for step in range(10_000):
         passed_s = step * OPTIONS.watch_interval_s
@@ -198,7 +198,7 @@ def silence_borne_s(connection: Connection, begins_s: float) -> float:
     raise AssertionError("it is never left")
 
 
-def left_and_met_again(connection: Connection, now_s: float) -> Connection:
+def reconnected(connection: Connection, now_s: float) -> Connection:
     connection.on_lost(None, now_s)
     connection.on_rested()
     while connection.dial(now_s) != A:
@@ -209,50 +209,50 @@ def left_and_met_again(connection: Connection, now_s: float) -> Connection:
 
 
 @pytest.fixture
-def alone() -> Connection:
+def single_node_connection() -> Connection:
     """Return a connection that knows only one node and is connected to it."""
     chance = random.Random(1)
     return greeted(Connection(Endpoints([A], OPTIONS, chance), OPTIONS, chance))
 
 
-def test_the_silence_timeout_grows_for_a_slow_but_live_node(alone: Connection) -> None:
+def test_the_silence_timeout_grows_for_a_slow_but_live_node(single_node_connection: Connection) -> None:
     """The silence timeout grows, up to a limit, for a node that timed out but accepts a new connection.
 
     The node may be running a slow query, whose answer would never arrive with a fixed timeout.
     """
-    borne_s = [silence_borne_s(alone, 0.0)]
+    borne_s = [silence_tolerated_s(single_node_connection, 0.0)]
     for now_s in (1.0, 3.0, 9.0):
-        borne_s.append(silence_borne_s(left_and_met_again(alone, now_s), now_s))
+        borne_s.append(silence_tolerated_s(reconnected(single_node_connection, now_s), now_s))
     assert borne_s == [pytest.approx(OPTIONS.hung_after_s * times, abs=0.051) for times in (1, 4, 16, 16)]
     assert (SLOWER_TIMES, SLOWEST_TIMES) == (4, 16)
 
 
-def test_the_extended_silence_timeout_expires(alone: Connection) -> None:
+def test_the_extended_silence_timeout_expires(single_node_connection: Connection) -> None:
     """The longer timeout expires ``PATIENT_S`` after it was last needed."""
-    silence_borne_s(alone, 0.0)
-    left_and_met_again(alone, 1.0)
+    silence_tolerated_s(single_node_connection, 0.0)
+    reconnected(single_node_connection, 1.0)
     needed_s = 1.0 + PATIENT_S - 0.1
     for passed_s, heard in ((0.0, 20), (OPTIONS.ping_after_s, 20), (2 * OPTIONS.hung_after_s, 21)):
         assert (
-            alone.judge(Flow(heard), needed_s - 2 * OPTIONS.hung_after_s + passed_s, is_waiting=True)
+            single_node_connection.judge(Flow(heard), needed_s - 2 * OPTIONS.hung_after_s + passed_s, is_waiting=True)
             is not Verdict.LEAVE
         )
-    assert silence_borne_s(alone, 1.0 + PATIENT_S) > 2 * OPTIONS.hung_after_s
-    left_and_met_again(alone, needed_s + 3 * PATIENT_S)
+    assert silence_tolerated_s(single_node_connection, 1.0 + PATIENT_S) > 2 * OPTIONS.hung_after_s
+    reconnected(single_node_connection, needed_s + 3 * PATIENT_S)
     again_s = needed_s + 5 * PATIENT_S
-    assert silence_borne_s(left_and_met_again(alone, again_s), again_s) < 2 * OPTIONS.hung_after_s
+    assert silence_tolerated_s(reconnected(single_node_connection, again_s), again_s) < 2 * OPTIONS.hung_after_s
 
 
 def test_a_hung_node_does_not_extend_another_nodes_timeout(connection: Connection) -> None:
     """One hung node does not lengthen the timeout for another node."""
     greeted(connection)
-    silence_borne_s(connection, 0.0)
+    silence_tolerated_s(connection, 0.0)
     left = connection.address
     connection.on_lost(None, 1.0)
     connection.on_rested()
     assert connection.dial(1.0) != left
     connection.on_greeted(2, 1.0)
-    assert silence_borne_s(connection, 1.0) < 2 * OPTIONS.hung_after_s
+    assert silence_tolerated_s(connection, 1.0) < 2 * OPTIONS.hung_after_s
 
 
 def test_an_invalid_member_address_is_ignored() -> None:

@@ -48,12 +48,12 @@ def calls_of(record: Call | CallGroup) -> Sequence[Call]:
     return [record] if isinstance(record, Call) else record.split()
 
 
-class Story:
+class Scenario:
     """A ``SessionHarness``, the submissions in flight (``wire``) and those on old connections (``limbo``)."""
 
     def __init__(self, options: SessionOptions | None = None) -> None:
-        self.bench = SessionHarness(options)
-        self.bench.session.submission_bytes_max = 90  # small, so calls are split into several submissions
+        self.harness = SessionHarness(options)
+        self.harness.session.submission_bytes_max = 90  # small, so calls are split into several submissions
         self.wire: list[Submit] = []
         self.limbo: list[Submit] = []
         self.records: list[Call | CallGroup] = []
@@ -74,8 +74,8 @@ class Story:
         self._act(name, argument)
         waiting = []
         for place, payloads in self.asked:
-            if place < self.bench.session.answered_below:
-                self.told += [(payload, self.bench.count(payload)) for payload in payloads]
+            if place < self.harness.session.answered_below:
+                self.told += [(payload, self.harness.count(payload)) for payload in payloads]
             else:
                 waiting.append((place, payloads))
         self.asked = waiting
@@ -85,59 +85,59 @@ class Story:
         calls = [call for each in self.records for call in ([each] if isinstance(each, Call) else each.calls)]
         gone = [call for call in calls if call.is_abandoned or isinstance(call.error, OutcomeUnknown)]
         payloads = [payload for call in gone for payload in call.payloads]
-        self.asked.append((self.bench.session.abandoned_through, payloads))
+        self.asked.append((self.harness.session.abandoned_through, payloads))
 
     def _act(self, name: str, argument: Any) -> None:
-        bench = self.bench
+        harness = self.harness
         match name:
             case "call":
-                self.records.append(bench.call(*(next(self._names) for _ in range(argument))))
+                self.records.append(harness.call(*(next(self._names) for _ in range(argument))))
             case "group":
-                group = bench.group(*(next(self._names) for _ in range(argument)))
+                group = harness.group(*(next(self._names) for _ in range(argument)))
                 self.records += [] if group in self.records else [group]
             case "take":
-                self.wire += bench.take()
+                self.wire += harness.take()
             case "order" if self.wire:
                 taken, self.wire = self.wire[:argument], self.wire[argument:]
-                bench.order(*taken)
+                harness.order(*taken)
             case "answer":
-                for _ in range(min(argument, len(bench.answers))):
-                    bench.answer_one()
+                for _ in range(min(argument, len(harness.answers))):
+                    harness.answer_one()
             case "refuse" if self.wire:
-                bench.refuse(self.wire.pop(0), argument)
+                harness.refuse(self.wire.pop(0), argument)
             case "reconnect":
                 self.limbo += self.wire
-                self.wire = bench.reconnect(NODE + argument)
+                self.wire = harness.reconnect(NODE + argument)
             case "not_leader":
                 self.limbo += self.wire
                 self.wire = []
-                bench.answers += [NotLeader(NodeId(0), "")] * argument
-                bench.answers.append(NotLeader(bench.session._node, "it leads after all"))
+                harness.answers += [NotLeader(NodeId(0), "")] * argument
+                harness.answers.append(NotLeader(harness.session._node, "it leads after all"))
             case "rest":
-                bench.rest()
+                harness.rest()
             case "late" if self.limbo:
-                answers = list(bench.answers)
-                bench.order(self.limbo.pop(argument % len(self.limbo)))
-                bench.answers = type(bench.answers)(answers)  # the old connection is gone, so its replies are lost
+                answers = list(harness.answers)
+                harness.order(self.limbo.pop(argument % len(self.limbo)))
+                harness.answers = type(harness.answers)(answers)  # the old connection is gone, so its replies are lost
             case "abandon" if self.records:
                 calls = calls_of(self.records[argument % len(self.records)])
-                bench.session.abandon_call(calls[argument % len(calls)])
+                harness.session.abandon_call(calls[argument % len(calls)])
             case "ask":
                 self._ask()
             case "idle":
-                bench.time_ms += argument
+                harness.time_ms += argument
 
     def end(self) -> None:
         """Finish with a healthy leader, then commit the delayed submissions. No reported outcome may change."""
-        self.bench.answer()
+        self.harness.answer()
         for message in self.wire:
-            self.bench.order(message)
-        self.bench.run()
+            self.harness.order(message)
+        self.harness.run()
         self.check()
-        answers = list(self.bench.answers)
+        answers = list(self.harness.answers)
         for message in self.limbo:
-            self.bench.order(message)
-        self.bench.answers = type(self.bench.answers)(answers)
+            self.harness.order(message)
+        self.harness.answers = type(self.harness.answers)(answers)
         self.check()
 
     @property
@@ -150,13 +150,13 @@ class Story:
         return [payload for call in self.calls for payload in call.payloads]
 
     def check_told(self) -> None:
-        assert [(payload, self.bench.count(payload)) for payload, _ in self.told] == self.told
+        assert [(payload, self.harness.count(payload)) for payload, _ in self.told] == self.told
 
     def check(self) -> None:
         self.check_told()
-        assert self.bench.session.commands_in_flight == 0
+        assert self.harness.session.commands_in_flight == 0
         for call in self.calls:
-            counts = [self.bench.count(payload) for payload in call.payloads]
+            counts = [self.harness.count(payload) for payload in call.payloads]
             assert max(counts) <= 1, (call.payloads, counts)
             if call.is_abandoned:
                 continue
@@ -184,12 +184,12 @@ def test_every_command_runs_once_and_every_receipt_is_right(
     actions: list[tuple[str, Any]], replies_kept_max: int
 ) -> None:
     """Submissions are lost, delayed, repeated and refused in any order, with reply caches of several sizes."""
-    story = Story(SessionOptions(replies_kept_max=replies_kept_max))
+    story = Scenario(SessionOptions(replies_kept_max=replies_kept_max))
     for name, argument in actions:
         story.act(name, argument)
     story.end()
-    assert all(story.bench.count(payload) <= 1 for payload in story.commands)
-    assert story.bench.applier.commands_applied == sum(map(story.bench.count, story.commands))
+    assert all(story.harness.count(payload) <= 1 for payload in story.commands)
+    assert story.harness.applier.commands_applied == sum(map(story.harness.count, story.commands))
 
 
 @given(st.lists(ACTIONS | JUMPS, max_size=60), st.integers(1, 3))
@@ -198,14 +198,14 @@ def test_a_session_that_expires_never_lets_a_command_run_twice(
     actions: list[tuple[str, Any]], replies_kept_max: int
 ) -> None:
     """With sessions that expire quickly, no command runs twice, and every call that succeeds ran exactly once."""
-    story = Story(SessionOptions(session_idle_max_s=1, replies_kept_max=replies_kept_max))
+    story = Scenario(SessionOptions(session_idle_max_s=1, replies_kept_max=replies_kept_max))
     for name, argument in actions:
         story.act(name, argument)
     for message in [*story.wire, *story.limbo]:
-        story.bench.order(message)
+        story.harness.order(message)
     story.check_told()
     for call in story.calls:
-        counts = [story.bench.count(payload) for payload in call.payloads]
+        counts = [story.harness.count(payload) for payload in call.payloads]
         assert max(counts) <= 1
         if call.left == 0 and call.error is None:
             assert counts == [1] * len(counts)
@@ -226,14 +226,14 @@ def test_random_scenarios_cover_resends_and_new_sessions() -> None:
     }
     sessions_opened = commands_repeated = repeats_met = 0
     for seed in range(5):
-        choice, story = random.Random(seed), Story()
+        choice, story = random.Random(seed), Scenario()
         for _ in range(400):
             (name,) = choice.choices(list(weights), list(weights.values()))
             story.act(name, "overloaded" if name == "refuse" else choice.randint(1, 3))
         story.end()
-        sessions_opened += story.bench.session.sessions_opened
-        commands_repeated += story.bench.session.commands_repeated
-        repeats_met += story.bench.applier.commands_repeated
+        sessions_opened += story.harness.session.sessions_opened
+        commands_repeated += story.harness.session.commands_repeated
+        repeats_met += story.harness.applier.commands_repeated
     assert sessions_opened > 5
     assert commands_repeated > 100
     assert repeats_met > 100
@@ -255,7 +255,7 @@ def test_a_command_that_a_read_shows_as_not_applied_is_never_applied_later() -> 
     weights |= {"abandon": 4, "ask": 4}
     told = 0
     for seed in range(20):
-        choice, story = random.Random(seed), Story()
+        choice, story = random.Random(seed), Scenario()
         for _ in range(400):
             (name,) = choice.choices(list(weights), list(weights.values()))
             story.act(name, choice.choice(["overloaded", "malformed"]) if name == "refuse" else choice.randint(1, 3))

@@ -15,7 +15,7 @@ STEP_S = OPTIONS.watch_interval_s
 FOR_EVER_S = 60.0
 
 
-def left_after_s(flow_at: Callable[[float], Flow]) -> float:
+def silence_tolerated_s(flow_at: Callable[[float], Flow]) -> float:
     """Return how long the client tolerates a silent node, given the connection's byte counters over time."""
     silence = IdleDetector(OPTIONS, AdaptiveTimeout(OPTIONS))
     silence.on_heard(0, 0.0)
@@ -34,13 +34,13 @@ def test_the_timeout_starts_only_after_a_large_command_is_delivered() -> None:
         return Flow(0, delivered, command_bytes - delivered)
 
     arrived_s = command_bytes / bytes_a_second
-    assert arrived_s < left_after_s(flow_at) <= arrived_s + OPTIONS.hung_after_s
+    assert arrived_s < silence_tolerated_s(flow_at) <= arrived_s + OPTIONS.hung_after_s
 
 
 def test_tcp_acks_for_a_hung_process_do_not_count_as_liveness() -> None:
     """Bytes that the kernel acknowledges for a hung process are no sign of life, however many requests follow."""
-    assert left_after_s(lambda now_s: Flow(0, round(1000 * now_s))) == pytest.approx(OPTIONS.hung_after_s)
-    assert left_after_s(lambda now_s: Flow(0, round(1000 * now_s), 30)) <= 2 * OPTIONS.hung_after_s
+    assert silence_tolerated_s(lambda now_s: Flow(0, round(1000 * now_s))) == pytest.approx(OPTIONS.hung_after_s)
+    assert silence_tolerated_s(lambda now_s: Flow(0, round(1000 * now_s), 30)) <= 2 * OPTIONS.hung_after_s
 
 
 def test_the_timeout_allows_for_a_tcp_retransmission() -> None:
@@ -48,9 +48,9 @@ def test_the_timeout_allows_for_a_tcp_retransmission() -> None:
 
     The kernel retransmits after 200 ms at the earliest, and later on a link that was slow before.
     """
-    assert left_after_s(lambda _: Flow(0, 0, 100)) == pytest.approx(2 * OPTIONS.hung_after_s)
+    assert silence_tolerated_s(lambda _: Flow(0, 0, 100)) == pytest.approx(2 * OPTIONS.hung_after_s)
     cut_s = 1.0
-    borne_s = left_after_s(lambda now_s: Flow(0, round(1000 * min(now_s, cut_s)), 5000)) - cut_s
+    borne_s = silence_tolerated_s(lambda now_s: Flow(0, round(1000 * min(now_s, cut_s)), 5000)) - cut_s
     assert OPTIONS.hung_after_s < borne_s <= SLOWEST_TIMES * OPTIONS.hung_after_s
 
 
@@ -65,7 +65,7 @@ def test_a_last_tcp_ack_from_a_stopped_node_is_not_taken_for_a_slow_link() -> No
         delivered = max(taken for since_s, taken in stopped if since_s <= now_s)
         return Flow(0, delivered, 6_100_933 - delivered)
 
-    assert left_after_s(flow_at) <= 0.35 + 2 * OPTIONS.hung_after_s
+    assert silence_tolerated_s(flow_at) <= 0.35 + 2 * OPTIONS.hung_after_s
 
 
 def test_a_short_silence_does_not_restore_an_expired_extended_timeout() -> None:

@@ -31,55 +31,55 @@ OPTIONS = ClientOptions()
 
 
 @pytest.fixture
-def bench() -> SessionHarness:
+def harness() -> SessionHarness:
     return SessionHarness()
 
 
 @pytest.fixture
 def opened() -> SessionHarness:
     """Return a bench with an open session and nothing in flight."""
-    bench = SessionHarness()
-    bench.call(b"first")
-    bench.open()
-    bench.run()
-    return bench
+    harness = SessionHarness()
+    harness.call(b"first")
+    harness.open()
+    harness.run()
+    return harness
 
 
 # --- opening and numbering ---
 
 
-def test_a_session_is_not_opened_before_the_first_command(bench: SessionHarness) -> None:
+def test_a_session_is_not_opened_before_the_first_command(harness: SessionHarness) -> None:
     """A session is opened when the first command waits, not before."""
-    assert bench.take() == []
-    assert not bench.session.has_work
+    assert harness.take() == []
+    assert not harness.session.has_work
 
 
-def test_one_open_session_is_sent_for_many_waiting_calls(bench: SessionHarness) -> None:
+def test_one_open_session_is_sent_for_many_waiting_calls(harness: SessionHarness) -> None:
     """The session sends one ``OpenSession``, however many calls are waiting."""
-    bench.call(b"a")
-    (opening,) = bench.take()
+    harness.call(b"a")
+    (opening,) = harness.take()
     assert isinstance(decoded(opening), OpenSession)
-    bench.call(b"b")
-    assert bench.take() == []
+    harness.call(b"b")
+    assert harness.take() == []
 
 
-def test_a_lost_open_session_is_resent_with_the_same_key(bench: SessionHarness) -> None:
+def test_a_lost_open_session_is_resent_with_the_same_key(harness: SessionHarness) -> None:
     """A new connection resends ``OpenSession`` with the same key, so only one session is opened."""
-    bench.call(b"a")
-    (first,) = bench.take()
-    (second,) = bench.reconnect()
+    harness.call(b"a")
+    (first,) = harness.take()
+    (second,) = harness.reconnect()
     assert first == second
-    bench.order(first, second)
-    bench.answer()
-    assert bench.applier.sessions_open == 1
+    harness.order(first, second)
+    harness.answer()
+    assert harness.applier.sessions_open == 1
 
 
-def test_session_opened_for_another_key_is_ignored(bench: SessionHarness) -> None:
+def test_session_opened_for_another_key_is_ignored(harness: SessionHarness) -> None:
     """The session ignores a ``SessionOpened`` for another key."""
-    bench.call(b"a")
-    bench.take()
-    bench.session.on_message(SessionOpened(b"another", 99), 0.0)
-    assert bench.session.number == 0
+    harness.call(b"a")
+    harness.take()
+    harness.session.on_message(SessionOpened(b"another", 99), 0.0)
+    assert harness.session.number == 0
 
 
 def test_queued_calls_share_one_submission(opened: SessionHarness) -> None:
@@ -156,17 +156,17 @@ def test_no_new_command_is_sent_before_the_node_is_known_to_lead(opened: Session
 
 def test_an_expired_idle_session_is_replaced() -> None:
     """After an idle session has expired, the next command runs in a new one, even if no leader is known yet."""
-    bench = SessionHarness(SessionOptions(session_idle_max_s=1))
-    bench.call(b"a")
-    forgotten = bench.open()
-    bench.run()
-    bench.time_ms += 5_000
-    bench.session.on_disconnected()
-    bench.session.on_connected(2, is_leading=False)
-    call = bench.call(b"b")
-    bench.run()
-    assert call.results == [Receipt(b"b=1", bench.slot, 0, None, bench.session.number, 1)]
-    assert bench.session.number != forgotten
+    harness = SessionHarness(SessionOptions(session_idle_max_s=1))
+    harness.call(b"a")
+    forgotten = harness.open()
+    harness.run()
+    harness.time_ms += 5_000
+    harness.session.on_disconnected()
+    harness.session.on_connected(2, is_leading=False)
+    call = harness.call(b"b")
+    harness.run()
+    assert call.results == [Receipt(b"b=1", harness.slot, 0, None, harness.session.number, 1)]
+    assert harness.session.number != forgotten
 
 
 def test_a_session_continues_if_the_new_node_turns_out_to_lead(opened: SessionHarness) -> None:
@@ -198,12 +198,12 @@ def test_an_idle_session_refused_as_not_yours_is_replaced(opened: SessionHarness
 # --- size and in-flight limits ---
 
 
-def test_an_oversized_call_fails_once_the_size_limit_is_known(bench: SessionHarness) -> None:
+def test_an_oversized_call_fails_once_the_size_limit_is_known(harness: SessionHarness) -> None:
     """An oversized call fails as soon as the client learns the size limit. Smaller calls are unaffected."""
-    too_large, fits = bench.call(b"x" * 1_000), bench.call(b"y")
-    bench.session.limit(500)
+    too_large, fits = harness.call(b"x" * 1_000), harness.call(b"y")
+    harness.session.limit(500)
     assert isinstance(too_large.error, CommandTooLarge)
-    bench.run()
+    harness.run()
     assert fits.error is None
     assert fits.left == 0
 
@@ -322,18 +322,18 @@ def test_a_gap_report_about_an_older_copy_triggers_no_resend() -> None:
 
     Every copy in flight gets a gap report, so resending for each report would never end.
     """
-    bench = SessionHarness(SessionOptions(replies_kept_max=1))
-    call = bench.call(b"a", b"b", b"c")
-    bench.open()
-    (first,) = bench.take()
+    harness = SessionHarness(SessionOptions(replies_kept_max=1))
+    call = harness.call(b"a", b"b", b"c")
+    harness.open()
+    (first,) = harness.take()
     for _ in range(10):
-        bench.order(first)
-    while bench.answers:
-        bench.answer_one()
-        for message in bench.take():
-            bench.order(message)
-    assert bench.session.commands_repeated == 2 + 1
-    assert [bench.count(payload) for payload in call.payloads] == [1, 1, 1]
+        harness.order(first)
+    while harness.answers:
+        harness.answer_one()
+        for message in harness.take():
+            harness.order(message)
+    assert harness.session.commands_repeated == 2 + 1
+    assert [harness.count(payload) for payload in call.payloads] == [1, 1, 1]
     assert call.error is None
     assert call.left == 0
 
@@ -344,31 +344,31 @@ def test_a_small_reply_cache_does_not_cause_resends_of_the_whole_window(replies_
 
     It resends a few more commands than fit, and new commands wait behind them.
     """
-    bench = SessionHarness(SessionOptions(replies_kept_max=replies_kept_max))
-    calls = [bench.call(b"%03d" % number) for number in range(400)]
-    bench.open()
-    bench.run(turns_max=5)
-    calls += [bench.call(b"%03d" % number) for number in range(400, 800)]
-    bench.run(turns_max=10_000)
+    harness = SessionHarness(SessionOptions(replies_kept_max=replies_kept_max))
+    calls = [harness.call(b"%03d" % number) for number in range(400)]
+    harness.open()
+    harness.run(turns_max=5)
+    calls += [harness.call(b"%03d" % number) for number in range(400, 800)]
+    harness.run(turns_max=10_000)
     assert all(call.results[0] is not None for call in calls)
-    assert [bench.count(b"%03d" % number) for number in range(800)] == [1] * 800
-    assert bench.session.commands_repeated < 6 * 800
+    assert [harness.count(b"%03d" % number) for number in range(800)] == [1] * 800
+    assert harness.session.commands_repeated < 6 * 800
 
 
 def test_lost_replies_are_fetched_so_that_a_full_reply_cache_can_drain() -> None:
     """The session fetches replies that were lost with a connection, so that a full reply cache can drain."""
-    bench = SessionHarness(SessionOptions(replies_kept_max=3))
-    bench.call(b"first")
-    bench.open()
-    bench.run()
-    calls = [bench.call(b"%d" % number) for number in range(6)]
-    bench.order(*bench.take())
-    (again,) = bench.reconnect()
+    harness = SessionHarness(SessionOptions(replies_kept_max=3))
+    harness.call(b"first")
+    harness.open()
+    harness.run()
+    calls = [harness.call(b"%d" % number) for number in range(6)]
+    harness.order(*harness.take())
+    (again,) = harness.reconnect()
     sent = commands(again)
-    bench.session.on_message(SequenceGap(sent.session, sent.first_sequence + 3, sent.first_sequence), bench.now_s)
-    bench.run(turns_max=100)
+    harness.session.on_message(SequenceGap(sent.session, sent.first_sequence + 3, sent.first_sequence), harness.now_s)
+    harness.run(turns_max=100)
     assert all(call.results[0] is not None for call in calls)
-    assert [bench.count(b"%d" % number) for number in range(6)] == [1] * 6
+    assert [harness.count(b"%d" % number) for number in range(6)] == [1] * 6
 
 
 def test_a_second_gap_triggers_a_resend_after_the_first_was_closed(opened: SessionHarness) -> None:
@@ -483,11 +483,11 @@ def test_a_multi_command_call_runs_all_and_reports_the_first_failure(opened: Ses
 
 def idle_too_long() -> SessionHarness:
     """Return a bench whose session expires after one idle second of log time."""
-    bench = SessionHarness(SessionOptions(session_idle_max_s=1))
-    bench.call(b"first")
-    bench.open()
-    bench.run()
-    return bench
+    harness = SessionHarness(SessionOptions(session_idle_max_s=1))
+    harness.call(b"first")
+    harness.open()
+    harness.run()
+    return harness
 
 
 def test_a_command_sent_once_moves_to_a_new_session_after_expiry() -> None:
@@ -495,19 +495,19 @@ def test_a_command_sent_once_moves_to_a_new_session_after_expiry() -> None:
 
     That command was definitely not applied.
     """
-    bench = idle_too_long()
-    old = bench.session.number
-    sent = bench.call(b"a", b"b")
-    (message,) = bench.take()
-    waiting = bench.call(b"c")
-    bench.time_ms += 5_000
-    bench.order(message)
-    bench.answer()
-    bench.run()
+    harness = idle_too_long()
+    old = harness.session.number
+    sent = harness.call(b"a", b"b")
+    (message,) = harness.take()
+    waiting = harness.call(b"c")
+    harness.time_ms += 5_000
+    harness.order(message)
+    harness.answer()
+    harness.run()
     assert (sent.error, waiting.error) == (None, None)
-    assert bench.applier.sessions_expired == 1
-    assert [bench.count(payload) for payload in (b"a", b"b", b"c")] == [1, 1, 1]
-    assert bench.session.number != old
+    assert harness.applier.sessions_expired == 1
+    assert [harness.count(payload) for payload in (b"a", b"b", b"c")] == [1, 1, 1]
+    assert harness.session.number != old
 
 
 def test_a_resent_command_has_an_unknown_outcome_after_session_expiry() -> None:
@@ -515,17 +515,17 @@ def test_a_resent_command_has_an_unknown_outcome_after_session_expiry() -> None:
 
     Commands that were not yet sent run in a new session.
     """
-    bench = idle_too_long()
-    sent = bench.call(b"a")
-    bench.take()
-    (again,) = bench.reconnect()
-    waiting = bench.call(b"b")
-    bench.time_ms += 5_000
-    bench.order(again)
-    bench.answer()
+    harness = idle_too_long()
+    sent = harness.call(b"a")
+    harness.take()
+    (again,) = harness.reconnect()
+    waiting = harness.call(b"b")
+    harness.time_ms += 5_000
+    harness.order(again)
+    harness.answer()
     assert isinstance(sent.error, SessionExpired)
-    bench.run()
-    assert (bench.count(b"a"), bench.count(b"b")) == (0, 1)
+    harness.run()
+    assert (harness.count(b"a"), harness.count(b"b")) == (0, 1)
     assert waiting.results[0] is not None
 
 
@@ -534,41 +534,41 @@ def test_a_command_sent_to_a_deposed_leader_fails_after_session_expiry() -> None
 
     Another leader may have committed the command, and its reply would have been lost.
     """
-    bench = idle_too_long()
-    sent = bench.call(b"a")
-    (message,) = bench.take()
-    bench.session.on_message(NotLeader(NodeId(0), ""), 0.0)
-    bench.time_ms += 5_000
-    bench.order(message)
-    bench.answer()
+    harness = idle_too_long()
+    sent = harness.call(b"a")
+    (message,) = harness.take()
+    harness.session.on_message(NotLeader(NodeId(0), ""), 0.0)
+    harness.time_ms += 5_000
+    harness.order(message)
+    harness.answer()
     assert isinstance(sent.error, SessionExpired)
 
 
 def test_an_idle_reconnect_does_not_prevent_a_move_to_a_new_session() -> None:
     """A reconnect with nothing in flight does not keep the next command from moving to a new session."""
-    bench = idle_too_long()
-    assert bench.reconnect() == []
-    sent = bench.call(b"a")
-    (message,) = bench.take()
-    bench.time_ms += 5_000
-    bench.order(message)
-    bench.run()
+    harness = idle_too_long()
+    assert harness.reconnect() == []
+    sent = harness.call(b"a")
+    (message,) = harness.take()
+    harness.time_ms += 5_000
+    harness.order(message)
+    harness.run()
     assert sent.error is None
-    assert bench.count(b"a") == 1
+    assert harness.count(b"a") == 1
 
 
 def test_repeated_session_expiry_causes_backoff() -> None:
     """Commands move to a new session at once after the first ``SessionGone``, and back off after the second."""
-    bench = idle_too_long()
-    call = bench.call(b"a")
-    bench.take()
-    bench.session.on_message(SessionGone(bench.session.number), 0.0)
-    bench.open()
-    bench.take()
-    bench.session.on_message(SessionGone(bench.session.number), 0.0)
-    assert bench.take() == []
-    assert bench.session.deadline_s > 0.0
-    bench.run()
+    harness = idle_too_long()
+    call = harness.call(b"a")
+    harness.take()
+    harness.session.on_message(SessionGone(harness.session.number), 0.0)
+    harness.open()
+    harness.take()
+    harness.session.on_message(SessionGone(harness.session.number), 0.0)
+    assert harness.take() == []
+    assert harness.session.deadline_s > 0.0
+    harness.run()
     assert call.results[0] is not None
 
 
@@ -659,22 +659,22 @@ def test_a_non_retryable_refusal_fails_the_call_at_once(
     assert opened.count(b"a") == 0
 
 
-def test_open_session_refused_as_overloaded_is_retried(bench: SessionHarness) -> None:
+def test_open_session_refused_as_overloaded_is_retried(harness: SessionHarness) -> None:
     """An ``OpenSession`` that is refused as ``overloaded`` is retried, and the queued calls wait for it."""
-    call = bench.call(b"a")
-    (opening,) = bench.take()
-    bench.refuse(opening)
-    bench.answer()
-    bench.run()
+    call = harness.call(b"a")
+    (opening,) = harness.take()
+    harness.refuse(opening)
+    harness.answer()
+    harness.run()
     assert call.results[0] is not None
 
 
-def test_open_session_refused_as_storage_full_fails_the_queued_calls(bench: SessionHarness) -> None:
+def test_open_session_refused_as_storage_full_fails_the_queued_calls(harness: SessionHarness) -> None:
     """If ``OpenSession`` is refused as ``storage_full``, queued calls fail at once instead of at their deadline."""
-    call = bench.call(b"a")
-    (opening,) = bench.take()
-    bench.refuse(opening, "storage_full")
-    bench.answer()
+    call = harness.call(b"a")
+    (opening,) = harness.take()
+    harness.refuse(opening, "storage_full")
+    harness.answer()
     assert isinstance(call.error, StorageFull)
 
 
@@ -758,16 +758,16 @@ def test_a_refused_and_abandoned_call_is_dropped(opened: SessionHarness) -> None
 # --- backoff ---
 
 
-def refused_for_long(bench: SessionHarness, *, times: int) -> list[int]:
+def refused_for_long(harness: SessionHarness, *, times: int) -> list[int]:
     """Refuse every submission for ``times`` attempts, and return the number of commands in each attempt."""
     counts = []
     for _ in range(times):
-        bench.rest()
-        messages = bench.take()
+        harness.rest()
+        messages = harness.take()
         counts.append(sum(len(commands(message).payloads) for message in messages))
         for message in messages:
-            bench.refuse(message)
-        bench.answer()
+            harness.refuse(message)
+        harness.answer()
     return counts
 
 
@@ -954,21 +954,21 @@ def test_the_client_opens_a_new_session_after_a_cluster_rollback() -> None:
 
     The call in flight fails with ``OutcomeUnknown``.
     """
-    bench = SessionHarness()
-    bench.call(b"kept")
-    bench.run()
-    before = bench.sent[:]
-    bench.call(b"lost")
-    bench.run()
-    bench.applier, bench.slot = Applier(Recorder(), MemoryStateStore()), 0
+    harness = SessionHarness()
+    harness.call(b"kept")
+    harness.run()
+    before = harness.sent[:]
+    harness.call(b"lost")
+    harness.run()
+    harness.applier, harness.slot = Applier(Recorder(), MemoryStateStore()), 0
     for message in before:
-        bench.order(message)
-    bench.answers.clear()
-    asked = bench.call(b"asked")
-    bench.run()
+        harness.order(message)
+    harness.answers.clear()
+    asked = harness.call(b"asked")
+    harness.run()
     assert isinstance(asked.error, OutcomeUnknown)
     assert "its disks were rolled back" in str(asked.error)
-    later = bench.call(b"later")
-    bench.run()
+    later = harness.call(b"later")
+    harness.run()
     assert (later.error, later.left) == (None, 0)
-    assert [bench.count(payload) for payload in (b"kept", b"lost", b"asked", b"later")] == [1, 0, 0, 1]
+    assert [harness.count(payload) for payload in (b"kept", b"lost", b"asked", b"later")] == [1, 0, 0, 1]

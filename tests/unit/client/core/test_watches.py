@@ -32,7 +32,7 @@ from replog.wire.watch_messages import SNAPSHOT_EXPIRED, WatchCancel, WatchChang
 DIGEST = b"d" * 8
 
 
-class Watching:
+class WatchHarness:
     """A client protocol with one watch, connected to node 1."""
 
     def __init__(self, profile: Profile = CLIENT_PROFILE, timeout_s: float = math.inf) -> None:
@@ -64,7 +64,7 @@ class Watching:
 
 
 def test_the_next_batch_is_requested_only_after_the_caller_has_taken_one() -> None:
-    client = Watching()
+    client = WatchHarness()
     assert client.sent() == [WatchStart(1, b"p")]
     client.hear(WatchChanges(1, [], 5, DIGEST, is_reset=True))
     assert (client.sent(), client.protocol.is_waited_for) == ([], False)
@@ -76,7 +76,7 @@ def test_the_next_batch_is_requested_only_after_the_caller_has_taken_one() -> No
 
 
 def test_a_new_connection_resumes_after_the_last_batch_or_progress() -> None:
-    client = Watching()
+    client = WatchHarness()
     client.sent()
     client.hear(WatchChanges(1, [], 5, DIGEST, is_reset=True))
     client.connect()
@@ -89,7 +89,7 @@ def test_a_new_connection_resumes_after_the_last_batch_or_progress() -> None:
 
 
 def test_an_interrupted_snapshot_starts_over() -> None:
-    client = Watching()
+    client = WatchHarness()
     client.sent()
     client.hear(WatchChanges(1, [(b"p", b"")], 5, DIGEST, is_reset=True, is_complete=False))
     client.consume()
@@ -98,7 +98,7 @@ def test_an_interrupted_snapshot_starts_over() -> None:
 
 
 def test_a_watch_waits_for_a_leader() -> None:
-    client = Watching()
+    client = WatchHarness()
     client.sent()
     client.hear(RequestRefused(1, "not_leader", ""), NotLeader(NodeId(0), ""))
     assert (client.sent(), client.protocol.deadline_s) == ([], math.inf)
@@ -107,7 +107,7 @@ def test_a_watch_waits_for_a_leader() -> None:
 
 
 def test_snapshots_that_keep_expiring_become_an_error() -> None:
-    client = Watching()
+    client = WatchHarness()
     for _ in range(SNAPSHOT_ATTEMPTS_MAX):
         assert client.watch.error is None
         (start,) = client.sent()
@@ -116,7 +116,7 @@ def test_snapshots_that_keep_expiring_become_an_error() -> None:
 
 
 def test_the_timeout_runs_only_while_no_node_serves_the_watch() -> None:
-    client = Watching(timeout_s=5.0)
+    client = WatchHarness(timeout_s=5.0)
     client.sent()
     client.protocol.end_overdue(2.0)
     client.hear(WatchProgress(1, 5, DIGEST))
@@ -130,7 +130,7 @@ def test_the_timeout_runs_only_while_no_node_serves_the_watch() -> None:
 
 
 def test_a_quiet_watch_pings_rarely() -> None:
-    client = Watching()
+    client = WatchHarness()
     client.sent()
     client.hear(WatchProgress(1, 5, DIGEST))
     pinged_s = next(
@@ -140,7 +140,7 @@ def test_a_quiet_watch_pings_rarely() -> None:
 
 
 def test_a_missing_role_and_a_replaced_cluster_are_errors() -> None:
-    refused, replaced = Watching(), Watching()
+    refused, replaced = WatchHarness(), WatchHarness()
     refused.sent()
     refused.hear(RequestRefused(1, NOT_ALLOWED, "lacks the role read"))
     replaced.protocol.retire("restored")
@@ -148,7 +148,7 @@ def test_a_missing_role_and_a_replaced_cluster_are_errors() -> None:
 
 
 def test_an_old_node_gets_no_watch_message_and_fails_the_watch_only_if_it_leads() -> None:
-    client = Watching(BASE_PROFILE)
+    client = WatchHarness(BASE_PROFILE)
     assert (client.sent(), client.sent()) == ([Query(1, False, [])], [])
     client.hear(QueryRefused(1, 0, "not_leader", ""), NotLeader(NodeId(2), "b:1"))
     client.connect()

@@ -13,10 +13,10 @@ from replog.apply.fixed_stack import call_with_moved_limit
 from replog.node.clients.queries import answer_query
 from replog.state_machine import StateView
 from replog.storage.state.memory_store import MemoryStateStore
-from tests.unit.apply.running import Machine
+from tests.unit.apply.harness import Machine
 
 
-class Careless(Machine):
+class ChangesInterpreterSettings(Machine):
     """A state machine whose query changes the interpreter's recursion limit and decimal precision."""
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class Careless(Machine):
 @pytest.mark.parametrize(("request_", "answer"), [(b"", b"done"), (b"fail", b"ValueError: as asked")])
 def test_a_query_restores_the_recursion_limit(request_: bytes, answer: bytes) -> None:
     """The node restores the recursion limit after a query, because a tiny limit would crash the event loop."""
-    applier = Applier(Careless(), MemoryStateStore())
+    applier = Applier(ChangesInterpreterSettings(), MemoryStateStore())
     before = sys.getrecursionlimit(), decimal.getcontext().prec
     try:
         assert answer_query(applier, request_) == (answer, request_ == b"fail")
@@ -50,7 +50,7 @@ def test_a_query_restores_the_recursion_limit(request_: bytes, answer: bytes) ->
 def test_a_query_does_not_reset_the_recursion_limit_of_another_replicas_command() -> None:
     is_querying, is_applying, is_answered = threading.Event(), threading.Event(), threading.Event()
 
-    class Slow(Careless):
+    class Slow(ChangesInterpreterSettings):
         def query(self, view: StateView, request: bytes) -> bytes:
             is_querying.set()
             is_applying.wait(0.2)  # the command may also wait for this query

@@ -24,7 +24,7 @@ class Link:
         self.unsent_bytes = 0
 
 
-class Hall:
+class FakeConnections:
     """A fake of the node's client connections that records replies and counts the calls of ``is_here``."""
 
     def __init__(self) -> None:
@@ -55,63 +55,63 @@ class Position:
     applier = SimpleNamespace(refutation=None, is_bare=False)
 
 
-def new_reads(hall: Any, quota: MemoryQuota) -> ClientReads:
+def new_reads(connections: Any, quota: MemoryQuota) -> ClientReads:
     return ClientReads(
         cast("NodePosition", Position()),
         quota,
-        send=hall.say,
+        send=connections.say,
         redirect=lambda _link: None,
-        attempt=hall.attempt,
-        is_connected=hall.is_here,
+        attempt=connections.attempt,
+        is_connected=connections.is_here,
     )
 
 
-def asked_by(reads: ClientReads, link: Link, count: int) -> None:
+def submit_reads(reads: ClientReads, link: Link, count: int) -> None:
     caller = Caller(cast("ClientLink", link), "", frozenset())
     for number in range(count):
         reads.answer_soon(caller, Query(number, True, [b"x"]))
 
 
-def answer(reads: ClientReads, hall: Hall) -> bool:
+def answer(reads: ClientReads, connections: FakeConnections) -> bool:
     """Answer reads for one driver iteration. Each answer takes a quarter of a connection's limit of unsent bytes."""
     is_more = reads.answer(lambda _: (bytes(ANSWERS_BYTES_MAX // 4), False), lambda: False)
-    hall.send()
+    connections.send()
     return is_more
 
 
 def test_reads_of_a_blocked_connection_are_not_rescanned() -> None:
     """Scanning all reads of a blocked connection in each driver iteration would delay every client's commands."""
-    hall, kept = Hall(), MemoryQuota(2**26, 65_536)
-    reads = new_reads(hall, kept)
+    connections, kept = FakeConnections(), MemoryQuota(2**26, 65_536)
+    reads = new_reads(connections, kept)
     slow, other = Link(1), Link(2)
-    asked_by(reads, slow, COUNT)
-    answer(reads, hall)
-    assert hall.told == [(slow, number) for number in range(4)]
-    hall.looked = 0
+    submit_reads(reads, slow, COUNT)
+    answer(reads, connections)
+    assert connections.told == [(slow, number) for number in range(4)]
+    connections.looked = 0
     for _ in range(10):
         assert not reads.are_ready()
-        asked_by(reads, other, 1)
-        assert not answer(reads, hall)
-        assert hall.told.pop() == (other, 0)
+        submit_reads(reads, other, 1)
+        assert not answer(reads, connections)
+        assert connections.told.pop() == (other, 0)
         other.unsent_bytes = 0
-    assert hall.looked == 10
+    assert connections.looked == 10
 
-    while len(hall.told) < COUNT:
+    while len(connections.told) < COUNT:
         slow.unsent_bytes = 0
         assert reads.are_ready()
-        answer(reads, hall)
-    assert hall.told == [(slow, number) for number in range(COUNT)]
-    assert hall.looked < 3 * COUNT
+        answer(reads, connections)
+    assert connections.told == [(slow, number) for number in range(COUNT)]
+    assert connections.looked < 3 * COUNT
     assert kept.bytes == 0
 
 
 def test_closing_a_connection_releases_the_quota_of_its_unanswered_reads() -> None:
     """Closing a connection immediately releases the quota of its unanswered reads."""
-    hall, kept = Hall(), MemoryQuota(2**26, 65_536)
-    reads = new_reads(hall, kept)
+    connections, kept = FakeConnections(), MemoryQuota(2**26, 65_536)
+    reads = new_reads(connections, kept)
     slow = Link(1)
-    asked_by(reads, slow, COUNT)
-    answer(reads, hall)
+    submit_reads(reads, slow, COUNT)
+    answer(reads, connections)
     assert kept.bytes > 0
     reads.forget(cast("ClientLink", slow))
     assert kept.bytes == 0

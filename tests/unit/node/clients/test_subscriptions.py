@@ -42,7 +42,7 @@ class Position:
         return self.gone
 
 
-class Speaker:
+class RecordingSender:
     def __init__(self) -> None:
         self.told: list[tuple[int, list[int]]] = []
         self.last: Any = None
@@ -66,7 +66,7 @@ def read_log(first: Slot, last: Slot, _slots_max: int, _bytes_max: int) -> list[
 
 def test_caught_up_subscribers_are_not_scanned_in_each_iteration() -> None:
     """Checking thousands of idle subscribers in each driver iteration would slow down all commands."""
-    position, speaker = Position(), Speaker()
+    position, speaker = Position(), RecordingSender()
     followers = new_subscriptions(position, speaker)
     links = [Link(number) for number in range(100)]
 
@@ -99,7 +99,7 @@ def test_caught_up_subscribers_are_not_scanned_in_each_iteration() -> None:
 
 def test_a_subscriber_is_sent_the_genesis_once_as_soon_as_it_is_known() -> None:
     """A subscriber is sent the log's genesis once, even if it waits for a slot that the log has not reached."""
-    position, speaker = Position(), Speaker()
+    position, speaker = Position(), RecordingSender()
     followers = new_subscriptions(position, speaker)
     followers.follow(Caller(cast("ClientLink", Link(1)), "", frozenset()), Follow(100, 10), 100)
     followers.feed(read_log, lambda: False)
@@ -118,7 +118,7 @@ def test_slots_skipped_by_a_restore_are_refused_as_replaced_not_compacted(wanted
     The restored state ends at slot 7 and lacks the old cluster's later commands, so reporting those slots as compacted
     would be wrong. The restored cluster's own slots can be compacted as usual.
     """
-    position, speaker = Position(), Speaker()
+    position, speaker = Position(), RecordingSender()
     position.restored = Restored(b"before", Slot(7), 0, Slot(1_007))
     position.through, position.gone = Slot(1_020), Slot(1_010)
     followers = new_subscriptions(position, speaker)

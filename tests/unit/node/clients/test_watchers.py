@@ -29,7 +29,7 @@ from tests.unit.node.drivers import DrivenNode, Drivers, FakeClientLink
 from tests.unit.node.feed_machine import Scripted, script
 
 
-class Stage:
+class WatchHarness:
     """A cluster of drivers whose leader has one client, which writes and watches."""
 
     def __init__(self, count: int = 3, machine: type[Scripted] = Scripted, **node: Any) -> None:
@@ -68,53 +68,53 @@ class Stage:
 
 
 def test_a_snapshot_is_followed_by_each_commands_writes_in_order() -> None:
-    stage = Stage()
-    stage.write(script(("a/1", "x"), ("b/1", "x")))
-    first = stage.ask(WatchStart(1, b"a/"))
+    harness = WatchHarness()
+    harness.write(script(("a/1", "x"), ("b/1", "x")))
+    first = harness.ask(WatchStart(1, b"a/"))
     assert (first.changes, first.is_reset, first.is_complete) == ([(b"a/1", b"x")], True, True)
-    stage.write(script(("a/2", "1"), ("a/1", None)), script(("a/3", "undone"), ()), script(("a/2", "2"), ("a0", "x")))
-    assert stage.take(1) is None  # the client has not asked yet
-    stage.write(script(("a/", "")))
-    batch = stage.ask(WatchNext(1))
+    harness.write(script(("a/2", "1"), ("a/1", None)), script(("a/3", "undone"), ()), script(("a/2", "2"), ("a0", "x")))
+    assert harness.take(1) is None  # the client has not asked yet
+    harness.write(script(("a/", "")))
+    batch = harness.ask(WatchNext(1))
     assert (batch.changes, batch.is_reset) == ([(b"a/2", b"1"), (b"a/1", None), (b"a/2", b"2"), (b"a/", b"")], False)
 
 
 def test_a_change_is_sent_right_after_the_reply_to_its_command() -> None:
-    stage = Stage(1)
-    stage.ask(WatchStart(1, b""))
-    stage.ask(WatchNext(1))
-    stage.leader.submit(script(("a", "x")))
-    stage.cluster.settle()
-    assert [type(message) for message in stage.leader.link.heard[-2:]] == [Replies, WatchChanges]
+    harness = WatchHarness(1)
+    harness.ask(WatchStart(1, b""))
+    harness.ask(WatchNext(1))
+    harness.leader.submit(script(("a", "x")))
+    harness.cluster.settle()
+    assert [type(message) for message in harness.leader.link.heard[-2:]] == [Replies, WatchChanges]
 
 
 def test_a_few_watchers_get_a_change_before_the_writer_gets_its_reply(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = Stage(1)
-    links = [stage.leader.meet("") for _ in range(watchers.EARLY_BATCHES_MAX + 2)]
+    harness = WatchHarness(1)
+    links = [harness.leader.meet("") for _ in range(watchers.EARLY_BATCHES_MAX + 2)]
     for message in (WatchStart(1, b""), WatchNext(1)):
         for link in links:
-            stage.leader.driver.put(ClientMessages(link.number, [message]))
-        stage.wait()
+            harness.leader.driver.put(ClientMessages(link.number, [message]))
+        harness.wait()
     written = []
     monkeypatch.setattr(FakeClientLink, "write", lambda link, _frame: written.append(link.number) or True)
-    stage.leader.submit(script(("a", "x")))
-    stage.cluster.settle()
-    assert (written.index(stage.leader.link.number), len(written)) == (watchers.EARLY_BATCHES_MAX, len(links) + 1)
+    harness.leader.submit(script(("a", "x")))
+    harness.cluster.settle()
+    assert (written.index(harness.leader.link.number), len(written)) == (watchers.EARLY_BATCHES_MAX, len(links) + 1)
 
 
 def test_writes_that_the_digest_folds_in_the_middle_of_a_slot_are_delivered() -> None:
-    stage = Stage(1)
-    stage.ask(WatchStart(1, b""))
-    stage.write(script(*((f"{number:05}", "x") for number in range(5000))), script(("last", "x")))
-    assert len(stage.ask(WatchNext(1)).changes) == 5001
+    harness = WatchHarness(1)
+    harness.ask(WatchStart(1, b""))
+    harness.write(script(*((f"{number:05}", "x") for number in range(5000))), script(("last", "x")))
+    assert len(harness.ask(WatchNext(1)).changes) == 5001
 
 
 def test_the_pages_of_a_snapshot_are_consistent_despite_later_writes() -> None:
-    stage = Stage(watch_page_bytes=1)
-    stage.write(script(("a", "old"), ("b", "old")))
-    pages = [stage.ask(WatchStart(1, b""))]
-    stage.write(script(("b", "new"), ("c", "new")))
-    pages += [stage.ask(WatchNext(1)) for _ in range(3)]
+    harness = WatchHarness(watch_page_bytes=1)
+    harness.write(script(("a", "old"), ("b", "old")))
+    pages = [harness.ask(WatchStart(1, b""))]
+    harness.write(script(("b", "new"), ("c", "new")))
+    pages += [harness.ask(WatchNext(1)) for _ in range(3)]
     assert [(page.changes, page.is_reset, page.is_complete) for page in pages] == [
         ([(b"a", b"old")], True, False),
         ([(b"b", b"old")], False, False),
@@ -125,194 +125,194 @@ def test_the_pages_of_a_snapshot_are_consistent_despite_later_writes() -> None:
 
 def test_snapshots_expire_and_those_beyond_the_limit_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchers, "WATCH_SNAPSHOTS_MAX", 1)
-    stage = Stage(watch_page_bytes=1, watch_snapshot_timeout_s=1.0)
-    stage.write(script(("a", "x"), ("b", "x")))
-    assert stage.ask(WatchStart(1, b"")).is_reset
-    assert stage.ask(WatchStart(2, b"")) == WatchProgress(2, 0, b"")
-    assert stage.ask(WatchStart(3, b"small")).is_complete
-    stage.wait(0.8)
-    assert stage.take(1).code == SNAPSHOT_EXPIRED
-    assert stage.take(2).is_reset
+    harness = WatchHarness(watch_page_bytes=1, watch_snapshot_timeout_s=1.0)
+    harness.write(script(("a", "x"), ("b", "x")))
+    assert harness.ask(WatchStart(1, b"")).is_reset
+    assert harness.ask(WatchStart(2, b"")) == WatchProgress(2, 0, b"")
+    assert harness.ask(WatchStart(3, b"small")).is_complete
+    harness.wait(0.8)
+    assert harness.take(1).code == SNAPSHOT_EXPIRED
+    assert harness.take(2).is_reset
 
 
 def test_a_full_state_disk_closes_the_snapshots() -> None:
-    stage = Stage(1, watch_page_bytes=1)
-    stage.write(script(("a", "x"), ("b", "x")))
-    stage.ask(WatchStart(1, b""))
-    stage.leader.driver.jobs.is_full = True
-    assert stage.take(1).code == SNAPSHOT_EXPIRED
+    harness = WatchHarness(1, watch_page_bytes=1)
+    harness.write(script(("a", "x"), ("b", "x")))
+    harness.ask(WatchStart(1, b""))
+    harness.leader.driver.jobs.is_full = True
+    assert harness.take(1).code == SNAPSHOT_EXPIRED
 
 
 def test_a_watch_resumes_on_the_next_leader_even_right_after_it_began() -> None:
-    stage = Stage()
-    stage.leader.ask(WatchStart(1, b""))
-    stage.cluster.settle()
-    (first,) = stage.leader.heard(WatchChanges)
+    harness = WatchHarness()
+    harness.leader.ask(WatchStart(1, b""))
+    harness.cluster.settle()
+    (first,) = harness.leader.heard(WatchChanges)
     for value in "123":  # no heartbeat is sent in between
-        stage.leader.submit(script(("a", value)))
-        stage.cluster.settle()
-    old = stage.leader
-    stage.fail_over()
+        harness.leader.submit(script(("a", value)))
+        harness.cluster.settle()
+    old = harness.leader
+    harness.fail_over()
     assert [(refusal.request, refusal.code) for refusal in old.heard(RequestRefused)] == [(1, "not_leader")]
-    batch = stage.ask(WatchStart(2, b"", first.slot, first.digest))
+    batch = harness.ask(WatchStart(2, b"", first.slot, first.digest))
     assert (batch.changes, batch.is_reset) == ([(b"a", b"1"), (b"a", b"2"), (b"a", b"3")], False)
 
 
 def test_an_idle_watch_gets_progress_notifications_and_resumes_from_them() -> None:
-    stage = Stage(watch_history_bytes=1000)
-    stage.ask(WatchStart(1, b"quiet"))
-    stage.ask(WatchNext(1))
+    harness = WatchHarness(watch_history_bytes=1000)
+    harness.ask(WatchStart(1, b"quiet"))
+    harness.ask(WatchNext(1))
     for _ in range(10):
-        stage.write(script(("busy", "x" * 100)))
-        stage.wait(0.01)
-    stage.wait(watchers.WATCH_PROGRESS_S)
-    progress = stage.take(1)
-    assert progress.slot == stage.leader.driver.applied_through
-    stage.fail_over()
-    assert isinstance(stage.ask(WatchStart(2, b"quiet", progress.slot, progress.digest)), WatchProgress)
+        harness.write(script(("busy", "x" * 100)))
+        harness.wait(0.01)
+    harness.wait(watchers.WATCH_PROGRESS_S)
+    progress = harness.take(1)
+    assert progress.slot == harness.leader.driver.applied_through
+    harness.fail_over()
+    assert isinstance(harness.ask(WatchStart(2, b"quiet", progress.slot, progress.digest)), WatchProgress)
 
 
 @pytest.mark.parametrize("wrong", [{"digest": b"x" * 8}, {"slot": 10**9}, {"slot": 0}])
 def test_a_position_from_another_history_gets_a_snapshot(wrong: dict[str, Any]) -> None:
-    stage = Stage()
-    first = stage.ask(WatchStart(1, b""))
-    answer = stage.ask(msgspec.structs.replace(WatchStart(2, b"", first.slot, first.digest), **wrong))
+    harness = WatchHarness()
+    first = harness.ask(WatchStart(1, b""))
+    answer = harness.ask(msgspec.structs.replace(WatchStart(2, b"", first.slot, first.digest), **wrong))
     assert isinstance(answer, WatchChanges)
     assert answer.is_reset
 
 
 def test_a_stalled_watcher_costs_bounded_memory_and_then_gets_a_snapshot() -> None:
-    stage = Stage(watch_history_bytes=2000)
-    stage.ask(WatchStart(1, b""))
+    harness = WatchHarness(watch_history_bytes=2000)
+    harness.ask(WatchStart(1, b""))
     for number in range(20):
-        stage.write(script(("a", f"{number:100}")))
-    stage.wait()
-    assert all(0 < node.driver.applier.feed.history_bytes <= 2000 for node in stage.cluster.nodes)
-    batch = stage.ask(WatchNext(1))
+        harness.write(script(("a", f"{number:100}")))
+    harness.wait()
+    assert all(0 < node.driver.applier.feed.history_bytes <= 2000 for node in harness.cluster.nodes)
+    batch = harness.ask(WatchNext(1))
     assert (batch.is_reset, batch.changes) == (True, [(b"a", b"%100d" % 19)])
-    assert stage.leader.driver.watchers.cursors_missed == 1
+    assert harness.leader.driver.watchers.cursors_missed == 1
 
 
 def test_a_slot_that_is_too_large_for_a_frame_causes_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(change_feed, "SLOT_BYTES_MAX", 100)
-    stage = Stage(1)
-    stage.ask(WatchStart(1, b"a"))
-    stage.write(script(("a", "x" * 200)))
-    assert stage.ask(WatchNext(1)).is_reset
+    harness = WatchHarness(1)
+    harness.ask(WatchStart(1, b"a"))
+    harness.write(script(("a", "x" * 200)))
+    assert harness.ask(WatchNext(1)).is_reset
 
 
 def test_nodes_retain_changes_only_during_a_watch_and_its_linger_period() -> None:
-    stage = Stage(watch_linger_s=1.0)
+    harness = WatchHarness(watch_linger_s=1.0)
 
     def retaining() -> list[bool]:
-        stage.write(script(("a", "x")))
-        stage.wait(0.3)
-        return [node.driver.applier.feed.history_slots > 0 for node in stage.cluster.nodes]
+        harness.write(script(("a", "x")))
+        harness.wait(0.3)
+        return [node.driver.applier.feed.history_slots > 0 for node in harness.cluster.nodes]
 
     assert retaining() == [False] * 3
-    stage.ask(WatchStart(1, b""))
-    stage.wait(2.0)
+    harness.ask(WatchStart(1, b""))
+    harness.wait(2.0)
     assert retaining() == [True] * 3
-    stage.leader.ask(WatchCancel(1))
+    harness.leader.ask(WatchCancel(1))
     assert retaining() == [True] * 3
-    stage.wait(1.0)
+    harness.wait(1.0)
     assert retaining() == [False] * 3
 
 
 def test_a_history_that_begins_inside_a_slot_leaves_that_slot_out() -> None:
     class Interrupting(Scripted):
         def apply(self, state: State, command: Command) -> bytes:
-            applier = stage.leader.driver.applier
+            applier = harness.leader.driver.applier
             applier.feed.retain(2**20, applier.applied_through, applier.is_inside_slot)
             return b""
 
-    stage = Stage(1, Interrupting)
-    stage.write(b"")
-    assert stage.leader.driver.applier.feed.history_slots == 0
+    harness = WatchHarness(1, Interrupting)
+    harness.write(b"")
+    assert harness.leader.driver.applier.feed.history_slots == 0
 
 
 def test_a_leader_that_is_cut_off_sends_no_snapshot() -> None:
-    stage = Stage()
-    old = stage.leader
+    harness = WatchHarness()
+    old = harness.leader
     old.is_alone = True
     old.ask(WatchStart(1, b""))
-    stage.cluster.until(lambda: old.heard(RequestRefused))
+    harness.cluster.until(lambda: old.heard(RequestRefused))
     assert not old.heard(WatchChanges)
 
 
 def test_only_verified_slots_are_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = Stage(1)
-    stage.ask(WatchStart(1, b""))
-    stage.write(script(("a", "verified")))
-    verified = stage.leader.driver.applied_through
+    harness = WatchHarness(1)
+    harness.ask(WatchStart(1, b""))
+    harness.write(script(("a", "verified")))
+    verified = harness.leader.driver.applied_through
     with monkeypatch.context() as patch:
         patch.setattr(NodePosition, "verified_through", Slot(verified))
-        stage.leader.ask(WatchStart(2, b""))
-        stage.leader.submit(script(("a", "guarded")))
-        stage.leader.ask(WatchNext(1))
-        assert stage.take(1).changes == [(b"a", b"verified")]
-        assert stage.ask(WatchNext(1)) is None
-        assert stage.ask(WatchStart(3, b"")) is None
-        assert all(b"guarded" not in dict(one.changes).values() for one in stage.leader.heard(WatchChanges))
-    assert stage.take(1).changes == stage.take(3).changes == [(b"a", b"guarded")]
+        harness.leader.ask(WatchStart(2, b""))
+        harness.leader.submit(script(("a", "guarded")))
+        harness.leader.ask(WatchNext(1))
+        assert harness.take(1).changes == [(b"a", b"verified")]
+        assert harness.ask(WatchNext(1)) is None
+        assert harness.ask(WatchStart(3, b"")) is None
+        assert all(b"guarded" not in dict(one.changes).values() for one in harness.leader.heard(WatchChanges))
+    assert harness.take(1).changes == harness.take(3).changes == [(b"a", b"guarded")]
 
 
 def test_a_new_snapshot_is_held_until_its_slot_is_verified(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = Stage(1, watch_history_bytes=1)
-    stage.ask(WatchStart(1, b""))
-    stage.write(script(("a", "verified")))
+    harness = WatchHarness(1, watch_history_bytes=1)
+    harness.ask(WatchStart(1, b""))
+    harness.write(script(("a", "verified")))
     with monkeypatch.context() as patch:
-        patch.setattr(NodePosition, "verified_through", stage.leader.driver.applied_through)
-        stage.write(script(("a", "guarded")))
-        assert stage.ask(WatchNext(1)) is None
-    assert stage.take(1).changes == [(b"a", b"guarded")]
+        patch.setattr(NodePosition, "verified_through", harness.leader.driver.applied_through)
+        harness.write(script(("a", "guarded")))
+        assert harness.ask(WatchNext(1)) is None
+    assert harness.take(1).changes == [(b"a", b"guarded")]
 
 
 def test_a_follower_redirects_and_a_client_needs_the_read_role() -> None:
-    stage = Stage()
-    follower = next(node for node in stage.cluster.nodes if node is not stage.leader)
-    assert stage.ask(WatchStart(1, b""), follower).code == "not_leader"
-    assert follower.heard(NotLeader)[-1].leader == stage.leader.number
-    link = stage.leader.meet("client/writer", frozenset({Role.WRITE}))
-    stage.leader.driver.put(ClientMessages(link.number, [WatchStart(5, b"")]))
-    stage.wait()
+    harness = WatchHarness()
+    follower = next(node for node in harness.cluster.nodes if node is not harness.leader)
+    assert harness.ask(WatchStart(1, b""), follower).code == "not_leader"
+    assert follower.heard(NotLeader)[-1].leader == harness.leader.number
+    link = harness.leader.meet("client/writer", frozenset({Role.WRITE}))
+    harness.leader.driver.put(ClientMessages(link.number, [WatchStart(5, b"")]))
+    harness.wait()
     assert [(one.request, one.code) for one in link.heard if isinstance(one, RequestRefused)] == [(5, NOT_ALLOWED)]
-    assert stage.leader.driver.watchers.count == 0
+    assert harness.leader.driver.watchers.count == 0
 
 
 def test_watchers_are_limited_and_end_with_their_connection() -> None:
-    stage = Stage(1, watchers_max=1)
-    link = stage.leader.meet("")
-    stage.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b""), WatchStart(1, b""), WatchNext(9)]))
-    stage.wait()
-    assert stage.ask(WatchStart(1, b"")).code == TOO_MANY_WATCHERS
-    stage.leader.driver.put(ClientClosed(link.number))
-    stage.wait()
-    assert stage.ask(WatchStart(2, b"")).is_reset
+    harness = WatchHarness(1, watchers_max=1)
+    link = harness.leader.meet("")
+    harness.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b""), WatchStart(1, b""), WatchNext(9)]))
+    harness.wait()
+    assert harness.ask(WatchStart(1, b"")).code == TOO_MANY_WATCHERS
+    harness.leader.driver.put(ClientClosed(link.number))
+    harness.wait()
+    assert harness.ask(WatchStart(2, b"")).is_reset
 
 
 def test_nothing_is_queued_for_a_connection_that_does_not_drain() -> None:
-    stage = Stage(1)
-    link = stage.leader.meet("")
-    stage.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b"")]))
-    stage.wait()
+    harness = WatchHarness(1)
+    link = harness.leader.meet("")
+    harness.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b"")]))
+    harness.wait()
     link.unsent_bytes = 1
-    stage.leader.driver.put(ClientMessages(link.number, [WatchNext(1)]))
-    stage.write(script(("a", "x")))
-    stage.wait()
-    assert stage.leader.driver.watchers.batches_sent == 1
+    harness.leader.driver.put(ClientMessages(link.number, [WatchNext(1)]))
+    harness.write(script(("a", "x")))
+    harness.wait()
+    assert harness.leader.driver.watchers.batches_sent == 1
     link.unsent_bytes = 0
-    stage.wait()
+    harness.wait()
     assert link.heard[-1] == msgspec.structs.replace(link.heard[-1], changes=[(b"a", b"x")])
 
 
 def test_many_watchers_get_several_slots_in_one_batch() -> None:
-    stage, count = Stage(1), 100
-    stage.leader.ask(*(WatchStart(watch, b"") for watch in range(1, count + 1)))
-    stage.wait()
+    harness, count = WatchHarness(1), 100
+    harness.leader.ask(*(WatchStart(watch, b"") for watch in range(1, count + 1)))
+    harness.wait()
     for number in range(5):
-        stage.leader.ask(*(WatchNext(watch) for watch in range(1, count + 1)))
-        stage.write(script(("a", f"{number}")))
-    stage.wait()
-    own = [len(batch.changes) for batch in stage.leader.heard(WatchChanges) if batch.watch == count]
+        harness.leader.ask(*(WatchNext(watch) for watch in range(1, count + 1)))
+        harness.write(script(("a", f"{number}")))
+    harness.wait()
+    own = [len(batch.changes) for batch in harness.leader.heard(WatchChanges) if batch.watch == count]
     assert own == [0, 1, 4]

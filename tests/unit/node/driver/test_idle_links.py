@@ -14,7 +14,7 @@ from replog.node.driver.peer_handler import SilentLinks
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import Message, SnapshotChunk
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
-from tests.unit.node.stage import DEADLINE_S, ROOT_HOST, Member, eventually, running_cluster
+from tests.unit.node.in_process_cluster import DEADLINE_S, ROOT_HOST, Member, eventually, running_cluster
 from tests.unit.node.transport.test_transport import ANYTHING, hello_of, is_dropped, say_hello
 
 N2, N3 = NodeId(2), NodeId(3)
@@ -38,7 +38,7 @@ class Links:
         self.closed.append(peer)
 
 
-class Quiet:
+class NullEventLog:
     """An ``EventLog`` that discards all events."""
 
     def info(self, event: str, **facts: object) -> None: ...
@@ -58,14 +58,14 @@ def rounds_until_closed(links: Links, role: SilentLinks, first: int = 1) -> int:
 def test_a_silent_connection_is_closed_after_the_round_limit() -> None:
     """Counting starts at the end of the first silent round, because the bytes received during it are unknown."""
     links = Links({N2: 700})
-    assert rounds_until_closed(links, SilentLinks(links, ROUNDS_MAX, Quiet())) == 1 + ROUNDS_MAX
+    assert rounds_until_closed(links, SilentLinks(links, ROUNDS_MAX, NullEventLog())) == 1 + ROUNDS_MAX
     assert links.closed == [N2]
 
 
 def test_incoming_bytes_keep_a_connection_open_without_a_complete_heartbeat() -> None:
     """A connection that still receives bytes is not silent, because a heartbeat may be behind a large message."""
     links = Links({N2: 0})
-    role = SilentLinks(links, ROUNDS_MAX, Quiet())
+    role = SilentLinks(links, ROUNDS_MAX, NullEventLog())
     for rounds in range(1, 100):
         links.received[N2] += rounds % (ROUNDS_MAX - 1) == 0
         role.on_silence(N2, rounds)
@@ -76,7 +76,7 @@ def test_incoming_bytes_keep_a_connection_open_without_a_complete_heartbeat() ->
 def test_silence_is_tracked_separately_for_each_peer() -> None:
     """Silence is tracked separately for each peer's connection."""
     links = Links({N2: 0, N3: 0})
-    role = SilentLinks(links, ROUNDS_MAX, Quiet())
+    role = SilentLinks(links, ROUNDS_MAX, NullEventLog())
     for rounds in range(1, 2 + ROUNDS_MAX):
         links.received[N3] += 1
         role.on_silence(N3, rounds)
@@ -87,7 +87,7 @@ def test_silence_is_tracked_separately_for_each_peer() -> None:
 def test_the_round_count_restarts_with_each_period_of_silence() -> None:
     """The count restarts with each period of silence, even if the byte count is unchanged, as after a reconnect."""
     links = Links({N2: 40})
-    role = SilentLinks(links, ROUNDS_MAX, Quiet())
+    role = SilentLinks(links, ROUNDS_MAX, NullEventLog())
     for _ in range(5):
         for rounds in range(1, 1 + ROUNDS_MAX):
             role.on_silence(N2, rounds)
@@ -97,7 +97,7 @@ def test_the_round_count_restarts_with_each_period_of_silence() -> None:
 def test_silence_of_a_peer_without_a_connection_closes_nothing() -> None:
     """A peer without a connection is already being dialed or awaited, so there is nothing to reset."""
     links = Links({N2: -1})
-    role = SilentLinks(links, ROUNDS_MAX, Quiet())
+    role = SilentLinks(links, ROUNDS_MAX, NullEventLog())
     for rounds in range(1, 100):
         role.on_silence(N2, rounds)
     assert not links.closed

@@ -13,7 +13,7 @@ from replog.node.driver.stage_latency import SLOW_FOR_MS, SLOW_KEPT, SlotTimes, 
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.status import SlowSlot
-from tests.unit.node.stage import running_cluster
+from tests.unit.node.in_process_cluster import running_cluster
 
 
 async def test_a_receipt_has_a_latency_breakdown_only_if_timing_is_enabled(tmp_path: Path) -> None:

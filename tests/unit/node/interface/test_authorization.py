@@ -47,7 +47,7 @@ from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.upgrade_messages import UpgradeRequest
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, FakeClientLink
-from tests.unit.node.stage import Member, running_cluster
+from tests.unit.node.in_process_cluster import Member, running_cluster
 from tests.unit.node.transport.test_transport import say_hello
 from tests.unit.wire.samples import CLIENT_MESSAGES
 
@@ -231,7 +231,7 @@ def test_the_role_is_checked_before_the_members_are_validated(
 # --- session ownership ---
 
 
-class Holder:
+class SessionClient:
     """A client with a name and a session secret, which can connect to any node."""
 
     def __init__(self, name: str, secret: bytes = SECRET) -> None:
@@ -262,7 +262,7 @@ def test_a_session_cannot_be_used_by_another_identity() -> None:
     """
     cluster = Drivers()
     leader = cluster.leader()
-    holder, thief = Holder(SHOP), Holder("client/thief")
+    holder, thief = SessionClient(SHOP), SessionClient("client/thief")
     session = holder.open(cluster, leader)
     for node in (leader, *(other for other in cluster.nodes if other is not leader)):
         if not node.is_leading:
@@ -286,7 +286,7 @@ def test_an_anonymous_session_stays_usable_after_its_client_gets_a_certificate()
     """A client that gets a certificate while the cluster switches to TLS can keep using its anonymous session."""
     cluster = Drivers()
     leader = cluster.leader()
-    session = Holder("").open(cluster, leader)
+    session = SessionClient("").open(cluster, leader)
     link = leader.meet(SHOP)
     ask(leader, link, command(session, 1, session_key(SECRET), SECRET))
     cluster.until(lambda: any(isinstance(told, Replies) for told in link.heard))
@@ -299,7 +299,7 @@ def test_a_client_that_lost_the_write_role_can_close_its_session() -> None:
     """
     cluster = Drivers()
     leader = cluster.leader()
-    session = Holder(SHOP).open(cluster, leader)
+    session = SessionClient(SHOP).open(cluster, leader)
     link, key = leader.meet(SHOP, frozenset({READ})), session_key(SECRET, SHOP)
 
     def close(number: int) -> NodeMessage:
@@ -320,7 +320,7 @@ def test_a_replayed_frame_runs_only_once() -> None:
     """A replayed frame runs only once, whether it comes from its sender or from a client with another name."""
     cluster = Drivers()
     leader = cluster.leader()
-    holder = Holder(SHOP)
+    holder = SessionClient(SHOP)
     frame = command(holder.open(cluster, leader), 1, holder.key, SECRET)
     for link in (holder.at(leader), leader.meet("client/thief"), holder.at(leader)):
         ask(leader, link, frame)

@@ -30,7 +30,7 @@ from replog.paxos.replica import ReplicaStatistics
 from replog.process import operating_system
 from replog.storage.log.group_commit import WriterStatistics
 from replog.wire.status import Activity
-from tests.unit.node.stage import DEADLINE_S, Member, eventually, running_cluster
+from tests.unit.node.in_process_cluster import DEADLINE_S, Member, eventually, running_cluster
 
 LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-+0-9.e]+')
 

@@ -11,7 +11,7 @@ import pytest
 from replog.node.monitoring.health import ready_checks
 from replog.node.monitoring.readiness_lag import CatchUpTracker
 from replog.paxos.replica import Replica
-from tests.unit.node.stage import eventually, running_cluster
+from tests.unit.node.in_process_cluster import eventually, running_cluster
 
 
 def test_a_node_that_starts_behind_reports_lag_until_it_has_caught_up() -> None:

@@ -13,8 +13,8 @@ import trio
 import replog
 from replog.node.server import Node
 from replog.paxos.effects import LogWrite
+from tests.unit.node.in_process_cluster import DEADLINE_S, running_cluster
 from tests.unit.node.machines import Ledger
-from tests.unit.node.stage import DEADLINE_S, running_cluster
 from tests.unit.node.test_embedding import formatted
 
 

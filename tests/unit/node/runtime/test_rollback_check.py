@@ -26,7 +26,7 @@ from replog.wire.client_messages import NotLeader, Query, QueryAnswers, Status, 
 from replog.wire.status import NodeStatus, encode_status
 from tests.certificates import cluster_certificates
 from tests.unit.node.drivers import DrivenNode, Drivers
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, running_cluster
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, MemoryLog, MemoryState, eventually, running_cluster
 
 N2 = NodeId(2)
 LONG_S = 1e6
@@ -41,7 +41,7 @@ def rollback_check(node: DrivenNode, ask: Ask) -> RollbackCheck:
     return RollbackCheck(node.driver.replica, node.driver.peer_handler, SteadyLog(log), deliver, ask)
 
 
-def more_than(driver: Driver) -> Watermark:
+def higher_watermark(driver: Driver) -> Watermark:
     """Return a watermark which claims that the node once had one more slot than it has now."""
     had = driver.replica.memory
     return Watermark(Slot(had.log_through + 1), had.promise, had.incarnation)
@@ -53,7 +53,7 @@ def test_a_node_with_a_suspected_rollback_does_not_vote_until_cleared() -> None:
     leader = cluster.leader()
     silent, other = (node for node in cluster.nodes if node is not leader)
     other.is_alone = True
-    silent.driver.put(PeerOpened(other.number, more_than(silent.driver)))
+    silent.driver.put(PeerOpened(other.number, higher_watermark(silent.driver)))
     cluster.settle()
     chosen_through = leader.driver.replica.chosen_through
     leader.submit(b"a")
@@ -78,7 +78,7 @@ def test_a_leader_with_a_suspected_rollback_steps_down(count: int) -> None:
     cluster = Drivers(count=count)
     leader = cluster.leader()
     chosen_through = leader.driver.replica.chosen_through
-    leader.driver.put(PeerOpened(NodeId(9), more_than(leader.driver)))
+    leader.driver.put(PeerOpened(NodeId(9), higher_watermark(leader.driver)))
     leader.submit(b"a")
     leader.ask(Query(1, False, [b"total"]))
     cluster.settle()
@@ -130,7 +130,7 @@ async def test_the_rollback_query_is_retried_until_the_peer_itself_answers(
     """
     node = Drivers()[1]
     node.driver.peer_handler.address_book.routes[N2] = Route(("left:1", "n2:1"))
-    node.driver.put(PeerOpened(N2, more_than(node.driver)))
+    node.driver.put(PeerOpened(N2, higher_watermark(node.driver)))
     node.turn()
     status = NodeStatus(node="n2", cluster_id="", uptime_s=LONG_S, **HEARD[heard])
     answers = [None, Status(1, b"{"), Status(1, encode_status(evolve(status, node="n3"))), None]
@@ -158,7 +158,7 @@ def answer_from(address: str, reply: Status | None) -> Answer[Status]:
     return Answer(address=address, welcome=None, reply=reply, problem="" if reply else "connection refused")
 
 
-async def nobody_is_asked(address: str) -> Answer[Status]:
+async def fail_if_called(address: str) -> Answer[Status]:
     raise AssertionError(address)
 
 
@@ -170,10 +170,10 @@ async def test_operator_advice_is_logged_if_the_peer_has_no_known_address(
     This happens when all members that the node knew were replaced after its disk was copied.
     """
     node = Drivers()[1]
-    node.driver.put(PeerOpened(NodeId(9), more_than(node.driver)))
+    node.driver.put(PeerOpened(NodeId(9), higher_watermark(node.driver)))
     node.turn()
     with capture_logs() as lines, trio.move_on_after(1.5 * TOLD_EACH_S):
-        await rollback_check(node, nobody_is_asked).run()
+        await rollback_check(node, fail_if_called).run()
     assert [(line["peer"], line["reason"], "`replog rejoin DIR`" in line["next"]) for line in lines] == 2 * [
         ("n9", "no address is known for this peer", True)
     ]
@@ -186,7 +186,7 @@ def test_an_authenticated_peers_rollback_claim_needs_no_verification() -> None:
     """A claim from an authenticated peer needs no check, which would be impossible if all peers were replaced."""
     driver = Drivers()[1].driver
     with pytest.raises(SetBack, match="lost data that it acknowledged to n9"):
-        driver.peer_handler.on_opened(PeerOpened(NodeId(9), more_than(driver), is_proved=True), 0.0)
+        driver.peer_handler.on_opened(PeerOpened(NodeId(9), higher_watermark(driver), is_proved=True), 0.0)
 
 
 async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Path) -> None:
@@ -198,7 +198,7 @@ async def test_a_rollback_claim_over_tls_stops_the_node_immediately(tmp_path: Pa
         await eventually(lambda: peers.remembered(member.number, b"").log_through, "the leader has heard what it has")
         await member.stop()
         member.log, member.state = MemoryLog(member.number, member.node.replica.membership), MemoryState()
-        member.new_node().rollback_check._ask = nobody_is_asked
+        member.new_node().rollback_check._ask = fail_if_called
         await member.run()
         assert isinstance(await member.ended(), SetBack)
 
@@ -208,7 +208,7 @@ async def test_the_status_distinguishes_a_suspected_rollback_from_a_damaged_disk
     async with running_cluster(tmp_path, count=1) as cluster:
         node = (await cluster.leader()).node
         assert not node.status().is_doubted
-        node.put_and_run_turn(PeerOpened(NodeId(9), more_than(node.driver)))
+        node.put_and_run_turn(PeerOpened(NodeId(9), higher_watermark(node.driver)))
         status = node.status()
         assert (status.is_doubted, status.is_voting, status.role) == (True, False, "follower")
 

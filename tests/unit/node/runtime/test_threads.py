@@ -12,7 +12,7 @@ import trio.testing
 
 from replog.node.runtime import threads
 from replog.node.runtime.threads import in_thread
-from tests.unit.node.stage import DEADLINE_S
+from tests.unit.node.in_process_cluster import DEADLINE_S
 
 PROGRAM = """
 import os, threading

@@ -17,16 +17,23 @@ from replog.paxos.ballot import Ballot, Slot, node_name
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import Batch, encode_value
-from tests.unit.node.stage import DEADLINE_S, Crashed, InProcessCluster, Member, eventually, running_cluster
+from tests.unit.node.in_process_cluster import (
+    DEADLINE_S,
+    Crashed,
+    InProcessCluster,
+    Member,
+    eventually,
+    running_cluster,
+)
 
 
 async def fill(client: Client, count: int, name: bytes = b"line") -> None:
     """Submit ``count`` commands, retrying while a leader with a full disk refuses them before its handover."""
     for number in range(count):
-        await submit_somehow(client, b"%s %d" % (name, number))
+        await submit_with_retries(client, b"%s %d" % (name, number))
 
 
-async def submit_somehow(client: Client, payload: bytes) -> None:
+async def submit_with_retries(client: Client, payload: bytes) -> None:
     with trio.fail_after(DEADLINE_S):
         while True:
             try:
@@ -47,7 +54,7 @@ async def leave_behind(cluster: InProcessCluster, client: Client) -> Member:
     return behind
 
 
-def unable(*_arguments: object) -> None:
+def raise_crashed(*_arguments: object) -> None:
     raise Crashed
 
 
@@ -59,7 +66,7 @@ async def test_a_crash_during_an_install_discards_unchosen_values_in_covered_slo
         value = encode_value(Batch(0, [b"lost"]))
         lost = [AcceptedSlot(Slot(n), low, crc32c.crc32c(value), value) for n in range(log.chosen_through + 1, 200)]
         log.write([LogWrite(None, tuple(lost), None)])
-        log.install_floor = unable  # type: ignore[method-assign]
+        log.install_floor = raise_crashed  # type: ignore[method-assign]
         await behind.start()
         behind.is_awaited = True
         await behind.ended()

@@ -34,8 +34,8 @@ from replog.storage.datadir.create import format_directory
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest
 from replog.wire.codec import Hello, Kind, Welcome, decode_payload, encode_frame
 from tests.certificates import CLIENTS_ONLY, DAY, cluster_certificates, forge
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, eventually, running_cluster
 from tests.unit.node.machines import Ledger
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, eventually, running_cluster
 
 NAME = CLUSTER.hex()
 ANYTHING = frozenset(Kind)
@@ -49,7 +49,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-class Stranger(Credentials):
+class RawTlsCredentials(Credentials):
     """Credentials that use an arbitrary ``SSLContext``."""
 
     def __init__(self, context: ssl.SSLContext, honest: Credentials) -> None:
@@ -60,14 +60,14 @@ class Stranger(Credentials):
         return self._context
 
 
-def stranger(honest: Path, shown: Path | None) -> Stranger:
+def unverified_credentials(honest: Path, shown: Path | None) -> RawTlsCredentials:
     """Return client credentials that skip verification and present the certificate in ``shown``, if any."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if shown is not None:
         context.load_cert_chain(shown / "tls.crt", shown / "tls.key")
-    return Stranger(context, Credentials(TlsOptions.in_folder(honest)))
+    return RawTlsCredentials(context, Credentials(TlsOptions.in_folder(honest)))
 
 
 async def socket_to(member: Member) -> socket.socket:
@@ -143,7 +143,7 @@ async def test_an_invalid_certificate_is_rejected_and_logged(tmp_path: Path, cer
     make, sentence = FORGERIES[name]
     with capture_logs() as lines:
         async with running_cluster(tmp_path, count=1, tls=certificates) as cluster:
-            assert await why_refused(cluster[1], stranger(certificates / "ops", make(certificates)))
+            assert await why_refused(cluster[1], unverified_credentials(certificates / "ops", make(certificates)))
             await eventually(lambda: cluster[1].node.transport.counts["refused"] == 1)
             assert await is_serving(cluster[1], certificates / "ops")
     (line,) = [line for line in lines if line["event"] == "link_refused"]
@@ -444,7 +444,7 @@ async def test_logs_errors_and_status_contain_no_secrets(
     with capture_logs() as lines:
         async with running_cluster(tmp_path, tls=certificates) as cluster:
             for shown in (None, certificates / "foreign/ops"):
-                told.append(await why_refused(cluster[1], stranger(certificates / "ops", shown)))
+                told.append(await why_refused(cluster[1], unverified_credentials(certificates / "ops", shown)))
             async with cluster.client() as client:
                 await client.submit(b"canary in a command", timeout=DEADLINE_S)
                 await client.query(b"canary in a query")

@@ -14,14 +14,14 @@ from replog.node.transport.connection_limits import ConnectionLimiter, Connectio
 from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import ONE_SHOT_CLIENT_NAME, Hello, Kind, encode_frame
 from replog.wire.principal import ANONYMOUS, Principal
-from tests.unit.node.stage import eventually, running_cluster
+from tests.unit.node.in_process_cluster import eventually, running_cluster
 
-from .test_transport import ANYTHING, is_dropped, raw_socket, said, say_hello
+from .test_transport import ANYTHING, is_dropped, raw_socket, receive_messages, say_hello
 
 COUNT = ConnectionLimits(clients_wanted=2, clients=2, guests=3, visitors=2, descriptors=100)
 
 
-class Guest:
+class FakeLink:
     """A fake link with only the attributes that ``ConnectionLimiter`` uses."""
 
     def __init__(self, host: str = "10.0.0.1", name: str = "") -> None:
@@ -33,8 +33,8 @@ class Guest:
         self.is_closed = True
 
 
-def guests(places: ConnectionLimiter, count: int) -> list[Link]:
-    made = [cast(Link, Guest()) for _ in range(count)]
+def pending_links(places: ConnectionLimiter, count: int) -> list[Link]:
+    made = [cast(Link, FakeLink()) for _ in range(count)]
     for link in made:
         places.receive(link)
     return made
@@ -43,7 +43,7 @@ def guests(places: ConnectionLimiter, count: int) -> list[Link]:
 def test_the_oldest_pending_connection_is_evicted_for_the_newest() -> None:
     """The oldest pending connection is closed for the newest, so a client that handshakes promptly always gets in."""
     places = ConnectionLimiter(COUNT)
-    all_guests = guests(places, 10)
+    all_guests = pending_links(places, 10)
     assert [link.is_closed for link in all_guests] == [True] * 7 + [False] * 3
 
 
@@ -52,12 +52,12 @@ def test_one_shot_connections_have_a_separate_limit_from_clients() -> None:
     places = ConnectionLimiter(COUNT)
     refused = []
     for _ in range(3):
-        (link,) = guests(places, 1)
+        (link,) = pending_links(places, 1)
         refused.append(places.seat(link, is_visitor=False))
     assert refused == ["", "", "all 2 client connections are in use; try another node, or later"]
     visitors = []
     for _ in range(3):
-        (link,) = guests(places, 1)
+        (link,) = pending_links(places, 1)
         assert not places.seat(link, is_visitor=True)
         assert places.is_visiting(link)
         visitors.append(link)
@@ -67,9 +67,9 @@ def test_one_shot_connections_have_a_separate_limit_from_clients() -> None:
     assert len(places) == 3
 
 
-def come(places: ConnectionLimiter, host: str, name: str = "") -> tuple[Link, str]:
+def connect_client(places: ConnectionLimiter, host: str, name: str = "") -> tuple[Link, str]:
     """Connect a client and complete its handshake. Return its link and the refusal, which is empty on success."""
-    link = cast(Link, Guest(host, name))
+    link = cast(Link, FakeLink(host, name))
     places.receive(link)
     return link, places.seat(link, is_visitor=False)
 
@@ -80,38 +80,38 @@ def test_the_client_with_the_most_connections_loses_one_at_the_limit() -> None:
     No client is evicted once each holds a single connection.
     """
     places = ConnectionLimiter(ConnectionLimits(clients_wanted=4, clients=4, guests=3, visitors=2, descriptors=100))
-    greedy = [come(places, "10.0.0.1")[0] for _ in range(4)]
-    assert "are in use" in come(places, "10.0.0.1")[1]
-    other, refusal = come(places, "10.0.0.2")
-    named, its_refusal = come(places, "10.0.0.1", "shop")
+    greedy = [connect_client(places, "10.0.0.1")[0] for _ in range(4)]
+    assert "are in use" in connect_client(places, "10.0.0.1")[1]
+    other, refusal = connect_client(places, "10.0.0.2")
+    named, its_refusal = connect_client(places, "10.0.0.1", "shop")
     assert (refusal, its_refusal) == ("", "")
     assert [link.is_closed for link in greedy] == [False, False, True, True]
-    assert come(places, "10.0.0.3")[1] == ""
-    assert "are in use" in come(places, "10.0.0.4")[1]
+    assert connect_client(places, "10.0.0.3")[1] == ""
+    assert "are in use" in connect_client(places, "10.0.0.4")[1]
     assert [link.is_closed for link in (*greedy, other, named)] == [False, True, True, True, False, False]
 
 
 def test_connection_limits_per_name_and_per_address_are_enforced() -> None:
     """The optional limits per name and per address are enforced, and a closed connection frees its slot."""
     places = ConnectionLimiter(attrs.evolve(COUNT, clients=100), a_name_max=2, an_address_max=3)
-    first, _ = come(places, "10.0.0.1", "shop")
-    come(places, "10.0.0.2", "shop")
-    assert come(places, "10.0.0.3", "shop")[1] == (
+    first, _ = connect_client(places, "10.0.0.1", "shop")
+    connect_client(places, "10.0.0.2", "shop")
+    assert connect_client(places, "10.0.0.3", "shop")[1] == (
         "client/shop has reached its limit of 2 connections (name_connections_max)"
     )
-    come(places, "10.0.0.1")
-    come(places, "10.0.0.1")
-    assert "10.0.0.1 has reached its limit of 3 connections" in come(places, "10.0.0.1", "other")[1]
+    connect_client(places, "10.0.0.1")
+    connect_client(places, "10.0.0.1")
+    assert "10.0.0.1 has reached its limit of 3 connections" in connect_client(places, "10.0.0.1", "other")[1]
     places.leave(first)
-    assert come(places, "10.0.0.1", "shop")[1] == ""
+    assert connect_client(places, "10.0.0.1", "shop")[1] == ""
 
 
 def test_a_handshake_flood_does_not_evict_another_hosts_pending_connection() -> None:
     """A flood of pending connections from one host does not evict another host's slow handshake."""
     places = ConnectionLimiter(COUNT)
-    slow = cast(Link, Guest("10.0.0.2"))
+    slow = cast(Link, FakeLink("10.0.0.2"))
     places.receive(slow)
-    flood = guests(places, 1_000)
+    flood = pending_links(places, 1_000)
     assert not slow.is_closed
     assert sum(not link.is_closed for link in flood) == 2
 
@@ -119,9 +119,9 @@ def test_a_handshake_flood_does_not_evict_another_hosts_pending_connection() -> 
 def test_running_out_of_descriptors_closes_the_oldest_pending_connection() -> None:
     """When file descriptors run out, the oldest pending connection is closed, and never an established client's."""
     places = ConnectionLimiter(COUNT)
-    (client,) = guests(places, 1)
+    (client,) = pending_links(places, 1)
     places.seat(client, is_visitor=False)
-    older, newer = guests(places, 2)
+    older, newer = pending_links(places, 2)
     assert places.spare_one()
     assert (older.is_closed, newer.is_closed, client.is_closed) == (True, False, False)
     assert places.spare_one()
@@ -155,7 +155,7 @@ async def test_peers_and_one_shot_requests_connect_when_client_slots_are_full(tm
         visitor, welcome = await say_hello(leader, Hello(b"", 0, b"", ONE_SHOT_CLIENT_NAME))
         assert not welcome.refusal
         visitor.write(encode_frame(Kind.CLIENT, [StatusRequest(7)]))
-        (answer,) = await said(visitor)
+        (answer,) = await receive_messages(visitor)
         assert isinstance(answer, Status)
         assert await is_dropped(visitor)
         back = (await cluster.followers())[0]

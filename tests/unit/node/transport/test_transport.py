@@ -26,7 +26,7 @@ from replog.paxos.cluster_identity import Lineage
 from replog.paxos.disk_rollback import Watermark
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
-from tests.unit.node.stage import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, running_cluster
+from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, running_cluster
 
 ANYTHING = frozenset(Kind)
 
@@ -46,7 +46,7 @@ async def say_hello(member: Member, hello: Hello) -> tuple[Link, Welcome]:
     return link, decode_payload(kind, payload, Welcome)
 
 
-async def said(link: Link) -> list[object]:
+async def receive_messages(link: Link) -> list[object]:
     """Return the next messages that the node sends."""
     with trio.fail_after(DEADLINE_S):
         return [message for _, payload in await link.receive() for message in decode_payload(Kind.NODE, payload, list)]
@@ -59,7 +59,7 @@ def submit(submission: Submission, secret: bytes, session: int = 0) -> bytes:
 
 async def opened_session(link: Link, secret: bytes) -> int:
     link.write(submit(OpenSession(session_key(secret)), secret))
-    (opened,) = await said(link)
+    (opened,) = await receive_messages(link)
     assert isinstance(opened, SessionOpened)
     return opened.session
 
@@ -183,7 +183,7 @@ async def test_a_slowly_arriving_frame_does_not_time_out(tmp_path: Path) -> None
             link.write(frame[sent : sent + 1])
             await trio.sleep(0.6 / len(frame))
         assert trio.current_time() - begins_s > 0.5
-        assert await said(link) == [Pong(1)]
+        assert await receive_messages(link) == [Pong(1)]
         link.close()
 
 
@@ -299,13 +299,13 @@ async def test_a_received_frame_is_deferred_under_backpressure(tmp_path: Path, m
     async with running_cluster(tmp_path, count=1) as cluster:
         link, _ = await say_hello(cluster[1], Hello(b"", 0, b""))
         link.write(encode_frame(Kind.CLIENT, [Ping(1)]))
-        assert await said(link) == [Pong(1)]
+        assert await receive_messages(link) == [Pong(1)]
         serving = cluster[1].node.driver.dispatcher
         with monkeypatch.context() as held:
             held.setattr(serving, "held_up_s", lambda _client, _now_s: math.inf)
             link.write(encode_frame(Kind.CLIENT, [Ping(7)]))
-            assert await said(link) == [Pong(0)]
-        while (heard := await said(link)) == [Pong(0)]:
+            assert await receive_messages(link) == [Pong(0)]
+        while (heard := await receive_messages(link)) == [Pong(0)]:
             pass
         assert heard == [Pong(7)]
         link.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.apply.applier import Applier
 from replog.apply.verified_results import Refutation
 from replog.paxos.ballot import NodeId, Slot
-from tests.verification.scenarios.stage import ScenarioInterpreter
+from tests.verification.scenarios.interpreter import ScenarioInterpreter
 
 
 def test_an_outdated_installed_snapshot_is_replaced_by_another() -> None:

@@ -14,14 +14,14 @@ from replog.paxos.messages import BelowFloor, FetchSnapshot, HeartbeatReply, Lea
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Outbox
 from tests.unit.paxos.build import N1, N2, N3, ballot, checksum, members, record, recovered, sent
-from tests.unit.paxos.replication.test_learner import Learning
+from tests.unit.paxos.replication.test_learner import LearnerHarness
 
 SLOW = PaxosOptions(resend_interval_s=1.0)
 
 
 def test_missing_slots_are_requested_from_one_peer_at_a_time() -> None:
     """The node asks one peer that has the slots, waits for the resend interval, and then asks another."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 8, 0)
     role.say(N3, 8, 0)
     assert role.ask(0.0) == role.ask(0.5) == [LearnRequest(Slot(1), Slot(8))]
@@ -34,7 +34,7 @@ def test_a_new_node_replays_a_short_log_and_fetches_a_snapshot_of_a_long_one() -
 
     A snapshot's size depends on the state, while the log grows with the cluster's age.
     """
-    short, long = Learning(options=SLOW), Learning(options=SLOW)
+    short, long = LearnerHarness(options=SLOW), LearnerHarness(options=SLOW)
     short.say(N2, EMPTY_LOG_LAG_SLOTS_MAX, 0)
     long.say(N2, EMPTY_LOG_LAG_SLOTS_MAX + 1, 0)
     assert short.ask(0.0) == [LearnRequest(Slot(1), Slot(EMPTY_LOG_LAG_SLOTS_MAX))]
@@ -45,7 +45,7 @@ def test_a_new_node_replays_a_short_log_and_fetches_a_snapshot_of_a_long_one() -
 
 def test_a_slot_accepted_at_the_leaders_ballot_is_requested_after_a_delay() -> None:
     """In the normal case the leader's next message says that it is chosen."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 1, 0)
     assert role.ask(0.0, holds_next=True) == []
     assert role.ask(1.0, holds_next=True) == [LearnRequest(Slot(1), Slot(1))]
@@ -53,7 +53,7 @@ def test_a_slot_accepted_at_the_leaders_ballot_is_requested_after_a_delay() -> N
 
 def test_an_empty_learn_reply_switches_peers_and_then_backs_off() -> None:
     """After an empty Learn the node pauses, so a peer that cannot read its log is not asked in a tight loop."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 8, 0)
     for _ in range(5):
         role.ask(0.0)
@@ -63,7 +63,7 @@ def test_an_empty_learn_reply_switches_peers_and_then_backs_off() -> None:
 
 def test_memory_for_unwritten_learned_slots_is_bounded() -> None:
     """The node requests no more slots while a full piece of learned slots is waiting to be written."""
-    role = Learning(options=PaxosOptions(piece_slots_max=2))
+    role = LearnerHarness(options=PaxosOptions(piece_slots_max=2))
     role.say(N2, 8, 0)
     role.ask(0.0)
     role.learn(N2, record(1, ballot(1)), record(2, ballot(1)), chosen_through=8)
@@ -76,7 +76,7 @@ def test_memory_for_unwritten_learned_slots_is_bounded() -> None:
 
 def test_a_corrupt_chosen_slot_is_repaired_from_a_peer() -> None:
     """P10: the node requests a corrupt chosen slot from a peer that has not compacted it, and stores it again."""
-    role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)))
+    role = LearnerHarness(recovered(chosen_through=9, damaged_chosen=(Slot(4),)))
     role.local_state.on_applied(Slot(9))
     role.say(N2, 9, 5)
     assert role.ask(0.0) == []
@@ -90,7 +90,7 @@ def test_a_corrupt_chosen_slot_is_repaired_from_a_peer() -> None:
 def test_nearby_corrupt_slots_are_repaired_with_one_request() -> None:
     """One bad disk block can corrupt hundreds of slots. Repairing two slots a second would take minutes."""
     damaged = tuple(Slot(slot) for slot in (*range(2, 400, 2), 1_500))
-    role = Learning(recovered(chosen_through=2_000, damaged_chosen=damaged), SLOW)
+    role = LearnerHarness(recovered(chosen_through=2_000, damaged_chosen=damaged), SLOW)
     role.local_state.on_applied(Slot(2_000))
     role.say(N2, 2_000, 0)
     assert role.ask(0.0) == [LearnRequest(Slot(2), Slot(398))]
@@ -102,7 +102,7 @@ def test_nearby_corrupt_slots_are_repaired_with_one_request() -> None:
 
 def test_the_search_for_a_repairable_slot_runs_only_periodically() -> None:
     """The node searches for a repairable slot only periodically, because the whole log may be corrupt."""
-    role = Learning(recovered(chosen_through=9, damaged_chosen=(Slot(4),)), SLOW)
+    role = LearnerHarness(recovered(chosen_through=9, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(9))
     role.say(N2, 9, 5)
     role.ask(0.0)
@@ -113,7 +113,7 @@ def test_the_search_for_a_repairable_slot_runs_only_periodically() -> None:
 
 def test_an_unanswered_repair_does_not_block_catch_up() -> None:
     """Only one request is in flight. While a repair gets no answer, every second request is for new slots."""
-    role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
+    role = LearnerHarness(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(7))
     role.say(N2, 9, 0)
     for now_s in range(4):
@@ -123,7 +123,7 @@ def test_an_unanswered_repair_does_not_block_catch_up() -> None:
 
 def test_a_corrupt_slot_that_no_peer_has_is_replaced_by_a_snapshot() -> None:
     """If no peer can supply a corrupt slot, the node installs a snapshot that covers that slot."""
-    role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
+    role = LearnerHarness(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.say(N2, 7, 0)
     role.ask(0.0)
     role.learn(N2, chosen_through=7)
@@ -143,7 +143,7 @@ def test_an_already_applied_corrupt_slot_triggers_no_snapshot_fetch() -> None:
 
     It keeps asking a peer that stays silent, but not a peer that has answered without the slot.
     """
-    role = Learning(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
+    role = LearnerHarness(recovered(chosen_through=7, damaged_chosen=(Slot(4),)), SLOW)
     role.local_state.on_applied(Slot(7))
     role.say(N2, 7, 0)
     role.say(N3, 7, 0)
@@ -157,7 +157,7 @@ def test_an_already_applied_corrupt_slot_triggers_no_snapshot_fetch() -> None:
 
 def test_a_node_behind_all_compaction_points_fetches_a_snapshot_in_chunks() -> None:
     """The core tracks the byte position, and requests the next chunk after the previous one is stored."""
-    role = Learning()
+    role = LearnerHarness()
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.take_piece(N2, 0)
@@ -171,7 +171,7 @@ def test_a_node_behind_all_compaction_points_fetches_a_snapshot_in_chunks() -> N
 
 def test_a_new_snapshot_from_position_zero_replaces_a_partial_one() -> None:
     """Another snapshot from position 0 replaces the half-received one; any other position is ignored."""
-    role = Learning()
+    role = LearnerHarness()
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.take_piece(N2, 0)
@@ -182,7 +182,7 @@ def test_a_new_snapshot_from_position_zero_replaces_a_partial_one() -> None:
 
 def test_a_snapshot_below_chosen_through_is_rejected() -> None:
     """The node rejects a snapshot whose slot is below its own ``chosen_through``."""
-    role = Learning(recovered(chosen_through=45))
+    role = LearnerHarness(recovered(chosen_through=45))
     role.say(N2, 60, 50)
     role.ask(0.0)
     assert role.take_piece(N2, 0, slot=44) == []
@@ -190,7 +190,7 @@ def test_a_snapshot_below_chosen_through_is_rejected() -> None:
 
 def test_a_below_floor_reply_leads_to_a_snapshot_request() -> None:
     """``BelowFloor`` updates the peer's known compaction point, so the next request is for a snapshot."""
-    role = Learning()
+    role = LearnerHarness()
     role.say(N2, 60, 0)
     role.ask(0.0)
     role.catch_up.on_below_floor(role.peers[N2], BelowFloor(Slot(40), Slot(60)))
@@ -199,7 +199,7 @@ def test_a_below_floor_reply_leads_to_a_snapshot_request() -> None:
 
 def test_a_snapshot_transfer_switches_peers_after_repeated_timeouts() -> None:
     """After repeated timeouts, the node requests the snapshot from another peer."""
-    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=2))
+    role = LearnerHarness(options=PaxosOptions(resend_interval_s=1.0, election_rounds=2))
     role.say(N2, 60, 40)
     role.say(N3, 60, 40)
     for now_s in range(9):
@@ -212,7 +212,7 @@ def test_the_chunk_timeout_grows_after_each_retry() -> None:
 
     On a slow connection, every retry puts another copy of the chunk in flight.
     """
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 40)
     for now_s in range(6):
         role.ask(float(now_s))
@@ -234,7 +234,7 @@ def test_a_late_reply_does_not_restart_the_snapshot_transfer() -> None:
 
     A further first chunk cannot be such an answer, so it does restart the transfer.
     """
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.ask(1.0)
@@ -249,7 +249,7 @@ def test_a_dropped_request_is_resent_while_other_data_arrives() -> None:
 
     A leader sends values in every round. Only its heartbeat replies show that an earlier request was lost.
     """
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 40)
     peer = role.peers[N2]
     peer.asked_round, peer.arriving_rounds = 7, 9
@@ -266,7 +266,7 @@ def test_a_snapshot_is_requested_from_the_peer_that_has_applied_more() -> None:
 
     The other may have a full disk, which would also keep it from serving a snapshot.
     """
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     for node, applied_through in [(N2, 60), (N3, 16)]:
         role.say(node, 60, 40)
         role.peers[node].applied_through = Slot(applied_through)
@@ -279,7 +279,7 @@ def test_a_timed_out_transfer_resumes_at_its_position_with_the_same_peer() -> No
 
     Another peer starts at position 0, and gets the timeout that the first peer had reached.
     """
-    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
+    role = LearnerHarness(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.take_piece(N2, 0)
@@ -302,7 +302,7 @@ def test_a_witness_retry_interval_stays_bounded() -> None:
     A peer does not answer until it knows a slot at which the witness may resume (W1).
     """
     witness = Membership(1, (N1, N2, N3), described=(Member(N1, is_witness=True),))
-    role = Learning(recovered(membership=witness), PaxosOptions(resend_interval_s=1.0, election_rounds=2))
+    role = LearnerHarness(recovered(membership=witness), PaxosOptions(resend_interval_s=1.0, election_rounds=2))
     role.say(N2, 60, 40)
     asked_at = []
     for now_s in range(60):
@@ -314,7 +314,7 @@ def test_a_witness_retry_interval_stays_bounded() -> None:
 
 def test_an_unresponsive_peer_with_the_slots_does_not_block_a_snapshot_fetch() -> None:
     """The only peer that has the slots does not answer. After one timeout, the node asks another for a snapshot."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 0)
     role.say(N3, 60, 40)
     role.ask(0.0)
@@ -327,7 +327,7 @@ def test_an_unresponsive_peer_with_the_slots_does_not_block_a_snapshot_fetch() -
 
 def test_a_disconnected_peer_gets_no_request() -> None:
     """The node ignores a disconnected peer's reported position until the peer reconnects."""
-    role = Learning()
+    role = LearnerHarness()
     role.say(N2, 60, 0)
     role.peers[N2].close_link()
     assert role.ask(0.0) == []
@@ -337,7 +337,7 @@ def test_a_disconnected_peer_gets_no_request() -> None:
 
 def test_a_request_moves_to_another_peer_when_its_connection_closes() -> None:
     """When the asked peer's connection closes, the next request goes to another peer."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 0)
     role.ask(0.0)
     role.say(N3, 60, 0)
@@ -352,7 +352,7 @@ def test_a_snapshot_is_requested_again_when_the_senders_connection_closes() -> N
 
     With ``election_rounds=1``, the request goes to another peer. Another peer's closed connection has no effect.
     """
-    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
+    role = LearnerHarness(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.take_piece(N2, 0)
@@ -369,7 +369,7 @@ def test_a_snapshot_is_requested_again_when_the_senders_connection_closes() -> N
 
 def test_a_disconnected_senders_slowness_does_not_extend_the_timeout() -> None:
     """A request over a closed connection gets no answer, so the sender's past slowness does not extend the wait."""
-    role = Learning(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
+    role = LearnerHarness(options=PaxosOptions(resend_interval_s=1.0, election_rounds=1))
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.take_piece(N2, 0, now_s=8.0)
@@ -384,7 +384,7 @@ def test_a_disconnected_senders_slowness_does_not_extend_the_timeout() -> None:
 
 def test_a_chunk_with_a_wrong_checksum_is_requested_again() -> None:
     """P10: a chunk with a wrong checksum is counted and requested again from the same position."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 40)
     role.ask(0.0)
     good = SnapshotChunk(b"i", Slot(50), 0, checksum(b"data"), False, b"data")
@@ -397,7 +397,7 @@ def test_a_chunk_with_a_wrong_checksum_is_requested_again() -> None:
 
 def test_a_chunk_stored_after_its_transfer_ended_triggers_no_request() -> None:
     """A chunk's write can finish late, when another transfer is running or none is."""
-    role = Learning()
+    role = LearnerHarness()
     role.say(N2, 60, 40)
     role.ask(0.0)
     role.take_piece(N2, 0)
@@ -410,7 +410,7 @@ def test_a_chunk_stored_after_its_transfer_ended_triggers_no_request() -> None:
 
 def test_a_peer_that_sends_the_wrong_slots_is_skipped_in_the_next_request() -> None:
     """A peer that sends other slots than the missing ones is passed over in the next request."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.say(N2, 60, 0)
     role.ask(0.0)
     role.say(N3, 60, 0)
@@ -424,7 +424,7 @@ def test_a_state_behind_the_local_compaction_point_needs_a_snapshot() -> None:
 
     The slots in between are compacted here. Learning them from a peer would fill the log but not advance the state.
     """
-    role = Learning(recovered(chosen_through=60, compacted_through=40, damaged_chosen=(Slot(40),)))
+    role = LearnerHarness(recovered(chosen_through=60, compacted_through=40, damaged_chosen=(Slot(40),)))
     role.say(N2, 60, 0)
     assert role.catch_up.is_behind()
     assert role.ask(1.0) == [FetchSnapshot(b"", 0)]
@@ -436,9 +436,9 @@ def test_a_state_behind_the_local_compaction_point_needs_a_snapshot() -> None:
     assert role.local_state.chosen_through == 60
 
 
-def listening() -> Learning:
+def listening() -> LearnerHarness:
     """Return a non-voter that has heartbeat replies from the leader n2 and the follower n3."""
-    role = Learning(recovered(membership=Membership(2, (N2, N3), (N1,))), options=SLOW)
+    role = LearnerHarness(recovered(membership=Membership(2, (N2, N3), (N1,))), options=SLOW)
     for node in (N2, N3):
         role.peers[node].reply = HeartbeatReply(
             1, ballot(1), node == N2, True, True, Slot(0), Slot(0), Slot(0), Slot(0)
@@ -491,7 +491,7 @@ def test_a_non_voter_stops_polling_while_its_write_buffer_is_full() -> None:
 
 def test_a_voter_does_not_wait_for_a_long_poll_that_it_sent_before_it_could_vote() -> None:
     """The polled peer may not know that the slot is chosen. A candidate that waited would miss its election."""
-    role = Learning(options=SLOW)
+    role = LearnerHarness(options=SLOW)
     role.peers[N2].reply = listening().peers[N2].reply
     role.catch_up.listen()
     role.say(N3, 1, 0)

@@ -364,7 +364,7 @@ def test_a_paused_node_extends_its_round_once_to_read_pending_replies() -> None:
 # --- silence ---
 
 
-def told_silent(role: Election) -> list[tuple[NodeId, int]]:
+def reported_silent(role: Election) -> list[tuple[NodeId, int]]:
     """End a round, and return the peers reported as silent, each with its number of silent rounds."""
     role._outbox.notices.clear()
     role.count_silence()
@@ -374,22 +374,22 @@ def told_silent(role: Election) -> list[tuple[NodeId, int]]:
 def test_a_peer_not_heard_for_a_whole_round_is_reported_silent() -> None:
     """Silent rounds are counted per peer. The round in which the peer was last heard does not count."""
     role = election()
-    assert told_silent(role) == []
-    assert told_silent(role) == [(N2, 1), (N3, 1)]
+    assert reported_silent(role) == []
+    assert reported_silent(role) == [(N2, 1), (N3, 1)]
     role.failure_detector.on_asked(role._peers[N2], BALLOT_ZERO, role.round)
-    assert told_silent(role) == [(N3, 2)]
-    assert told_silent(role) == [(N2, 1), (N3, 3)]
+    assert reported_silent(role) == [(N3, 2)]
+    assert reported_silent(role) == [(N2, 1), (N3, 3)]
 
 
 def test_even_a_stale_reply_resets_the_silence_counter() -> None:
     """A reply that is too late for the election still proves that the connection works."""
     role = election()
     for _ in range(5):
-        told_silent(role)
+        reported_silent(role)
     role.begin_round(BALLOT_ZERO, Slot(0), 100.0)
     late = msgspec.structs.replace(reply(role), round=-7)
     assert not role.on_reply(role._peers[N2], late)
-    assert told_silent(role) == [(N3, 5)]
+    assert reported_silent(role) == [(N3, 5)]
 
 
 def test_short_rounds_after_a_leader_disconnect_count_a_quarter_as_silence() -> None:
@@ -397,7 +397,7 @@ def test_short_rounds_after_a_leader_disconnect_count_a_quarter_as_silence() -> 
     role = election()
     role.leader = N2
     close_link(role, N2, 0.0)
-    counted = [told_silent(role) for _ in range(12)]
+    counted = [reported_silent(role) for _ in range(12)]
     assert [len(one) for one in counted] == [0] * 7 + [1] * 5
     assert counted[-1] == [(N3, 2)]
 
@@ -406,7 +406,7 @@ def test_closing_a_connection_resets_the_silence_counter() -> None:
     """Closing a connection resets the peer's silence counter, and the peer is not reported as silent."""
     role = election()
     for _ in range(5):
-        told_silent(role)
+        reported_silent(role)
     close_link(role, N2, 0.0)
-    assert told_silent(role) == [(N3, 5)]
+    assert reported_silent(role) == [(N3, 5)]
     assert role._peers[N2].silent_quarters == 0

@@ -11,7 +11,7 @@ from replog.paxos.shared.pending_writes import PendingWrites
 from tests.unit.paxos.build import N1, ballot, local_state, record
 
 
-class Bench:
+class FitnessHarness:
     """A node's ``Fitness``, with the applied and chosen positions that it reads."""
 
     def __init__(self) -> None:
@@ -34,40 +34,40 @@ def test_an_apply_stall_is_reported_once_and_makes_the_node_unfit() -> None:
 
     It reports the stall once, and is fit again when it makes progress.
     """
-    bench = Bench()
-    bench.apply(4)
-    bench.end_rounds(9, chosen_through=5)
-    assert not bench.role.is_able
-    assert "slot 4" in bench.role.problem
-    assert [notice.kind for notice in bench.turn.notices] == [NoticeKind.APPLYING_STALLED]
-    bench.apply(5)
-    bench.end_rounds(1, chosen_through=7)
-    assert bench.role.is_able
-    assert bench.role.problem == ""
+    harness = FitnessHarness()
+    harness.apply(4)
+    harness.end_rounds(9, chosen_through=5)
+    assert not harness.role.is_able
+    assert "slot 4" in harness.role.problem
+    assert [notice.kind for notice in harness.turn.notices] == [NoticeKind.APPLYING_STALLED]
+    harness.apply(5)
+    harness.end_rounds(1, chosen_through=7)
+    assert harness.role.is_able
+    assert harness.role.problem == ""
 
 
 def test_a_node_that_applies_slowly_stays_fit() -> None:
     """A node that applies one slot every two rounds stays fit, however far behind it is."""
-    bench = Bench()
+    harness = FitnessHarness()
     for number in range(20):
-        bench.apply(number // 2)
-        bench.end_rounds(1, chosen_through=1000)
-        assert bench.role.is_able
+        harness.apply(number // 2)
+        harness.end_rounds(1, chosen_through=1000)
+        assert harness.role.is_able
 
 
 def test_an_idle_node_stays_fit() -> None:
     """An idle node stays fit. So does a node whose driver has never reported an applied position."""
-    bench = Bench()
-    bench.end_rounds(9, chosen_through=5)
-    assert bench.role.is_able
-    bench.apply(5)
-    bench.end_rounds(9, chosen_through=5)
-    assert bench.role.is_able
+    harness = FitnessHarness()
+    harness.end_rounds(9, chosen_through=5)
+    assert harness.role.is_able
+    harness.apply(5)
+    harness.end_rounds(9, chosen_through=5)
+    assert harness.role.is_able
 
 
 def test_a_node_is_fit_again_once_no_disk_write_is_overdue() -> None:
     """The disk check is level-triggered: the node is fit again as soon as no write is overdue."""
-    role = Bench().role
+    role = FitnessHarness().role
     role.watch_disk(5.0)
     assert not role.is_able
     assert "disk" in role.problem
@@ -77,18 +77,18 @@ def test_a_node_is_fit_again_once_no_disk_write_is_overdue() -> None:
 
 def test_disk_slowness_depends_only_on_the_last_writes_duration() -> None:
     """``disk_slowness`` depends only on the last write's duration, not on its age. A slow disk leaves the node fit."""
-    bench = Bench()
+    harness = FitnessHarness()
     for took_s, slowness in [(2.0, 5), (0.6, 2), (0.01, 1)]:
-        bench.turn.store(record(1, ballot(1)))
-        ticket, _, _ = bench.writes.enter(bench.turn, 0.0)
-        bench.writes.settle(ticket, took_s)
-        bench.end_rounds(1000, chosen_through=0)
-        assert bench.role.is_able
-        assert bench.role.disk_slowness == slowness
+        harness.turn.store(record(1, ballot(1)))
+        ticket, _, _ = harness.writes.enter(harness.turn, 0.0)
+        harness.writes.settle(ticket, took_s)
+        harness.end_rounds(1000, chosen_through=0)
+        assert harness.role.is_able
+        assert harness.role.disk_slowness == slowness
 
 
 def test_a_stalled_disk_counts_as_hanging_after_two_rounds_and_later_stuck() -> None:
-    role = Bench().role
+    role = FitnessHarness().role
     role.watch_disk(5.0)
     role.end_round()
     assert not role.is_disk_hanging
@@ -102,7 +102,7 @@ def test_a_stalled_disk_counts_as_hanging_after_two_rounds_and_later_stuck() -> 
 
 def test_a_leader_with_a_full_disk_does_not_require_a_faster_successor() -> None:
     """A leader whose disk is also full does not require a successor with a faster disk."""
-    role = Bench().role
+    role = FitnessHarness().role
     role.watch_disk(5.0)
     assert role.waits_for_disk_alone
     role.is_full = True

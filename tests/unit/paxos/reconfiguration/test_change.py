@@ -39,7 +39,7 @@ def second_era(round_: int, node: int) -> Ballot:
     return Ballot(V2 + round_, NodeId(node))
 
 
-class Among(ThreeReplicas):
+class ClosedCluster(ThreeReplicas):
     """A ``ThreeReplicas`` that drops messages addressed to nodes outside it."""
 
     def deliver(self) -> None:
@@ -53,9 +53,9 @@ class Among(ThreeReplicas):
         return [other for other in self.replicas if other != node]
 
 
-def led() -> tuple[Among, Replica]:
+def cluster_with_leader() -> tuple[ClosedCluster, Replica]:
     """Return a cluster that has run for a second, and its leader."""
-    trio = Among()
+    trio = ClosedCluster()
     trio.run(1.0)
     return trio, trio.replicas[trio.leader()]
 
@@ -163,7 +163,7 @@ def test_a_membership_with_the_current_version_does_not_end_the_epoch() -> None:
 
 def test_each_invalid_change_is_refused_with_a_specific_reason() -> None:
     """M10: the leader refuses an invalid change with a specific reason before it proposes anything."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     follower = next(replica for replica in trio.replicas.values() if replica is not leader)
     voters = THREE.voters
 
@@ -191,7 +191,7 @@ def test_each_invalid_change_is_refused_with_a_specific_reason() -> None:
 
 def test_a_change_records_addresses_and_incarnations() -> None:
     """A membership change records addresses and incarnations. An address can change, but an incarnation cannot (M7)."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     assert leader.change_members(THREE.voters, (N4,), None, [Member(N1, "a:1"), Member(N4, "b:2", b"first")]) is None
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
@@ -214,7 +214,7 @@ def test_a_change_records_addresses_and_incarnations() -> None:
 
 def test_a_learner_that_abstains_is_not_promoted() -> None:
     """M10: an abstaining node would never vote. As the only voter, it would stop the cluster permanently."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, first), (second,)) is None
     trio.run(1.0)
@@ -234,7 +234,7 @@ def test_a_learner_that_needs_a_snapshot_is_not_promoted() -> None:
 
     It would need a snapshot before it could learn the change.
     """
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, first), (second,)) is None
     trio.run(1.0)
@@ -252,7 +252,7 @@ def test_a_learner_that_needs_a_snapshot_is_not_promoted() -> None:
 
 def test_a_change_needs_a_reachable_quorum_of_the_new_voters() -> None:
     """M10: the leader refuses a change unless heartbeat replies show a reachable quorum of the new voters."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, _second = trio.others(leader.node)
     trio.down.add(first)
     trio.run(0.4)
@@ -264,7 +264,7 @@ def test_a_change_needs_a_reachable_quorum_of_the_new_voters() -> None:
 
 def test_a_voter_that_is_far_behind_does_not_count_towards_the_new_quorum() -> None:
     """M10: a voter that is far behind accepts nothing until it catches up, so the new voters could choose nothing."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, _second = trio.others(leader.node)
     reply = leader._peers[first].reply
     assert reply is not None
@@ -280,7 +280,7 @@ def test_a_voter_that_is_far_behind_does_not_count_towards_the_new_quorum() -> N
 
 def test_submissions_queue_during_a_change_and_are_proposed_after_it() -> None:
     """M1, M5: submissions queue while a change is open. The leader proposes them in the new epoch's first ballot."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, second)) is None
     assert leader.submit(b"queued") is None
@@ -306,7 +306,7 @@ def test_a_held_batch_sets_no_expired_deadline_during_a_change() -> None:
 
     Otherwise the leader would busy-loop until it is re-elected.
     """
-    _trio, leader = led()
+    _trio, leader = cluster_with_leader()
     first, second = (node for node in THREE.voters if node != leader.node)
     leader._waiting.held_until_s = leader._now_s - 1.0
     assert leader.submit(b"held") is None
@@ -314,12 +314,12 @@ def test_a_held_batch_sets_no_expired_deadline_during_a_change() -> None:
     assert leader.take_effects().deadline_s > leader._now_s
 
 
-def stopped(*, stays: bool) -> tuple[Among, Replica, list[NodeId]]:
+def stopped(*, stays: bool) -> tuple[ClosedCluster, Replica, list[NodeId]]:
     """Return a cluster whose leader has a pending read, and a change that the followers' votes have chosen.
 
     The leader's own write is not durable yet, so it has not released the change.
     """
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, second = trio.others(leader.node)
     assert leader.read(7) is None
     assert leader.change_members((leader.node, second) if stays else (first, second)) is None
@@ -356,7 +356,7 @@ def test_a_leader_that_adopted_a_change_confirms_no_reads() -> None:
 
 def test_a_leader_that_learns_another_leaders_change_steps_down() -> None:
     """M2: a leader that learns another leader's change steps down and does not campaign."""
-    _trio, leader = led()
+    _trio, leader = cluster_with_leader()
     first, second = (node for node in THREE.voters if node != leader.node)
     slot = Slot(leader.chosen_through + 1)
     value = encode_value(Membership(2, tuple(sorted((leader.node, first))), (), N4))
@@ -440,7 +440,7 @@ def test_a_removed_node_gets_heartbeat_replies_but_its_ballots_are_nacked() -> N
     assert [type(message) for message in to_it] == [HeartbeatReply, Nack]
 
 
-def told_to_end(trio: Among, leader: Replica, node: NodeId) -> bool:
+def is_told_removed(trio: ClosedCluster, leader: Replica, node: NodeId) -> bool:
     """Return whether the leader answers a heartbeat from ``node`` with ``Removed``."""
     trio.under_way.clear()
     leader.on_message(node, Heartbeat(1, BALLOT_ZERO, Slot(0)))
@@ -453,18 +453,18 @@ def test_removed_is_sent_only_after_a_quorum_has_voted_in_the_new_epoch() -> Non
     Such a vote proves that the voter has stored the change. Until then, the removed node may be the only one that knows
     of it. An id that was never used gets no ``Removed``.
     """
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     first, second = trio.others(leader.node)
     assert leader.change_members((leader.node, first)) is None
     trio.down.add(first)
     trio.run(0.05)
-    assert (leader.membership.version, told_to_end(trio, leader, second)) == (2, False)
+    assert (leader.membership.version, is_told_removed(trio, leader, second)) == (2, False)
     trio.down.clear()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
     assert leader.is_settled
-    assert told_to_end(trio, leader, second)
-    assert not told_to_end(trio, leader, N5)
+    assert is_told_removed(trio, leader, second)
+    assert not is_told_removed(trio, leader, N5)
 
 
 def test_a_node_stops_only_when_its_own_log_confirms_its_removal() -> None:

@@ -19,7 +19,7 @@ from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
 from tests.unit.paxos.build import N1, N2, N3, N4, N5, checksum, local_state, recovered
 
-from .test_change import Among, led
+from .test_change import ClosedCluster, cluster_with_leader
 
 WITNESSED = Membership(1, (N1, N2, N3), described=(Member(N3, is_witness=True),))
 LEARNING = Membership(2, (N1, N2), (N3,), N4, (Member(N3, is_witness=True),))
@@ -38,7 +38,7 @@ def known(
     return local_state(begun, node=node), peers
 
 
-def asked(local_state: LocalState, peers: Peers, *, barrier: int) -> Preflight:
+def membership_checks(local_state: LocalState, peers: Peers, *, barrier: int) -> Preflight:
     """Return the membership checks of a leader whose barrier is in slot ``barrier``."""
     options, outbox = PaxosOptions(), Outbox(N1)
     proposer = Proposer(options, outbox, local_state, peers, Batcher(options), checksum)
@@ -81,12 +81,15 @@ def test_a_witness_is_promoted_only_after_it_reaches_the_leaders_barrier() -> No
     joined.
     """
     begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=70)
-    preflight = asked(begun, peers, barrier=85)
+    preflight = membership_checks(begun, peers, barrier=85)
     found = preflight._check_retention(frozenset({N1, N2, N3}), LEARNING.described)
     assert found is not None
     assert (found.code, found.may_pass, found.reason) == (NoChangeCode.BEHIND, True, "n3 has not caught up yet")
     begun, peers = known(N1, own=90, floor=80, membership=LEARNING, n2=40, n3=85)
-    assert asked(begun, peers, barrier=85)._check_retention(frozenset({N1, N2, N3}), LEARNING.described) is None
+    assert (
+        membership_checks(begun, peers, barrier=85)._check_retention(frozenset({N1, N2, N3}), LEARNING.described)
+        is None
+    )
 
 
 def test_a_witness_resumes_at_a_compaction_point_all_full_voters_have_passed() -> None:
@@ -113,7 +116,7 @@ def test_a_witness_without_slots_that_a_full_voter_lacks_is_not_promoted() -> No
     described = (Member(N3, is_witness=True), Member(N4, is_witness=True))
     learning = Membership(2, (N1, N2, N3), (N4,), N5, described)
     begun, peers = known(N1, own=90, membership=learning, n2=40, n3=90, n4=90)
-    preflight = asked(begun, peers, barrier=80)
+    preflight = membership_checks(begun, peers, barrier=80)
     peers[N4].compacted_through = Slot(80)
     found = preflight._check_retention(frozenset({N1, N2, N4}), described)
     assert found is not None
@@ -126,7 +129,9 @@ def test_a_witness_without_slots_that_a_full_voter_lacks_is_not_promoted() -> No
 # --- which nodes may be witnesses ---
 
 
-def refusal(trio: Among, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...], *witnesses: NodeId) -> NoChange:
+def refusal(
+    trio: ClosedCluster, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...], *witnesses: NodeId
+) -> NoChange:
     leader = trio.replicas[trio.leader()]
     found = leader.change_members(voters, learners, None, [Member(node, is_witness=True) for node in witnesses])
     assert found is not None
@@ -135,13 +140,13 @@ def refusal(trio: Among, voters: tuple[NodeId, ...], learners: tuple[NodeId, ...
 
 def test_a_full_replica_cannot_become_a_witness() -> None:
     """A full replica cannot become a witness, because other nodes may rely on its copy of the state."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     assert refusal(trio, leader.membership.voters, (N4,), N2).code is NoChangeCode.KEEPS_STATE
 
 
 def test_a_majority_of_the_voters_must_be_full_replicas() -> None:
     """Otherwise a quorum could have only one copy of the state."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     voters = leader.membership.voters
     assert leader.change_members(voters, (N4, N5), None, [Member(node, is_witness=True) for node in (N4, N5)]) is None
     trio.run(1.0)
@@ -155,7 +160,7 @@ def test_a_majority_of_the_voters_must_be_full_replicas() -> None:
 
 def test_a_witness_stays_a_witness_after_an_address_change() -> None:
     """A later change of a witness's address does not make it a full replica."""
-    trio, leader = led()
+    trio, leader = cluster_with_leader()
     voters = leader.membership.voters
     assert leader.change_members(voters, (N4,), None, [Member(N4, "a:1", is_witness=True)]) is None
     trio.run(1.0)
@@ -185,7 +190,7 @@ def test_a_removed_node_is_needed_until_every_full_voter_stores_the_change() -> 
 
     A quorum of the leader and the witness is not enough, because the removed node may hold slots that n2 lacks.
     """
-    trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
+    trio = ClosedCluster(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.down.add(N2)
     trio.run(2.0)
     leader = trio.replicas[N1]
@@ -199,7 +204,7 @@ def test_a_removed_node_is_needed_until_every_full_voter_stores_the_change() -> 
 
 def test_a_settled_membership_stays_settled_under_the_next_leader() -> None:
     """Once all full voters have stored a change, the next leader knows that too, even if one of them is down."""
-    trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
+    trio = ClosedCluster(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
     assert leader.change_members(WITNESSED.voters, (N4,)) is None
@@ -213,7 +218,7 @@ def test_a_settled_membership_stays_settled_under_the_next_leader() -> None:
 
 def test_a_witness_never_leads() -> None:
     """A witness has no state to serve requests from, so it neither wins an election nor accepts a transfer."""
-    trio = Among(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
+    trio = ClosedCluster(dict.fromkeys(WITNESSED.voters, recovered(membership=WITNESSED)))
     trio.down.add(N1)
     trio.run(2.0)
     assert trio.leader() == N2

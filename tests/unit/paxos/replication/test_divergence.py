@@ -17,7 +17,7 @@ def divergence(node: NodeId, membership: Membership) -> Divergence:
     return Divergence(Outbox(node), *members(membership, node))
 
 
-class Bench:
+class DivergenceHarness:
     """The divergence detectors of all members, which exchange digests directly."""
 
     def __init__(self, membership: Membership = THREE) -> None:
@@ -55,113 +55,113 @@ class Bench:
 
 def test_only_the_outvoted_node_of_three_reports_divergence() -> None:
     """Only the node whose digest differs from a quorum's reports that it has diverged."""
-    bench = Bench()
-    bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
-    assert bench.told()[N2][0] is DIVERGED
-    assert bench.contradicted == {N2}
-    assert bench.roles[N1].contradiction is None
+    harness = DivergenceHarness()
+    harness.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
+    assert harness.told()[N2][0] is DIVERGED
+    assert harness.contradicted == {N2}
+    assert harness.roles[N1].contradiction is None
 
 
 def test_three_different_digests_make_all_three_report_a_contradiction() -> None:
     """No digest has a quorum, so no node exits. Each reports a contradiction that names the differing peers."""
-    bench = Bench()
-    bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
-    (notice,) = bench.notices(N1)
+    harness = DivergenceHarness()
+    harness.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
+    (notice,) = harness.notices(N1)
     assert notice.kind is CONTRADICTED
     assert notice.facts == {"slot": 16, "digest": b"a".hex(), "against": ["n2 62", "n3 63"]}
-    assert bench.told() == {N2: [CONTRADICTED], N3: [CONTRADICTED]}
-    assert bench.contradicted == {N1, N2, N3}
+    assert harness.told() == {N2: [CONTRADICTED], N3: [CONTRADICTED]}
+    assert harness.contradicted == {N1, N2, N3}
 
 
 def test_the_notice_names_the_slot_of_a_peer_that_differs_later() -> None:
     """The notice gives a peer's slot if that peer's digest is for another slot than the first contradiction."""
-    bench = Bench()
-    bench.checkpoint(16, {N1: b"a", N2: b"b"})
-    bench.told()
-    bench.checkpoint(32, {N1: b"c", N2: b"d", N3: b"e"})
-    (notice,) = bench.notices(N1)
+    harness = DivergenceHarness()
+    harness.checkpoint(16, {N1: b"a", N2: b"b"})
+    harness.told()
+    harness.checkpoint(32, {N1: b"c", N2: b"d", N3: b"e"})
+    (notice,) = harness.notices(N1)
     assert (notice.facts["slot"], notice.facts["against"]) == (16, ["n2 62", "n3 65 at slot 32"])
 
 
 def test_a_lasting_contradiction_is_reported_once() -> None:
     """A contradiction that lasts for a hundred checkpoints is reported only once."""
-    bench = Bench()
+    harness = DivergenceHarness()
     for slot in range(16, 1600, 16):
-        bench.checkpoint(slot, {node: b"%d/%d" % (node, slot) for node in bench.roles})
-    assert bench.told() == {node: [CONTRADICTED] for node in (N1, N2, N3)}
-    assert bench.contradicted == {N1, N2, N3}
+        harness.checkpoint(slot, {node: b"%d/%d" % (node, slot) for node in harness.roles})
+    assert harness.told() == {node: [CONTRADICTED] for node in (N1, N2, N3)}
+    assert harness.contradicted == {N1, N2, N3}
 
 
 def test_two_differing_nodes_report_a_contradiction_until_the_third_returns() -> None:
     """Both nodes report a contradiction until the third returns. Then only the outvoted node has diverged."""
-    bench = Bench()
-    bench.checkpoint(16, dict.fromkeys((N1, N2, N3), b"a"))
-    assert not bench.told()
-    bench.checkpoint(32, {N1: b"b", N2: b"c"})
-    assert bench.told() == {N1: [CONTRADICTED], N2: [CONTRADICTED]}
-    bench.checkpoint(48, {N1: b"d", N2: b"e", N3: b"d"})
-    assert DIVERGED in bench.told()[N2]
-    assert bench.contradicted == {N2}
+    harness = DivergenceHarness()
+    harness.checkpoint(16, dict.fromkeys((N1, N2, N3), b"a"))
+    assert not harness.told()
+    harness.checkpoint(32, {N1: b"b", N2: b"c"})
+    assert harness.told() == {N1: [CONTRADICTED], N2: [CONTRADICTED]}
+    harness.checkpoint(48, {N1: b"d", N2: b"e", N3: b"d"})
+    assert DIVERGED in harness.told()[N2]
+    assert harness.contradicted == {N2}
 
 
 def test_two_voters_that_differ_report_it_and_keep_running() -> None:
     """With two voters, neither exits. That would cause an outage, and might stop the correct node."""
-    bench = Bench(Membership(1, (N1, N2)))
-    bench.checkpoint(16, {N1: b"a", N2: b"b"})
-    assert bench.told() == {N1: [CONTRADICTED], N2: [CONTRADICTED]}
+    harness = DivergenceHarness(Membership(1, (N1, N2)))
+    harness.checkpoint(16, {N1: b"a", N2: b"b"})
+    assert harness.told() == {N1: [CONTRADICTED], N2: [CONTRADICTED]}
 
 
 def test_five_nodes_without_a_majority_digest_all_report_a_contradiction() -> None:
     """The digests split 2, 2 and 1, so none has a majority and every node reports a contradiction."""
-    bench = Bench(FIVE)
-    bench.checkpoint(16, {N1: b"a", N2: b"a", N3: b"b", N4: b"b", N5: b"c"})
-    assert bench.told() == {node: [CONTRADICTED] for node in (N1, N2, N3, N4, N5)}
+    harness = DivergenceHarness(FIVE)
+    harness.checkpoint(16, {N1: b"a", N2: b"a", N3: b"b", N4: b"b", N5: b"c"})
+    assert harness.told() == {node: [CONTRADICTED] for node in (N1, N2, N3, N4, N5)}
 
 
 def test_two_agreeing_nodes_of_five_have_diverged_if_a_quorum_differs() -> None:
     """Two nodes that agree with each other have still diverged if a quorum has another digest."""
-    bench = Bench(FIVE)
-    bench.checkpoint(16, {N1: b"a", N2: b"a", N3: b"a", N4: b"b", N5: b"b"})
-    assert {node for node, kinds in bench.told().items() if DIVERGED in kinds} == {N4, N5}
-    assert not bench.contradicted & {N1, N2, N3}
+    harness = DivergenceHarness(FIVE)
+    harness.checkpoint(16, {N1: b"a", N2: b"a", N3: b"a", N4: b"b", N5: b"b"})
+    assert {node for node, kinds in harness.told().items() if DIVERGED in kinds} == {N4, N5}
+    assert not harness.contradicted & {N1, N2, N3}
 
 
 def test_a_diverged_learners_digest_does_not_count_against_a_voter() -> None:
     """A learner's digest does not count against a voter, even before the voters have compared with each other."""
-    bench = Bench(Membership(1, (N1, N2, N3), (N4,)))
-    bench.checkpoint(16, {N1: b"a", N4: b"b"})
-    assert bench.contradicted == {N4}
-    bench.checkpoint(32, {N1: b"c", N2: b"c", N3: b"c", N4: b"d"})
-    assert {node for node, kinds in bench.told().items() if DIVERGED in kinds} == {N4}
+    harness = DivergenceHarness(Membership(1, (N1, N2, N3), (N4,)))
+    harness.checkpoint(16, {N1: b"a", N4: b"b"})
+    assert harness.contradicted == {N4}
+    harness.checkpoint(32, {N1: b"c", N2: b"c", N3: b"c", N4: b"d"})
+    assert {node for node, kinds in harness.told().items() if DIVERGED in kinds} == {N4}
 
 
 def test_a_restarted_node_detects_its_divergence_again() -> None:
     """A restarted node detects its divergence again, because its digest is stored and peers send theirs every round."""
-    bench = Bench()
-    bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
-    bench.told()
-    bench.restart(N2)
-    bench.checkpoint(16, {N2: b"b", N1: b"a", N3: b"a"})
-    assert DIVERGED in bench.told()[N2]
+    harness = DivergenceHarness()
+    harness.checkpoint(16, {N1: b"a", N2: b"b", N3: b"a"})
+    harness.told()
+    harness.restart(N2)
+    harness.checkpoint(16, {N2: b"b", N1: b"a", N3: b"a"})
+    assert DIVERGED in harness.told()[N2]
 
 
 def test_a_contradiction_is_reported_again_when_another_peer_joins_it() -> None:
     """The contradiction is reported again when another peer joins it, because that is news to the operator."""
-    bench = Bench(FIVE)
-    bench.checkpoint(16, {N1: b"a", N2: b"b"})
-    assert bench.told()[N1] == [CONTRADICTED]
-    bench.checkpoint(32, {N1: b"c", N2: b"d", N3: b"e"})
-    (notice,) = bench.notices(N1)
+    harness = DivergenceHarness(FIVE)
+    harness.checkpoint(16, {N1: b"a", N2: b"b"})
+    assert harness.told()[N1] == [CONTRADICTED]
+    harness.checkpoint(32, {N1: b"c", N2: b"d", N3: b"e"})
+    (notice,) = harness.notices(N1)
     assert [said.split()[0] for said in notice.facts["against"]] == ["n2", "n3"]
 
 
 def test_a_contradiction_ends_when_digests_agree_at_a_later_slot() -> None:
     """The contradiction ends when the digests agree at a later slot, as they do after a snapshot install."""
-    bench = Bench()
-    bench.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
-    bench.told()
-    bench.checkpoint(32, dict.fromkeys((N1, N2, N3), b"d"))
-    assert (bench.told(), bench.contradicted) == ({}, set())
+    harness = DivergenceHarness()
+    harness.checkpoint(16, {N1: b"a", N2: b"b", N3: b"c"})
+    harness.told()
+    harness.checkpoint(32, dict.fromkeys((N1, N2, N3), b"d"))
+    assert (harness.told(), harness.contradicted) == ({}, set())
 
 
 def test_a_lagging_node_compares_peer_digests_when_it_reaches_their_slot() -> None:

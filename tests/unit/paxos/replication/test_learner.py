@@ -15,7 +15,7 @@ from replog.paxos.shared.peers import Peers
 from tests.unit.paxos.build import N1, N2, ballot, checksum, local_state, record, recovered, sent
 
 
-class Learning:
+class LearnerHarness:
     """A node's learner and catch-up roles. The helper updates their ``LocalState`` as the replica would."""
 
     def __init__(self, start: Recovered | None = None, options: PaxosOptions | None = None) -> None:
@@ -61,7 +61,7 @@ class Learning:
 
 def test_the_leaders_chosen_through_covers_only_values_of_its_ballot() -> None:
     """P6, pitfall 13: an older acceptance at or below chosen_through is not taken for the chosen value."""
-    role = Learning()
+    role = LearnerHarness()
     role.learner.on_durable([record(1, ballot(1)), record(2, ballot(2, 2)), record(3, ballot(2, 2))])
     role.learner.on_hint(ballot(2, 2), Slot(3))
     assert role.advance() == []
@@ -71,7 +71,7 @@ def test_the_leaders_chosen_through_covers_only_values_of_its_ballot() -> None:
 
 def test_only_the_highest_ballots_chosen_through_is_kept() -> None:
     """P6: only the highest ballot's chosen_through is kept."""
-    role = Learning()
+    role = LearnerHarness()
     role.learner.on_hint(ballot(3, 3), Slot(0))
     role.learner.on_hint(ballot(1), Slot(5))
     role.learner.on_durable([record(1, ballot(1))])
@@ -80,7 +80,7 @@ def test_only_the_highest_ballots_chosen_through_is_kept() -> None:
 
 def test_a_chosen_slot_is_released_only_once_it_is_locally_durable() -> None:
     """A slot known chosen waits for this node's own disk."""
-    role = Learning()
+    role = LearnerHarness()
     role.learner.on_hint(ballot(1), Slot(2))
     role.learner.on_durable([record(2, ballot(1))])
     assert role.advance() == []
@@ -91,7 +91,7 @@ def test_a_chosen_slot_is_released_only_once_it_is_locally_durable() -> None:
 
 def test_learned_values_are_stored_only_in_slot_order() -> None:
     """P7, P8, pitfall 14: a Learn that leaves a gap is discarded. Consecutive slots are stored, then released."""
-    role = Learning()
+    role = LearnerHarness()
     role.learn(N2, record(2, ballot(1)), chosen_through=9)
     assert role.turn.records == []
     role.learn(N2, record(1, ballot(1)), record(2, ballot(1)), chosen_through=9)
@@ -103,7 +103,7 @@ def test_learned_values_are_stored_only_in_slot_order() -> None:
 
 def test_a_learned_value_replaces_an_unchosen_one() -> None:
     """P8 and P5: a learned value replaces a value that this node accepted at a ballot that lost."""
-    role = Learning(recovered(promise=ballot(5), accepted=(record(1, ballot(1), b"lost"),)))
+    role = LearnerHarness(recovered(promise=ballot(5), accepted=(record(1, ballot(1), b"lost"),)))
     role.learn(N2, record(1, ballot(2), b"chosen"), chosen_through=1)
     role.learner.on_durable(role.turn.records)
     role.learner.on_durable([record(1, ballot(4), b"chosen")])
@@ -113,7 +113,7 @@ def test_a_learned_value_replaces_an_unchosen_one() -> None:
 
 def test_a_learned_value_with_a_wrong_checksum_is_dropped() -> None:
     """P10: a learned value with a wrong checksum is dropped."""
-    role = Learning()
+    role = LearnerHarness()
     good = record(1, ballot(1))
     role.learn(N2, type(good)(good.slot, good.ballot, good.crc, b"evil"), chosen_through=1)
     assert role.turn.records == []

@@ -60,7 +60,7 @@ def proposed(turn: Outbox) -> list[Accept]:
     return [message for message in turn.local if isinstance(message, Accept)]
 
 
-def have_dropped(role: Proposer) -> None:
+def mark_dropped(role: Proposer) -> None:
     """Mark everything sent so far as dropped, as the peers' replies to later heartbeats would."""
     for peer in role._peers.values():
         peer.dropped_before = peer.asked_round + 1
@@ -152,7 +152,7 @@ def test_a_promise_with_a_corrupt_value_is_requested_again() -> None:
     turn.clear()
     role.resend()
     assert sent_after_write(turn) == []
-    have_dropped(role)
+    mark_dropped(role)
     role.resend()
     assert {outbound.target for outbound in turn.after_write} == {N2, N3}
     role.on_promise(N2, promise(good, at=9))
@@ -337,7 +337,7 @@ def test_an_accept_is_resent_only_once_it_is_known_to_be_dropped() -> None:
     turn.clear()
     role.resend()
     assert turn.sends == []
-    have_dropped(role)
+    mark_dropped(role)
     role.resend()
     assert {(o.target, o.message.slot) for o in turn.sends if isinstance(o.message, Accept)} == {
         (N2, 1), (N3, 1), (N2, 2),

@@ -52,7 +52,7 @@ def directory(tmp_path: Path) -> Path:
     return path
 
 
-def become(path: Path) -> None:
+def run_rejoin_steps(path: Path) -> None:
     """Run the disk steps of ``rejoin_directory``, which turn n3's directory into n4's."""
     with RejoiningDirectory(path) as place:
         if place.becoming is None and place.owner.node == N3:
@@ -61,7 +61,7 @@ def become(path: Path) -> None:
             place.become(SINCE, b"first batch")
 
 
-def dying_at(step: int, monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
+def kill_at_fsync(step: int, monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
     """Make fsync call number ``step`` raise ``Killed``, and return a function that gives the number of calls."""
     steps, sync = 0, os.fsync
 
@@ -78,7 +78,7 @@ def dying_at(step: int, monkeypatch: pytest.MonkeyPatch) -> Callable[[], int]:
 
 def test_rejoin_keeps_the_state_and_discards_promises_and_acceptances(directory: Path) -> None:
     """A rejoin discards the promises and acceptances of the old id, and keeps the applied state (P9)."""
-    become(directory)
+    run_rejoin_steps(directory)
     found = open_directory(directory)
     log = found.open_log()
     recovered = log.recover()
@@ -97,9 +97,9 @@ def test_rejoin_can_be_rerun_after_a_crash_at_any_step(directory: Path, monkeypa
     seen = set()
     for step in range(1, 30):
         with monkeypatch.context() as patch:
-            steps = dying_at(step, patch)
+            steps = kill_at_fsync(step, patch)
             try:
-                become(directory)
+                run_rejoin_steps(directory)
             except Killed:
                 pass
             else:
@@ -131,7 +131,7 @@ def test_a_copied_directory_can_rejoin_but_cannot_start(directory: Path) -> None
     with pytest.raises(Refused, match="is a copy"):
         found.open_log()
     found.close()
-    become(directory)
+    run_rejoin_steps(directory)
     found = open_directory(directory)
     found.open_log().close()
     found.close()

@@ -112,7 +112,7 @@ def pages_in_use(flipped: Flipped) -> set[int]:
     return used
 
 
-def places_in(flipped: Flipped, page: int) -> list[int]:
+def offsets_in(flipped: Flipped, page: int) -> list[int]:
     """Return the file offsets of all used bytes of a page, and of a sample of its free space."""
     start = page * PAGE_BYTES
     _number, _pad, flags, lower, upper = struct.unpack_from("<QHHHH", flipped.original, start)
@@ -120,7 +120,7 @@ def places_in(flipped: Flipped, page: int) -> list[int]:
     return [start + place for place in range(PAGE_BYTES) if place not in free or place % FREE_SPACE_STRIDE == 0]
 
 
-def facts(log: PinnedLog) -> tuple[Any, ...]:
+def read_contents(log: PinnedLog) -> tuple[Any, ...]:
     """Return the log's full contents. Raises ``Damaged`` if a scan detects corruption."""
     scan = log.scan()
     if scan.damaged_chosen or scan.damaged_unchosen or scan.distrust():
@@ -128,7 +128,7 @@ def facts(log: PinnedLog) -> tuple[Any, ...]:
     return log.identity(), log.membership(), log.promise(), log.position(), list(log.slots(0, SLOTS + 100))
 
 
-def facts_on_opening(directory: Path) -> tuple[Any, ...]:
+def contents_on_opening(directory: Path) -> tuple[Any, ...]:
     """Return what a starting node reads. Raises ``StorageError`` if the log does not open or is corrupt."""
     held = open_directory(directory)
     try:
@@ -147,13 +147,13 @@ def facts_on_opening(directory: Path) -> tuple[Any, ...]:
 
 def test_bits_outside_the_pages_in_use_are_never_read(directory: Path) -> None:
     """Opening and recovery depend only on the pages that the other tests corrupt."""
-    before = facts_on_opening(directory)  # opening also writes to the log
+    before = contents_on_opening(directory)  # opening also writes to the log
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
     used = pages_in_use(flipped)
     for page in range(len(flipped.original) // PAGE_BYTES):
         if page not in used:
             flipped.overwrite(page)
-    assert facts_on_opening(directory) == before
+    assert contents_on_opening(directory) == before
     flipped.close()
 
 
@@ -161,17 +161,17 @@ def test_bits_outside_the_pages_in_use_are_never_read(directory: Path) -> None:
 def test_every_flipped_bit_is_detected_or_harmless(directory: Path, part: int) -> None:
     """No bit flip in a page in use changes the log's contents without being detected."""
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
-    places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in places_in(flipped, page)]
+    places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in offsets_in(flipped, page)]
     assert len(places) > 5000
     detected = harmless = 0
     with open_pinned_log(directory / LOG_FOLDER) as log:
-        before = facts(log)
+        before = read_contents(log)
         for place in places[part::PARTS]:
             for bit in range(8):
                 flipped.flip(place, bit)
                 try:
                     check_pages(flipped.read, len(flipped.data), LOG_LAYOUT)
-                    assert facts(log) == before, f"bit {bit} of byte {place} changed what the log says"
+                    assert read_contents(log) == before, f"bit {bit} of byte {place} changed what the log says"
                     harmless += 1
                 except Damaged:
                     detected += 1
@@ -185,14 +185,14 @@ def test_sampled_bit_flips_are_detected_on_open_or_harmless(directory: Path, par
     """After a bit flip, the store refuses to open, reports the corruption, or returns unchanged contents."""
     flipped = Flipped(directory / LOG_FOLDER / DATA_FILE)
     pages = sorted(pages_in_use(flipped))
-    bits = [(place, bit) for page in (0, 1) for place in places_in(flipped, page) for bit in range(8)]
-    others = [(place, bit) for page in pages[2:] for place in places_in(flipped, page) for bit in range(8)]
-    before = facts_on_opening(directory)
+    bits = [(place, bit) for page in (0, 1) for place in offsets_in(flipped, page) for bit in range(8)]
+    others = [(place, bit) for page in pages[2:] for place in offsets_in(flipped, page) for bit in range(8)]
+    before = contents_on_opening(directory)
     detected = 0
     for place, bit in (bits + others[::OPENING_STRIDE])[part::PARTS]:
         flipped.flip(place, bit)
         try:
-            assert facts_on_opening(directory) == before, f"bit {bit} of byte {place} changed what the log says"
+            assert contents_on_opening(directory) == before, f"bit {bit} of byte {place} changed what the log says"
         except StorageError:
             detected += 1
         flipped.restore()

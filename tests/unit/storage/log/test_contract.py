@@ -1,6 +1,6 @@
 """The LMDB log and the simulator's in-memory log meet the same ``LogStore`` contract.
 
-``again`` closes the store and reopens its durable contents, as a new process would.
+``recover_again`` closes the store and reopens its durable contents, as a new process would.
 """
 
 from __future__ import annotations
@@ -194,7 +194,7 @@ def opened(disk: Disk) -> tuple[LogStore, Recovered]:
     return store, store.recover()
 
 
-def again(disk: Disk) -> Recovered:
+def recover_again(disk: Disk) -> Recovered:
     return opened(disk)[1]
 
 
@@ -219,14 +219,14 @@ def test_recovery_returns_the_last_promise(disk: Disk) -> None:
     """Recovery returns the last promise that was written."""
     store, _recovered = opened(disk)
     store.write([LogWrite(Ballot(3, NodeId(1)), (), None), LogWrite(BALLOT, (), None)])
-    assert again(disk).promise == BALLOT
+    assert recover_again(disk).promise == BALLOT
 
 
 def test_recovery_returns_unchosen_acceptances_in_slot_order(disk: Disk) -> None:
     """Recovery returns the acceptances above ``chosen_through`` in slot order, with ballot, checksum and value."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 3, 4, chosen_through=2)])
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert recovered.accepted == (record(3), record(4))
     assert recovered.chosen_through == 2
 
@@ -236,7 +236,7 @@ def test_writes_in_one_transaction_are_applied_in_order(disk: Disk) -> None:
     store, _recovered = opened(disk)
     newer = Ballot(6, NodeId(3))
     store.write([LogWrite(BALLOT, (record(1),), None), LogWrite(newer, (record(1, newer, "newer"),), None)])
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert recovered.promise == newer
     assert recovered.accepted == (record(1, newer, "newer"),)
 
@@ -247,7 +247,7 @@ def test_a_later_transaction_replaces_an_acceptance(disk: Disk) -> None:
     newer = Ballot(6, NodeId(3))
     store.write([LogWrite(BALLOT, (record(1), record(2), record(3)), None)])
     store.write([LogWrite(newer, (record(2, newer, "newer"),), None)])
-    assert again(disk).accepted == (record(1), record(2, newer, "newer"), record(3))
+    assert recover_again(disk).accepted == (record(1), record(2, newer, "newer"), record(3))
 
 
 @pytest.mark.parametrize("size", [0, 2003, 2004, 2005, 4024, 4025, 1_000_000])
@@ -257,7 +257,7 @@ def test_values_of_any_size_round_trip(disk: Disk, size: int) -> None:
     large = sized(2, size)
     store.write([LogWrite(BALLOT, (record(1), large, record(3)), None)])
     assert store.read(Slot(2), Slot(3), slots_max=2, bytes_max=2**21) == [large, record(3)]
-    assert again(disk).accepted == (record(1), large, record(3))
+    assert recover_again(disk).accepted == (record(1), large, record(3))
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (), Slot(3))])
     assert store.compact(Slot(2), slots_max=100) == 2
@@ -272,22 +272,22 @@ def test_a_new_acceptance_fully_replaces_a_larger_or_smaller_one(disk: Disk, bef
     store.write([LogWrite(BALLOT, (record(1), sized(2, before), record(3)), None)])
     replacement = sized(2, after, newer)
     store.write([LogWrite(newer, (replacement,), None)])
-    assert again(disk).accepted == (record(1), replacement, record(3))
-    assert again(disk).damaged_reason == ""
+    assert recover_again(disk).accepted == (record(1), replacement, record(3))
+    assert recover_again(disk).damaged_reason == ""
 
 
 def test_chosen_through_never_decreases(disk: Disk) -> None:
     """The store ignores a ``chosen_through`` that is lower than the stored one."""
     store, _recovered = opened(disk)
     store.write([accept(1, 2, 3, chosen_through=3), LogWrite(BALLOT, (), Slot(1))])
-    assert again(disk).chosen_through == 3
+    assert recover_again(disk).chosen_through == 3
 
 
 def test_recovery_returns_no_record_for_a_slot_that_was_never_accepted(disk: Disk) -> None:
     """Recovery returns no record for a slot that was never accepted."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(2), record(7)), None)])
-    assert [item.slot for item in again(disk).accepted] == [2, 7]
+    assert [item.slot for item in recover_again(disk).accepted] == [2, 7]
 
 
 def test_recovery_returns_the_chosen_membership(disk: Disk) -> None:
@@ -295,7 +295,7 @@ def test_recovery_returns_the_chosen_membership(disk: Disk) -> None:
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (record(1),), Slot(1), LATER), accept(2)])
     store.write([LogWrite(None, (), Slot(2))])
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert (recovered.membership, recovered.chosen_through) == (LATER, 2)
 
 
@@ -308,17 +308,17 @@ def test_an_older_membership_does_not_replace_a_newer_one(disk: Disk) -> None:
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (), None, LATER), LogWrite(None, (), Slot(1), FOUNDERS)])
     store.install_floor(Slot(3), FOUNDERS)
-    assert again(disk).membership == LATER
+    assert recover_again(disk).membership == LATER
     store, _recovered = opened(disk)
     store.write([LogWrite(None, (), None, FOUNDERS)])
-    assert again(disk).membership == LATER
+    assert recover_again(disk).membership == LATER
 
 
 def test_recover_on_an_open_store_returns_what_a_restart_would_find(disk: Disk) -> None:
     """Calling ``recover`` on an open store after writes returns what a restart would find."""
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (record(1), record(2)), Slot(1))])
-    assert store.recover() == again(disk)
+    assert store.recover() == recover_again(disk)
 
 
 # --- reading ---
@@ -371,7 +371,7 @@ def test_a_corrupt_chosen_slot_is_reported_and_repaired_by_rewriting_it(disk: Di
     assert recovered.damaged_chosen == (2,)
     assert recovered.damaged_reason == ""
     store.write([accept(2)])
-    assert again(disk).damaged_chosen == ()
+    assert recover_again(disk).damaged_chosen == ()
 
 
 def test_a_corrupt_acceptance_makes_the_node_abstain_permanently(disk: Disk) -> None:
@@ -383,7 +383,7 @@ def test_a_corrupt_acceptance_makes_the_node_abstain_permanently(disk: Disk) -> 
     assert "slot 3" in recovered.damaged_reason
     assert [item.slot for item in recovered.accepted] == [2]
     store.write([accept(3, chosen_through=3)])
-    assert "slot 3" in again(disk).damaged_reason
+    assert "slot 3" in recover_again(disk).damaged_reason
 
 
 def test_a_corrupt_promise_makes_the_node_abstain_permanently(disk: Disk) -> None:
@@ -401,7 +401,7 @@ def test_a_corrupt_promise_makes_the_node_abstain_permanently(disk: Disk) -> Non
     assert recovered.promise == BALLOT
     assert recovered.accepted == (record(2), record(3))
     store.write([accept(2, 3, chosen_through=3)])
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert "promise" in recovered.damaged_reason
     assert (recovered.promise, recovered.chosen_through, recovered.accepted) == (BALLOT, 3, ())
 
@@ -411,7 +411,7 @@ def test_a_corrupt_promise_without_acceptances_recovers_as_ballot_zero(disk: Dis
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None)])
     disk.damage_promise(BALLOT)
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert "promise" in recovered.damaged_reason
     assert recovered.promise == BALLOT_ZERO
 
@@ -426,11 +426,11 @@ def test_damaged_reason_names_the_lowest_corrupt_acceptance(disk: Disk) -> None:
     store.write([LogWrite(promise, (), None), accept(1, 2, 3, 4, chosen_through=1)])
     for slot in (4, 3):
         disk.damage(slot)
-    assert "slot 3" in again(disk).damaged_reason
+    assert "slot 3" in recover_again(disk).damaged_reason
     store, _recovered = opened(disk)
     store.write([LogWrite(promise, (), None)])
     disk.damage_promise(promise)
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert recovered.damaged_reason  # the first reason, if the store keeps it outside the promise record
     assert recovered.accepted == (record(2),)
 
@@ -442,7 +442,7 @@ def test_an_acceptance_above_the_promise_makes_the_node_abstain(disk: Disk) -> N
     """
     store, _recovered = opened(disk)
     store.write([accept(1)])
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert "above the promise" in recovered.damaged_reason
     assert (recovered.promise, recovered.accepted) == (BALLOT, (record(1),))
 
@@ -484,10 +484,10 @@ def test_a_corrupt_slot_is_not_reported_after_it_is_deleted(disk: Disk) -> None:
     disk.damage(6)
     store, _recovered = opened(disk)
     assert store.compact(Slot(3), slots_max=10) == 3
-    assert again(disk).damaged_chosen == (6,)
+    assert recover_again(disk).damaged_chosen == (6,)
     store, _recovered = opened(disk)
     store.install_floor(Slot(7), LATER)
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert (recovered.damaged_chosen, recovered.damaged_reason) == ((), "")
 
 
@@ -502,7 +502,7 @@ def test_compaction_deletes_at_most_slots_max_slots_per_call(disk: Disk) -> None
     assert store.compact(Slot(7), slots_max=100) == 7
     assert store.compact(Slot(5), slots_max=100) == 7
     assert read(store, 8, 10) == [8, 9, 10]
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert (recovered.compacted_through, recovered.chosen_through) == (7, 10)
     assert recovered.damaged_chosen == ()
 
@@ -514,7 +514,7 @@ def test_a_write_to_a_compacted_slot_is_ignored(disk: Disk) -> None:
     store.compact(Slot(2), slots_max=10)
     store.write([accept(1, 2, 3)])
     assert read(store, 3, 3) == [3]
-    assert again(disk).compacted_through == 2
+    assert recover_again(disk).compacted_through == 2
     assert read(opened(disk)[0], 1, 3) == []
 
 
@@ -523,7 +523,7 @@ def test_install_floor_deletes_covered_slots_and_keeps_later_ones(disk: Disk) ->
     store, _recovered = opened(disk)
     store.write([LogWrite(BALLOT, (), None), accept(1, 2, 5, 9, 12, chosen_through=2)])
     store.install_floor(Slot(10), LATER)
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert (recovered.compacted_through, recovered.chosen_through) == (10, 10)
     assert recovered.accepted == (record(12),)
     assert recovered.membership == LATER
@@ -537,7 +537,7 @@ def test_install_floor_never_lowers_the_compaction_point(disk: Disk) -> None:
     store.write([LogWrite(BALLOT, (), None), accept(*range(1, 9), chosen_through=8)])
     store.compact(Slot(6), slots_max=10)
     store.install_floor(Slot(4), LATER)
-    recovered = again(disk)
+    recovered = recover_again(disk)
     assert (recovered.compacted_through, recovered.chosen_through) == (6, 8)
     assert read(opened(disk)[0], 7, 8) == [7, 8]
 

@@ -84,7 +84,7 @@ def recover(directory: Path) -> Recovered:
         return store.recover()
 
 
-def look(directory: Path) -> Recovered:
+def peek_recovery(directory: Path) -> Recovered:
     """Return what a starting node would recover, without storing a reason to abstain."""
     with closing(LmdbLogStore.open(directory / LOG_FOLDER, None, LIMITS)) as log:
         return log.recover()
@@ -208,11 +208,11 @@ def test_a_missing_or_misplaced_piece_of_a_large_record_is_corruption(directory:
     assert [key for key, _data in pieces] == [struct.pack(">QH", slot, number) for number in range(6)]
     key = pieces[piece][0]
     tamper(directory, lambda transaction, slots: transaction.delete(key, db=slots))
-    assert _is_damaged(look(directory), slot)
+    assert _is_damaged(peek_recovery(directory), slot)
     tamper(directory, lambda transaction, slots: transaction.put(key, pieces[piece + 1][1], db=slots))
-    assert _is_damaged(look(directory), slot)
+    assert _is_damaged(peek_recovery(directory), slot)
     tamper(directory, lambda transaction, slots: transaction.put(key, pieces[piece][1], db=slots))
-    assert not _is_damaged(look(directory), slot)
+    assert not _is_damaged(peek_recovery(directory), slot)
 
 
 def _is_damaged(recovered: Recovered, slot: int) -> bool:

@@ -23,7 +23,7 @@ LIVES, STEPS = 12, 60
 KINDS = {"write": 12, "checkpoint": 2, "compact": 2, "floor": 1, "kill": 2, "stop": 1, "turn off": 1}
 
 
-class Life:
+class LogAndModel:
     """A log in a real data directory, and the in-memory model that it must match."""
 
     def __init__(self, path: Path, seed: int) -> None:
@@ -109,7 +109,7 @@ def test_a_journaled_log_matches_the_in_memory_model(
 ) -> None:
     """The promise, acceptances, positions, membership and reads match the model across kills and clean stops."""
     monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
-    life = Life(quick_path / "node", seed)
+    life = LogAndModel(quick_path / "node", seed)
     try:
         for _step in range(STEPS):
             life.step()

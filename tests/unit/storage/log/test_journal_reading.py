@@ -90,7 +90,7 @@ class Written:
         return read_records(self.ring, bytes(self.data), self.mark)
 
 
-def laps(sizes: list[int], count: int, ring: Ring = RING) -> Written:
+def wrapped_journal(sizes: list[int], count: int, ring: Ring = RING) -> Written:
     """Return a journal with ``count`` checkpointed records, so that its ring holds stale sectors of various ages."""
     written = Written(ring)
     for number in range(count):
@@ -102,8 +102,8 @@ def laps(sizes: list[int], count: int, ring: Ring = RING) -> Written:
 
 GROUNDS = {
     "never written": Written,
-    "gone round": lambda: laps([ONE_BLOCK, TWO_BLOCKS, 6000], 61),
-    "gone round by one block": lambda: laps([ONE_BLOCK], 50),
+    "gone round": lambda: wrapped_journal([ONE_BLOCK, TWO_BLOCKS, 6000], 61),
+    "gone round by one block": lambda: wrapped_journal([ONE_BLOCK], 50),
 }
 
 
@@ -249,7 +249,7 @@ def test_a_second_torn_record_is_also_treated_as_the_end_of_the_journal() -> Non
 # --- corrupt records ---
 
 
-def telling(places: range, stride: int) -> list[int]:
+def significant_offsets(places: range, stride: int) -> list[int]:
     """Return the offsets of all bytes that can hold a stamp or a record header, and a sample of the others."""
     return [place for place in places if place % SECTOR_BYTES < STAMP.size + HEAD.size or place % stride == 0]
 
@@ -265,11 +265,11 @@ def flips(data: bytearray, places: Iterable[int]) -> Iterator[tuple[int, int]]:
 
 def test_a_bit_flip_in_a_pending_record_is_detected_or_harmless() -> None:
     """A bit flip never makes the reader mistake an acknowledged record for the end of the journal."""
-    written = laps([ONE_BLOCK], 31, SMALL_RING)
+    written = wrapped_journal([ONE_BLOCK], 31, SMALL_RING)
     places: list[int] = []
     for size in (ONE_BLOCK, 700, 200):
         written.append(size)
-        places += telling(range((written.end - 1) * BLOCK_BYTES, written.end * BLOCK_BYTES), 19)
+        places += significant_offsets(range((written.end - 1) * BLOCK_BYTES, written.end * BLOCK_BYTES), 19)
     before = written.found()
     damaged = 0
     for place, bit in flips(written.data, places):
@@ -298,13 +298,13 @@ def test_a_corrupt_length_in_the_last_record_is_not_treated_as_a_torn_write() ->
 
 def test_other_bit_flips_are_harmless_except_where_the_next_record_begins() -> None:
     """Corruption in checkpointed records is harmless, except in the sector where the next record would begin."""
-    written = laps([ONE_BLOCK], 31, SMALL_RING)
+    written = wrapped_journal([ONE_BLOCK], 31, SMALL_RING)
     written.append(ONE_BLOCK)
     pending = range((written.end - 1) * BLOCK_BYTES, written.end * BLOCK_BYTES)
     following_place = written.ring.place_after(written.end) * BLOCK_BYTES
     following = range(following_place, following_place + SECTOR_BYTES)
     before = written.found()
-    for place, bit in flips(written.data, telling(range(BLOCK_BYTES, len(written.data)), 61)):
+    for place, bit in flips(written.data, significant_offsets(range(BLOCK_BYTES, len(written.data)), 61)):
         if place in pending:
             continue
         found = written.found()
@@ -314,7 +314,7 @@ def test_other_bit_flips_are_harmless_except_where_the_next_record_begins() -> N
 @pytest.mark.parametrize("lost", [1, 2])
 def test_a_lost_record_followed_by_a_later_one_is_corruption(lost: int) -> None:
     """A later record proves that the lost one was acknowledged, whether it is stale, zeroed or partly written."""
-    written = laps([ONE_BLOCK], 20)
+    written = wrapped_journal([ONE_BLOCK], 20)
     before = bytes(written.data)
     ends = []
     for _count in range(3):
@@ -332,7 +332,7 @@ def test_a_lost_record_followed_by_a_later_one_is_corruption(lost: int) -> None:
 
 def test_an_unreadable_first_sector_is_corruption() -> None:
     """A first sector of 0xFF bytes is corruption. The file reader substitutes those bytes for unreadable data."""
-    written = laps([ONE_BLOCK], 9)
+    written = wrapped_journal([ONE_BLOCK], 9)
     written.append(ONE_BLOCK)
     start = (written.end - 1) * BLOCK_BYTES
     written.data[start : start + SECTOR_BYTES] = b"\xff" * SECTOR_BYTES
@@ -357,7 +357,7 @@ def test_a_rolled_back_journal_is_detected() -> None:
 
 def test_a_rolled_back_log_is_detected_after_the_ring_wraps() -> None:
     """Once the ring has wrapped, a later record occupies the place of the rolled-back log's last covered record."""
-    written = laps([ONE_BLOCK], 3)
+    written = wrapped_journal([ONE_BLOCK], 3)
     mark = written.mark
     for _count in range(20):
         written.append(ONE_BLOCK)

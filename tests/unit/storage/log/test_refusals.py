@@ -87,7 +87,7 @@ def start(path: Path) -> None:
         held.close()
 
 
-def live(path: Path, promise: int = 1) -> str:
+def run_and_stop(path: Path, promise: int = 1) -> str:
     """Open the log, write a promise and stop cleanly. Return the reason for abstaining, or ``""``."""
     held = open_directory(path)
     store = held.open_log(LIMITS)
@@ -99,13 +99,13 @@ def live(path: Path, promise: int = 1) -> str:
     return distrust
 
 
-def be_killed(path: Path, promise: int, *, is_journaled: bool) -> None:
+def run_and_kill(path: Path, promise: int, *, is_journaled: bool) -> None:
     """Run a process that opens the log, writes a promise and kills itself."""
     arguments = [sys.executable, "-c", KILLED, path, str(promise), str(is_journaled)]
     assert subprocess.run(arguments, cwd=ROOT, check=False).returncode == -signal.SIGKILL
 
 
-def put_over(folder: Path, copy: Path) -> None:
+def overwrite_in_place(folder: Path, copy: Path) -> None:
     """Overwrite the files in ``folder`` with those in ``copy``, keeping their inodes as ``cp`` does."""
     for file in copy.iterdir():
         (folder / file.name).write_bytes(file.read_bytes())
@@ -253,7 +253,7 @@ def test_a_directory_overwritten_with_an_older_copy_is_refused(directory: Path, 
             shutil.rmtree(copy)
         shutil.copytree(directory, copy)
         for _ in range(begins_since):
-            live(directory)
+            run_and_stop(directory)
         now = tmp_path / "now"
         now.mkdir()
         for file in (path for path in copy.rglob("*") if path.is_file()):
@@ -273,10 +273,10 @@ def test_a_directory_overwritten_with_an_older_copy_is_refused(directory: Path, 
 def test_a_log_overwritten_with_an_older_copy_makes_the_node_abstain(directory: Path, tmp_path: Path) -> None:
     """The log is behind the transaction that ``origin`` records, so the node abstains, also after further restarts."""
     shutil.copytree(directory / LOG_FOLDER, tmp_path / "copy")
-    assert live(directory, 2) == ""
-    put_over(directory / LOG_FOLDER, tmp_path / "copy")
+    assert run_and_stop(directory, 2) == ""
+    overwrite_in_place(directory / LOG_FOLDER, tmp_path / "copy")
     for _ in range(3):
-        assert "the log was rolled back" in live(directory, 3)
+        assert "the log was rolled back" in run_and_stop(directory, 3)
 
 
 @pytest.mark.parametrize("is_journaled", [True, False])
@@ -285,15 +285,15 @@ def test_a_log_rollback_is_detected_after_a_kill(directory: Path, tmp_path: Path
 
     The log that a killed process left is itself trusted.
     """
-    live(directory)
+    run_and_stop(directory)
     for promise in (2, 3):
         older, newest = tmp_path / f"older-{promise}", tmp_path / f"newest-{promise}"
         shutil.copytree(directory / LOG_FOLDER, older)
-        be_killed(directory, promise, is_journaled=is_journaled)
+        run_and_kill(directory, promise, is_journaled=is_journaled)
         shutil.copytree(directory / LOG_FOLDER, newest)
-        put_over(directory / LOG_FOLDER, older)
-        assert "the log was rolled back" in live(directory)
-        put_over(directory / LOG_FOLDER, newest)
+        overwrite_in_place(directory / LOG_FOLDER, older)
+        assert "the log was rolled back" in run_and_stop(directory)
+        overwrite_in_place(directory / LOG_FOLDER, newest)
 
 
 # --- in use ---

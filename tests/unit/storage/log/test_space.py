@@ -98,7 +98,7 @@ def file_bound(pages: int, value_bytes: int, group_slots: int, drop_slots: int) 
     return used_bytes + need_bytes + MIB // 4
 
 
-def run_through(store: JournaledLogStore, slots: int, *, retained: int, size: int, group: int, drop: int) -> int:
+def write_and_compact(store: JournaledLogStore, slots: int, *, retained: int, size: int, group: int, drop: int) -> int:
     """Write ``slots`` slots in groups, compact all but ``retained`` of them, and return the largest file size."""
     largest = 0
     compacted = 0
@@ -127,7 +127,7 @@ def test_a_log_that_retains_slots_stays_within_its_bound(
     retained = 1_000
     bound = pages_bound(retained, size, group, drop)
     with opened(quick_path / "node", LogLimits(journal=False)) as store:
-        largest = run_through(store, slots, retained=retained, size=size, group=group, drop=drop)
+        largest = write_and_compact(store, slots, retained=retained, size=size, group=group, drop=drop)
         report = pages(store)
     assert report.entries <= (retained + group + drop) * pieces_of(size)
     assert report.last_page <= bound
@@ -151,21 +151,21 @@ def test_an_open_reader_grows_the_log_past_its_bound_until_it_is_killed(quick_pa
     bound = pages_bound(1_000, 200, 100, 256)
     path = quick_path / "node"
     with opened(path, LogLimits(journal=False)) as store:
-        run_through(store, 2_000, retained=1_000, size=200, group=100, drop=256)
+        write_and_compact(store, 2_000, retained=1_000, size=200, group=100, drop=256)
         command = [sys.executable, "-c", HOLD_A_VIEW, str(path / LOG_FOLDER)]
         with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
             assert child.stdout is not None
             assert child.stdout.readline() == "pinned\n"
-            _go_on(store, 2_001, 12_000)
+            _write_slots(store, 2_001, 12_000)
             held = pages(store).last_page
             child.kill()
         assert held > bound
     with opened(path, LogLimits(journal=False)) as store:
-        _go_on(store, 12_001, 40_000)
+        _write_slots(store, 12_001, 40_000)
         assert pages(store).last_page <= held + bound
 
 
-def _go_on(store: JournaledLogStore, first: int, last: int) -> None:
+def _write_slots(store: JournaledLogStore, first: int, last: int) -> None:
     for start in range(first, last + 1, 100):
         records = tuple(record(slot, 200) for slot in range(start, start + 100))
         store.write([LogWrite(None, records, Slot(start - 1))])
@@ -303,7 +303,7 @@ with open_pinned_log(pathlib.Path(sys.argv[1])):
 
 
 @contextmanager
-def _looking(store: JournaledLogStore) -> Iterator[None]:
+def _open_reader(store: JournaledLogStore) -> Iterator[None]:
     """Keep a read transaction on the log open in another process during the block."""
     words = [sys.executable, "-c", LOOK, str(store.log.path)]
     with subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as look:
@@ -327,14 +327,14 @@ def test_a_full_disk_raises_storage_full_while_a_reader_pins_pages(quick_path: P
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store,
     ):
         last, _early = _fill(store)
-        with _looking(store), pytest.raises(StorageFull):
+        with _open_reader(store), pytest.raises(StorageFull):
             _promise_and_compact(store, last)
         while store.compact(Slot(last), slots_max=64) < last:
             pass
         assert _fill(store, first=last + 1)[0] - last > last // 2
 
 
-class _Overstating:
+class _QuotaOs:
     """A stand-in for ``os`` that simulates a user quota: ``statvfs`` reports space that cannot be allocated."""
 
     def __getattr__(self, name: str) -> object:
@@ -355,13 +355,13 @@ def test_an_exhausted_file_system_quota_raises_storage_full(quick_path: Path, mo
         small_disk(quick_path / "disk", "8m") as disk,
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False, reserve_bytes=MIB)) as store,
     ):
-        monkeypatch.setattr("replog.storage.log.space.os", _Overstating())
+        monkeypatch.setattr("replog.storage.log.space.os", _QuotaOs())
         ballast = disk / "ballast"
         ballast.write_bytes(bytes(2 * MIB))
         assert not store.is_nearly_full()
         last, _early = _fill(store)
         assert store.is_nearly_full()
-        with _looking(store), pytest.raises(StorageFull):
+        with _open_reader(store), pytest.raises(StorageFull):
             _promise_and_compact(store, last)
         ballast.unlink()
         assert not store.is_nearly_full()
@@ -375,7 +375,7 @@ def test_recovery_on_a_full_disk_raises_a_retryable_error(quick_path: Path) -> N
         opened(disk / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store,
     ):
         last, _early = _fill(store)
-        with _looking(store):
+        with _open_reader(store):
             with pytest.raises(StorageFull):
                 _promise_and_compact(store, last)
             with pytest.raises(Lacking, match="start the node again"):
@@ -392,7 +392,7 @@ def test_the_log_reuses_free_pages_when_its_memory_map_cannot_grow(
         raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
 
     with opened(quick_path / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store:
-        run_through(store, 600, retained=600, size=20_000, group=10, drop=16)
+        write_and_compact(store, 600, retained=600, size=20_000, group=10, drop=16)
         store.compact(Slot(600), slots_max=1_000)
         monkeypatch.setattr("replog.storage.lmdb.environment.mmap.mmap", lack)
         for first in range(601, 3_000, 150):

@@ -20,7 +20,7 @@ from replog.storage.lmdb.read_only import PinnedEnvironment, pinned
 from replog.storage.state.environment import POSITION_KEY, STATE_LAYOUT, decode_position
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import damaged_rows, verify_state
-from tests.unit.storage.log.test_bit_flips import PAGE_BYTES, Flipped, places_in
+from tests.unit.storage.log.test_bit_flips import PAGE_BYTES, Flipped, offsets_in
 from tests.unit.storage.state_cases import STEP_BYTES, Contents, contents, flush
 
 ROWS = 16
@@ -74,7 +74,7 @@ def bits_in(place: int) -> range:
     return range(8) if is_head else range(place % 8, place % 8 + 1)
 
 
-def facts(environment: PinnedEnvironment) -> tuple[Any, ...]:
+def read_contents(environment: PinnedEnvironment) -> tuple[Any, ...]:
     """Return the state's full contents. Raises ``Damaged`` if a checksum fails."""
     if damaged_rows(environment):
         raise Damaged("a row fails its checksum")
@@ -83,7 +83,7 @@ def facts(environment: PinnedEnvironment) -> tuple[Any, ...]:
     return rows, decode_position(bytes(environment.transaction.get(POSITION_KEY)))
 
 
-def facts_on_opening(path: Path) -> Contents:
+def contents_on_opening(path: Path) -> Contents:
     """Verify and open the state, and return its contents. Raises ``StorageError`` if either step finds corruption."""
     report, damaged = verify_state(path)
     if damaged:
@@ -101,11 +101,11 @@ def test_bits_outside_the_pages_in_use_are_never_read(path: Path) -> None:
     """Opening, reading and scrubbing depend only on the pages that the other tests corrupt."""
     flipped = Flipped(path / DATA_FILE)
     used = pages_in_use(flipped)
-    before = facts_on_opening(path)
+    before = contents_on_opening(path)
     for page in range(len(flipped.original) // PAGE_BYTES):
         if page not in used:
             flipped.overwrite(page)
-    assert facts_on_opening(path) == before
+    assert contents_on_opening(path) == before
     store = open_store(path)
     place, found = store.scrub(b"")
     while place:
@@ -118,17 +118,19 @@ def test_bits_outside_the_pages_in_use_are_never_read(path: Path) -> None:
 def test_a_flipped_bit_in_any_byte_is_detected_or_harmless(path: Path) -> None:
     """No bit flip in a page in use changes the state's contents without being detected."""
     flipped = Flipped(path / DATA_FILE)
-    places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in places_in(flipped, page)]
+    places = [place for page in sorted(pages_in_use(flipped) - {0, 1}) for place in offsets_in(flipped, page)]
     assert len(places) > 8000
     detected = harmless = 0
     with pinned(path, STATE_LAYOUT, next_step="") as environment:
-        before = facts(environment)
+        before = read_contents(environment)
         for place in places:
             for bit in bits_in(place):
                 flipped.flip(place, bit)
                 try:
                     check_pages(flipped.read, len(flipped.data), STATE_LAYOUT)
-                    assert facts(environment) == before, f"bit {bit} of byte {place} changed what the state says"
+                    assert read_contents(environment) == before, (
+                        f"bit {bit} of byte {place} changed what the state says"
+                    )
                     harmless += 1
                 except Damaged:
                     detected += 1
@@ -142,15 +144,15 @@ def test_sampled_bit_flips_are_detected_or_harmless(path: Path, part: int) -> No
     """After a bit flip, the store is refused or has unchanged contents. Opening may finish a flush to achieve that."""
     flipped = Flipped(path / DATA_FILE)
     pages = sorted(pages_in_use(flipped))
-    bits = [(place, bit) for page in (0, 1) for place in places_in(flipped, page) for bit in bits_in(place)]
-    others = [(place, bit) for page in pages[2:] for place in places_in(flipped, page) for bit in bits_in(place)]
-    before = facts_on_opening(path)
+    bits = [(place, bit) for page in (0, 1) for place in offsets_in(flipped, page) for bit in bits_in(place)]
+    others = [(place, bit) for page in pages[2:] for place in offsets_in(flipped, page) for bit in bits_in(place)]
+    before = contents_on_opening(path)
     assert before[2] >= 3
     detected = 0
     for place, bit in (bits + others[::OPENING_STRIDE])[part::PARTS]:
         flipped.flip(place, bit)
         try:
-            assert facts_on_opening(path) == before, f"bit {bit} of byte {place} changed what the state says"
+            assert contents_on_opening(path) == before, f"bit {bit} of byte {place} changed what the state says"
         except StorageError:
             detected += 1
         flipped.restore()

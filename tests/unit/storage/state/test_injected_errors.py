@@ -16,7 +16,7 @@ import pytest
 
 from replog.errors import Lacking, StorageError
 from replog.storage.state.lmdb_store import LmdbStateStore
-from tests.system.faults.test_injected import CALL, CALLS, FAULTS, why_not
+from tests.system.faults.test_injected import CALL, CALLS, FAULTS, skip_reason
 from tests.system.faults.workload import AckReporter
 from tests.unit.storage.power_cut import ROOT
 from tests.unit.storage.state_cases import STEP_BYTES
@@ -48,7 +48,7 @@ def traced(state: Path, words: list[str], injection: list[str]) -> tuple[subproc
     return done, trace.read_text().splitlines()
 
 
-def hurt_every_call(folder: Path, prepare: Callable[[Path], None], words: Words, fault: str, part: int) -> None:
+def fail_each_call(folder: Path, prepare: Callable[[Path], None], words: Words, fault: str, part: int) -> None:
     """Run the writer once for each of its first storage calls, with that call failing."""
     names, effect = FAULTS[fault]
     unhurt = folder / "unhurt"
@@ -63,11 +63,11 @@ def hurt_every_call(folder: Path, prepare: Callable[[Path], None], words: Words,
         nth = calls[: place + 1].count(name)  # strace counts the calls of each name on their own
         state = folder / f"{place}-{name}-{nth}"
         prepare(state)
-        _hurt(state, words(state), f"inject={name}:{effect}:when={nth}")
+        _inject_fault(state, words(state), f"inject={name}:{effect}:when={nth}")
         shutil.rmtree(state)
 
 
-def _hurt(state: Path, words: list[str], injection: str) -> None:
+def _inject_fault(state: Path, words: list[str], injection: str) -> None:
     done, lines = traced(state, words, ["-e", injection])
     injected = [line for line in lines if "INJECTED" in line]
     assert len(injected) == 1, injection
@@ -89,8 +89,8 @@ def _hurt(state: Path, words: list[str], injection: str) -> None:
 
 @pytest.fixture(autouse=True)
 def _can_inject() -> None:
-    if why_not():
-        pytest.skip(why_not())
+    if skip_reason():
+        pytest.skip(skip_reason())
 
 
 @pytest.mark.parametrize("part", EACH_PART)
@@ -107,7 +107,7 @@ def test_a_storage_error_exits_the_process_and_leaves_a_consistent_state(
     def prepare(state: Path) -> None:
         """Do nothing, so that the writer has to create the state."""
 
-    hurt_every_call(quick_path, prepare, lambda state: command(state, FLUSHES), fault, part)
+    fail_each_call(quick_path, prepare, lambda state: command(state, FLUSHES), fault, part)
 
 
 @pytest.mark.parametrize("part", EACH_PART)
@@ -120,4 +120,4 @@ def test_a_storage_error_during_an_install_leaves_the_old_or_new_state(quick_pat
     def prepare(state: Path) -> None:
         shutil.copytree(old, state)
 
-    hurt_every_call(quick_path, prepare, lambda state: command(state, FLUSHES, source), "EIO", part)
+    fail_each_call(quick_path, prepare, lambda state: command(state, FLUSHES, source), "EIO", part)

@@ -651,7 +651,7 @@ with open_snapshot_read_only(Path(sys.argv[1])) as found:
 
 
 @contextmanager
-def reader_beside(path: Path) -> Iterator[subprocess.Popen[str]]:
+def reader_process(path: Path) -> Iterator[subprocess.Popen[str]]:
     """Start a process that holds a snapshot of the state open, and reads it after a line arrives on its stdin."""
     command = [sys.executable, "-c", READ_BESIDE, str(path)]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
@@ -669,7 +669,7 @@ def test_another_process_reads_the_same_snapshot_bytes_as_the_owner(path: Path) 
     fill(store, 3000, 1)
     own = store.open_snapshot()
     digest = hashlib.sha256(own.read(0, 2**30)[0]).hexdigest()
-    with reader_beside(path) as child:
+    with reader_process(path) as child:
         fill(store, 5000, 2)
         assert child.communicate("\n")[0].split() == [own.name.hex(), "1", digest]
     with pytest.raises(StorageError, match="from another process"), open_snapshot_read_only(path):
@@ -681,7 +681,7 @@ def test_pages_pinned_by_a_killed_reader_are_reused(path: Path) -> None:
     """The store reuses the pages that a killed reader, such as a backup, had pinned. It needs no restart for that."""
     store = open_store(path)
     fill(store, 500, 1)
-    with reader_beside(path) as child:
+    with reader_process(path) as child:
         for slot in range(2, 60):
             fill(store, 500, slot)
         held_bytes = store.file_bytes
@@ -701,7 +701,7 @@ def test_an_install_succeeds_while_another_process_reads_the_old_state(
     fill(sender, 100, 50)
     for through in range(1, flushes + 1):
         flush(store, through)
-    with reader_beside(path) as child:
+    with reader_process(path) as child:
         transfer(sender.open_snapshot(), store)
         store.finish_install(Slot(50))
         assert contents(store) == contents(sender)
@@ -721,7 +721,7 @@ def test_a_deleted_state_is_recreated_while_a_reader_holds_the_lock_file(path: P
     for through in range(1, 6):
         flush(store, through)
     store.close()
-    with reader_beside(path) as child:
+    with reader_process(path) as child:
         (path / "data.mdb").unlink()
         store = open_store(path)
         assert contents(store) == ({}, {}, 0)
@@ -735,7 +735,7 @@ def test_pages_pinned_by_a_reader_do_not_count_as_available_space(tmp_path: Path
         store = open_store(disk / "state")
         for slot in range(1, 10):
             fill(store, 5000, slot)
-        with reader_beside(disk / "state") as child:
+        with reader_process(disk / "state") as child:
             with pytest.raises(StorageFull):  # noqa: PT012 - the first ones find room yet
                 for slot in range(10, 200):
                     fill(store, 5000, slot)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.repository.imports import ROOT
 
-from .lesson import Block, blocks, commands, matches_expected_output, missing_packages
+from .page_runner import Block, blocks, commands, matches_expected_output, missing_packages
 
 QUICK = ("README.md", "docs/tutorial.md")
 GUIDES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/guide/*.md"))
@@ -19,7 +19,7 @@ APART = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link s
 """The pages name ports that another cluster of this machine may have."""
 
 
-def _can_be_apart() -> bool:
+def _can_isolate() -> bool:
     try:
         return subprocess.run([*APART, "true"], capture_output=True, check=False).returncode == 0
     except FileNotFoundError:
@@ -32,9 +32,9 @@ def _can_be_apart() -> bool:
 @pytest.mark.parametrize("page", [*QUICK, *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES)])
 def test_the_code_blocks_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
     """From its first block to its last; what needs a package that is not here is compiled, and said."""
-    command = [sys.executable, "-m", "tests.repository.pages.lesson", str(ROOT / page), str(tmp_path / "lesson")]
+    command = [sys.executable, "-m", "tests.repository.pages.page_runner", str(ROOT / page), str(tmp_path / "lesson")]
     done = subprocess.run(
-        [*(APART if _can_be_apart() else []), *command], cwd=ROOT, capture_output=True, text=True, check=False
+        [*(APART if _can_isolate() else []), *command], cwd=ROOT, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
     if done.stdout:

@@ -1,6 +1,6 @@
 """Measure the CPU cost of collecting metrics on three replicas under load.
 
-Run it by hand: ``python -m tests.unit.admin_http.keeping_cost``.
+Run it by hand: ``python -m tests.unit.admin_http.collection_cost``.
 
 Each replica is a separate process that imports this module for its state machine. The import wraps every metrics-only
 method in a timer. A replica answers any query with the time spent in those methods and its total CPU time.

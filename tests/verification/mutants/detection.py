@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from .planting import Mutant, apply_mutant
+from .mutation import Mutant, apply_mutant
 
 SEEDS_MAX = 2_000
 SEEDS_FIRST = 25

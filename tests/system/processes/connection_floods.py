@@ -1,4 +1,4 @@
-"""Measure how a real cluster handles connection floods: ``python -m tests.system.processes.crowds [WHAT ...]``.
+"""Measure a real cluster under floods: ``python -m tests.system.processes.connection_floods [WHAT ...]``.
 
 - ``idle``: 1,100 idle clients per node, with a soft and then a hard limit of 1,024 open files.
 - ``probes``: 10,000 connections that close immediately.
@@ -94,7 +94,7 @@ class FloodProcess:
     """A process that runs ``hold_connections``."""
 
     def __init__(self) -> None:
-        program = "from tests.system.processes.crowds import hold_connections; hold_connections()"
+        program = "from tests.system.processes.connection_floods import hold_connections; hold_connections()"
         self._process = subprocess.Popen(
             [sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )

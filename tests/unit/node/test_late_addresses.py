@@ -14,8 +14,8 @@ from replog.storage.datadir.inspection import inspect
 from replog.storage.datadir.layout import format_directory
 from tests.system.faults.directories import adopt, unpack
 
+from .in_process_cluster import CLUSTER, eventually
 from .machines import Ledger
-from .stage import CLUSTER, eventually
 
 ARCHIVE = Path(__file__).parents[1] / "storage" / "before_addresses_directory.tar.xz"
 N1, N2 = NodeId(1), NodeId(2)

@@ -39,7 +39,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
 
 from .client import ScenarioClient
-from .notebook import CODES, HistoryWorkload
+from .history_machine import CODES, HistoryWorkload
 
 Pair = tuple[NodeId, NodeId]
 UNTIL_MAX_S = 20.0

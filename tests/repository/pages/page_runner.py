@@ -1,6 +1,6 @@
 """Run the code blocks of a page in order, in one directory, and report the first that does not do what the page says.
 
-    python -m tests.repository.pages.lesson docs/tutorial.md NEW_DIRECTORY
+    python -m tests.repository.pages.page_runner docs/tutorial.md NEW_DIRECTORY
 
 A block has one of these kinds:
 

@@ -179,8 +179,9 @@ class Resolver:
                     raise TypeError(f"{place} needs a type annotation")
                 shape = self.binding(variables.get(_declaring_class(cls, name), {})).shape(hint, place)
                 packed = packed_default(shape, default)
-                fields.append(Field(name, alias, shape, is_required if is_dict else packed is None, packed))
-            record.define(fields, is_strict=self._is_strict, computed=None if is_dict else _computed_fields(cls))
+                is_mutable = packed is not None and any(mutable_ids(default))
+                fields.append(Field(name, alias, shape, is_required if is_dict else packed is None, packed, is_mutable))
+            record.define(fields, is_strict=self._is_strict, checked=[] if is_dict else _checked_fields(cls))
         except BaseException:
             self._records.clear()  # other records may refer to this incomplete one
             raise
@@ -188,18 +189,23 @@ class Resolver:
         return record
 
 
-def type_variables(cls: type, arguments: tuple[Any, ...]) -> dict[type, dict[Any, Any]]:
-    """Return, for ``cls[arguments]`` and each of its base classes, the types that its type variables stand for."""
+def type_variables(
+    cls: type, arguments: tuple[Any, ...], inherited: Mapping[Any, Any] = {}
+) -> dict[type, dict[Any, Any]]:
+    """Return, for ``cls[arguments]`` and each of its base classes, the types that its type variables stand for.
+
+    A base class without arguments, such as a mixin, has the variables of its subclass (``inherited``).
+    """
     parameters = getattr(cls, "__parameters__", ())
-    arguments = arguments or tuple(_default_of(parameter) for parameter in parameters)
-    own = dict(zip(parameters, arguments, strict=False))
+    arguments = arguments or tuple(inherited.get(parameter, _default_of(parameter)) for parameter in parameters)
+    own = {**inherited, **dict(zip(parameters, arguments, strict=False))}
     found = {cls: own}
     for base in vars(cls).get("__orig_bases__", cls.__bases__):
         origin = typing.get_origin(base) or base
-        if isinstance(origin, type) and origin is not typing.Generic:
+        if isinstance(origin, type) and origin not in (typing.Generic, typing.Protocol):
             free = getattr(base, "__parameters__", ()) if base is not origin else ()
             passed = typing.get_args(base[tuple(own.get(one, one) for one in free)] if free else base)
-            found = type_variables(origin, passed) | found
+            found = type_variables(origin, passed, own) | found
     return found
 
 
@@ -207,7 +213,8 @@ def _declaring_class(cls: type, field: str) -> type:
     """Return the class whose body annotates a field of ``cls``."""
     bases = [typing.get_origin(base) or base for base in vars(cls).get("__orig_bases__", ())]
     if is_typeddict(cls):  # it copies the annotations of its bases, which are not in its MRO
-        inherited = (base for base in bases if is_typeddict(base) and field in base.__annotations__)
+        hint = cls.__annotations__[field]
+        inherited = (base for base in bases if is_typeddict(base) and base.__annotations__.get(field) == hint)
         return next((_declaring_class(base, field) for base in inherited), cls)
     return next((owner for owner in cls.__mro__ if field in inspect.get_annotations(owner)), cls)
 
@@ -262,26 +269,30 @@ def _is_frozen(cls: Any) -> bool:
     return issubclass(cls, tuple) or cls.__struct_config__.frozen
 
 
-def field_names(cls: type) -> list[str]:
-    """Return the names of the stored fields of a record class."""
-    return [field.name for field in _declared(cls, {})]
+def mutable_ids(value: Any) -> Iterator[int]:
+    """Yield the identity of each list, set, dict and unfrozen record in a value."""
+    cls, items = type(value), value.values() if isinstance(value, dict) else value
+    if isinstance(value, (list, set, dict)) or (is_record(cls) and not _is_frozen(cls)):
+        yield id(value)
+    if not isinstance(value, (list, tuple, dict)):
+        items = [getattr(value, field.name) for field in _declared(cls, {})] if is_record(cls) else ()
+    for item in items:
+        yield from mutable_ids(item)
 
 
-def _computed_fields(cls: Any) -> list[str] | None:
-    """Return the fields that a record's constructor computes and ``==`` compares.
+def _checked_fields(cls: Any) -> list[str]:
+    """Return the fields that could change when the constructor recreates a record from its stored fields.
 
-    Returns None if the constructor was generated and only assigns its arguments.
+    There are none if the constructor was generated and only assigns its arguments. A field with ``init=False`` counts
+    only if it may depend on an ``InitVar``, which is not stored.
     """
-    fields: Any = (
-        attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ()
-    )
+    stored = [field.name for field in _declared(cls, {})]
+    if dataclasses.is_dataclass(cls) and len(inspect.signature(cls).parameters) > len(stored):
+        return [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
     methods = [getattr(cls, name, None) for name in _CONSTRUCTOR_METHODS]
     is_written = any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
-    has_hooks = any(hasattr(cls, name) for name in _CONSTRUCTOR_HOOKS)
-    takes_more = len(getattr(cls, "__dataclass_fields__", ())) > len(fields)  # an InitVar
-    if is_written or has_hooks or takes_more or any(not one.init or getattr(one, "converter", None) for one in fields):
-        return [one.name for one in fields if not one.init and (one.eq if attrs.has(cls) else one.compare)]
-    return None
+    has_converter = attrs.has(cls) and any(field.converter for field in attrs.fields(cls))
+    return stored if is_written or has_converter or any(hasattr(cls, name) for name in _CONSTRUCTOR_HOOKS) else []
 
 
 class _Declared(NamedTuple):

@@ -6,28 +6,36 @@ each mutable row that the command has read or assigned: the table, the row objec
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
-from .annotations import field_names, is_record
+from .annotations import mutable_ids
 from .context import Frame
 
 
 def check_loans(frame: Frame) -> None:
-    """Raise ``TypeError`` if the command changed a row in place and did not store it."""
+    """Raise ``TypeError`` if the command changed a row in place and did not store it under any key."""
+    changed, stored = {}, set()
     for stored_key, loans in frame.loans.items():
         for table, row, data in loans:
             if _is_changed(frame, table, row, data):
-                raise _lost_change(table, stored_key)
+                changed[id(row)] = table, stored_key
+            else:
+                stored.add(id(row))
+    for identity, (table, stored_key) in changed.items():
+        if identity not in stored:
+            raise _lost_change(table, stored_key)
 
 
 def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
-    """Raise ``TypeError`` if assigning ``new_row`` would lose a change to an earlier copy of the row.
+    """Raise ``TypeError`` if ``new_row`` derives from the latest copy of a row, but an earlier copy has been changed.
 
-    The new row may derive from the latest copy in any way. From an earlier copy it must share a container.
+    Only a shared list, set or dict shows where a row comes from. A row that shares none may derive from any copy.
     """
-    for table, row, data in frame.loans.get(stored_key, ())[:-1]:
-        if _is_changed(frame, table, row, data) and set(_container_ids(row)).isdisjoint(_container_ids(new_row)):
+    loans = frame.loans.get(stored_key, ())
+    if len(loans) < 2 or (parts := set(mutable_ids(new_row))).isdisjoint(mutable_ids(loans[-1][1])):
+        return
+    for table, row, data in loans[:-1]:
+        if parts.isdisjoint(mutable_ids(row)) and _is_changed(frame, table, row, data):
             raise _lost_change(table, stored_key)
 
 
@@ -35,18 +43,6 @@ def _is_changed(frame: Frame, table: Any, row: object, data: bytes) -> bool:
     encoded = table._encode_row(row, frame.version)
     # A row that awaits its migration is stored in an older encoding.
     return bool(encoded != data and encoded != table._encode_row(table._decode_row(data), frame.version))
-
-
-def _container_ids(value: Any) -> Iterator[int]:
-    """Yield the identity of each list, set and dict in a value."""
-    if isinstance(value, (list, set, dict)):
-        yield id(value)
-    if isinstance(value, (list, tuple, dict)):
-        items = value.values() if isinstance(value, dict) else value
-    else:
-        items = [getattr(value, name) for name in field_names(type(value))] if is_record(type(value)) else ()
-    for item in items:
-        yield from _container_ids(item)
 
 
 def _lost_change(table: Any, stored_key: bytes) -> TypeError:

@@ -25,6 +25,7 @@ from .value_codecs import Shape
 
 _ROW_VERSION: Final = "the row version"
 _POSITION: Final = "'s position"
+_FLAGS: Final = "a set of flags"
 _REMOVED: Final = "was removed"
 SAMPLED_ROWS: Final = 16
 """How many rows of a table are looked up in its indexes, to notice a changed index function."""
@@ -52,7 +53,10 @@ def describe(layout: Layout, described: bytes | None = None) -> bytes:
         for name, before in stored.items():
             facts = schemas.get(version, {}).get(name, {})
             for path, fact in facts.items():
-                if path.startswith(("key", "row")) and (path not in before or before[path].is_addition):
+                is_new = path not in before or before[path].is_addition
+                # A flag is stored as a bit, which still decodes after the flag is gone.
+                is_flag = facts.get(path.partition(" == ")[0], fact).text == _FLAGS and " == " in path
+                if is_new and path.startswith(("key", "row")) and not is_flag:
                     facts[path] = fact._replace(is_addition=True)
     return msgspec.json.encode(schemas)
 
@@ -99,10 +103,10 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
             yield at, Fact(own.text + default, path if field.is_required else "")
             yield from rest
     elif isinstance(shape, value_codecs.Choice):
-        yield path, Fact("a set of flags" if isinstance(shape, value_codecs.Bits) else "a choice")
+        yield path, Fact(_FLAGS if isinstance(shape, value_codecs.Bits) else "a choice")
         for value in shape.values:
             name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
-            yield f"{path} == {name!a}", Fact(_member_text(content))
+            yield f"{path} == {name!a}", Fact(ascii(content) if _is_described(content, path) else "a member")
     elif isinstance(shape, value_codecs.Union):
         yield path, Fact("a union")
         for member in shape.parts:
@@ -124,13 +128,12 @@ def _unpack_default(packed: bytes) -> Any:
     return msgspec.msgpack.decode(packed, ext_hook=lambda _code, data: int.from_bytes(data, signed=True))
 
 
-def _member_text(value: object) -> str:
-    """Describe an enum member's value if it can be stored, as it is in a key or an index entry."""
+def _is_described(value: object, path: str) -> bool:
+    """Return whether the schema includes the value of an enum member. A key stores the value, and a row the name."""
     try:
-        keys.encode(value)
+        return isinstance(value, (int, str)) or (path.startswith("key") and bool(keys.encode(value)))
     except (TypeError, ValueError):
-        return "a member"
-    return ascii(value)
+        return False
 
 
 def is_extension(old: Shape, new: Shape) -> bool:
@@ -207,8 +210,13 @@ def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[tuple
             continue
         reported: list[str] = []
         differences = list(_table_differences(before, wanted[name], layout.oldest))
-        is_rollback = all(problem == _REMOVED and before[path].is_addition for path, problem in differences)
-        if differences and is_rollback and _rows_fit(frame, frame.layout.tables[name]):
+        is_undoing = all(problem == _REMOVED and before[path].is_addition for path, problem in differences)
+        if (
+            differences
+            and is_undoing
+            and wanted[name].keys() < before.keys()
+            and _rows_fit(frame, frame.layout.tables[name])
+        ):
             continue
         for path, problem in differences:
             if not any(path.startswith((f"{one}.", f"{one}[", f"{one}(", f"{one} ")) for one in reported):

@@ -40,6 +40,8 @@ def pack(plain: object) -> bytes:
 
 def representative(value: Any) -> Any:
     """Return the same value for all equal times, decimals and floats, also inside tuples and lists."""
+    if isinstance(value, enum.Enum):
+        return value
     if type(value) in (tuple, list):
         return type(value)(map(representative, value))
     if isinstance(value, Decimal):
@@ -369,6 +371,7 @@ class Field(NamedTuple):
     shape: Shape
     is_required: bool
     default: bytes | None = None
+    is_default_mutable: bool = False
 
 
 class Record(Shape):
@@ -382,18 +385,18 @@ class Record(Shape):
     def __init__(self, cls: type, *, is_frozen: bool) -> None:
         self.name, self.classes, self.is_frozen = cls.__name__, (cls,), is_frozen
 
-    def define(self, fields: Sequence[Field], *, is_strict: bool, computed: Sequence[str] | None) -> None:
+    def define(self, fields: Sequence[Field], *, is_strict: bool, checked: Sequence[str]) -> None:
         """Set the fields, in declaration order.
 
         Args:
             is_strict: Whether ``structure`` rejects unknown fields.
-            computed: The fields that are not arguments of the constructor. None if it only assigns its arguments.
+            checked: The fields that the constructor might not recreate, which ``unstructure`` compares.
         """
-        self._computed = computed
+        self._checked_fields = checked
         self.fields, self.parts = fields, [field.shape for field in fields]
         self._defaults = [(field.name, unpack(field.default), field.default) for field in fields if field.default]
-        self._containers = {name: plain for name, plain, _ in self._defaults if type(plain) in (list, dict)}
-        """The defaults that are decoded anew for each value, because the class's own default object may be mutable."""
+        self._containers = {one.name: unpack(one.default) for one in fields if one.default and one.is_default_mutable}
+        """The defaults that are decoded anew for each value, so that no two values share a mutable object."""
         self._required = {field.name for field in fields if field.is_required}
         self._allowed = {field.name for field in fields} if is_strict else None
         self._generate(sorted(fields, key=itemgetter(0)))
@@ -421,14 +424,14 @@ class Record(Shape):
             plain = self._to_dict(value)
         except Mismatch as error:
             raise error.within(self._locate(value)) from None
-        if self._computed is not None:
-            self._check_constructor(value, self._computed)
+        if self._checked_fields:
+            self._check_constructor(value)
         for name, default, packed in self._defaults:
             if plain[name] == default and pack(plain[name]) == packed:  # equality alone confuses 0.0 and -0.0
                 del plain[name]
         return plain
 
-    def _check_constructor(self, value: Any, computed: Sequence[str]) -> None:
+    def _check_constructor(self, value: Any) -> None:
         """Raise ``TypeError`` unless the constructor recreates ``value`` from its fields, as decoding needs."""
         problem = f"{self.name} cannot be encoded: decoding passes its fields to the constructor, which"
         advice = "compute the field before you create the object, for example in a classmethod"
@@ -436,7 +439,7 @@ class Record(Shape):
             again = self.classes[0](**{field.alias: getattr(value, field.name) for field in self.fields})
         except TypeError as error:
             raise TypeError(f"{problem} fails ({error}); {advice}") from None
-        for name in (*(field.name for field in self.fields), *computed):
+        for name in self._checked_fields:
             before, after = getattr(value, name, None), getattr(again, name, None)
             if before is not after and before != after:
                 raise TypeError(f"{problem} gives the field {name} another value; {advice}")

@@ -122,7 +122,7 @@ def _change_after_storing(self: Tables) -> None:
 def _store_another_copy(self: Tables) -> None:
     self.lists["a"] = []
     self.lists["a"].append(1)
-    self.lists["a"] = [*self.lists["a"], 2]
+    self.lists["a"] = self.lists["a"]
 
 
 @pytest.mark.parametrize("body", [_change_after_storing, _store_another_copy])
@@ -159,5 +159,19 @@ def test_an_index_iterator_does_not_see_later_writes() -> None:
         assert list(first) == rows
         assert list(second) == [rows[0], rows[2], (("a", 1), User(None, 50))]
         assert list(self.by_age.scan()) == [rows[0], (("a", 1), User(None, 60))]
+
+    run(body)
+
+
+def test_a_row_may_be_read_twice_or_archived_before_its_change_is_stored() -> None:
+    def body(self: Tables) -> None:
+        self.lists["a"] = [1, 2]
+        numbers = self.lists["a"]
+        numbers.append(sum(self.lists["a"]))
+        self.lists["a"] = numbers[-2:]
+        self.lists["old"] = numbers = self.lists["a"]
+        numbers.append(4)
+        self.lists["a"] = numbers
+        assert dict(self.lists) == {"a": [2, 3, 4], "old": [2, 3]}
 
     run(body)

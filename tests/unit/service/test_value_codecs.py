@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, Protocol, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
 import attrs
@@ -217,12 +217,17 @@ class Cents:
 
 @dataclasses.dataclass(frozen=True)
 class Salted:
+    user: str
     password: dataclasses.InitVar[str]
 
 
 @dataclasses.dataclass(frozen=True)
-class Stamped:
-    id: UUID = dataclasses.field(init=False, default_factory=uuid4)
+class Hashed:
+    password: dataclasses.InitVar[str] = ""
+    digest: str = dataclasses.field(init=False)
+
+    def __post_init__(self, password: str) -> None:
+        object.__setattr__(self, "digest", password[::-1])
 
 
 @dataclasses.dataclass(frozen=True, init=False)
@@ -233,7 +238,7 @@ class Doubled:
         object.__setattr__(self, "count", 2 * count)
 
 
-@pytest.mark.parametrize("value", [Cents(5), Salted("secret"), Stamped(), Doubled(1)], ids=type)
+@pytest.mark.parametrize("value", [Cents(5), Salted("ann", "secret"), Hashed("secret"), Doubled(1)], ids=type)
 def test_a_record_that_would_decode_to_another_value_is_refused(value: object) -> None:
     with pytest.raises(TypeError, match=f"{type(value).__name__} cannot be encoded"):
         encode(list[type(value)], [value])
@@ -273,3 +278,33 @@ Json = int | list["Json"]
 def test_an_annotation_whose_values_cannot_be_decoded_names_its_field(hint: Any) -> None:
     with pytest.raises(TypeError, match=r"the field Outer\.inner"):
         Resolver(globals()).shape(dataclasses.make_dataclass("Outer", [("inner", hint)]), "value")
+
+
+def test_an_immutable_default_is_decoded_as_itself() -> None:
+    @attrs.frozen
+    class Note:
+        tags: Sequence[str] = ()
+
+    assert decode(Note, encode(Note, Note())).tags == ()
+
+
+def test_a_field_that_the_constructor_does_not_take_is_computed_again() -> None:
+    @attrs.frozen
+    class Basket:
+        prices: list[int] = attrs.field(converter=list)
+        total: int = attrs.field(init=False, default=attrs.Factory(lambda self: sum(self.prices), takes_self=True))
+
+    basket = Basket([1])
+    basket.prices.append(2)
+    assert decode(Basket, encode(Basket, basket)).total == 3
+
+
+def test_protocols_and_bases_without_arguments_take_the_variables_of_the_subclass() -> None:
+    class Holder(Protocol[T]):
+        pass
+
+    @dataclasses.dataclass(frozen=True)
+    class Sheet(Page, Holder[T]):
+        pass
+
+    assert decode(Sheet[Point], encode(Sheet[Point], Sheet([Point(1)]))) == Sheet([Point(1)])

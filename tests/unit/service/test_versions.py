@@ -350,3 +350,17 @@ def test_a_dropped_table_cannot_return_while_its_rows_may_exist() -> None:
     sandbox.upgrade(V2())
     sandbox.upgrade(V3())
     assert sandbox.call(V3.count) == 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "last"), [(enum.Enum, {"READ": 1, "ADMIN": 2}), (enum.IntFlag, {"READ": 1})], ids=["replaced", "flag"]
+)
+def test_a_rollback_cannot_give_a_stored_number_another_meaning(kind: Any, last: dict[str, int]) -> None:
+    first, second, third = (kind("Role", members) for members in ({"READ": 1}, {"READ": 1, "GUEST": 2}, last))
+    codes = [single_row(role, int, max(role, key=lambda member: member.value), 1) for role in (first, second)]
+    sandbox = Sandbox(codes[0]())
+    for code in codes:
+        sandbox.restart(code())
+        sandbox.call(code.put)
+    with pytest.raises(replog.SchemaChanged, match="'GUEST' was removed"):
+        sandbox.restart(single_row(third, int)())

@@ -7,6 +7,7 @@ while the cluster serves clients, and ``replog member`` works as on any cluster.
 
 from __future__ import annotations
 
+import os
 import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -55,7 +56,7 @@ def dev(
     replicas: WholeNumber = 3,
     base_port: WholeNumber = 7101,
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
-    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
+    state_machine: Annotated[str | None, Parameter(metavar="MODULE:CLASS", show_default=False)] = None,
     tls: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> None:
@@ -81,8 +82,9 @@ def dev(
 
     if not 1 <= replicas <= REPLICAS_MAX:
         raise ConfigError(f"--replicas {replicas} is out of range; choose 1 to {REPLICAS_MAX} (3 or 5 is usual).")
-    folder = data_dir.resolve() if data_dir else None
-    state_machine = state_machine or (machine_in(folder) if folder else "") or _SHOP
+    folder = Path(os.path.realpath(data_dir)) if data_dir else None
+    if state_machine is None:
+        state_machine = (machine_in(folder) if folder else "") or _SHOP
     load_machine(state_machine)
     if folder:
         replicas = len(members_in(folder, replicas, base_port))

@@ -287,7 +287,7 @@ def _checked_fields(cls: Any) -> list[str]:
     only if it may depend on an ``InitVar``, which is not stored.
     """
     stored = [field.name for field in _declared(cls, {})]
-    if dataclasses.is_dataclass(cls) and len(inspect.signature(cls).parameters) > len(stored):
+    if hasattr(cls, "__dataclass_fields__") and len(inspect.signature(cls).parameters) > len(stored):
         return [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
     methods = [getattr(cls, name, None) for name in _CONSTRUCTOR_METHODS]
     is_written = any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)

@@ -14,7 +14,7 @@ from replog.wire.codec import Kind, Welcome, encode_frame
 from replog.wire.version_negotiation import CLIENT_PROFILE
 from replog.wire.watch_messages import WatchChanges, WatchStart
 
-from .scripted_nodes import CLUSTER, Visit, scripted_nodes
+from .scripted_nodes import CLUSTER, ScriptedConnection, scripted_nodes
 from .test_io_loop import PATIENT
 
 DIGEST = b"d" * 8
@@ -44,7 +44,7 @@ async def test_a_stored_none_is_not_a_deletion() -> None:
 async def test_an_outage_between_two_steps_does_not_fail_the_second() -> None:
     is_unserved, may_serve = trio.Event(), trio.Event()
 
-    async def interrupts_the_watch(visit: Visit) -> None:
+    async def interrupts_the_watch(visit: ScriptedConnection) -> None:
         async def started() -> int:
             while True:
                 for message in await visit.heard():

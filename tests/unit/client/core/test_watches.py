@@ -172,7 +172,7 @@ def test_a_cursor_encodes_its_position_and_is_bound_to_its_prefix() -> None:
 
 
 def test_the_timeout_adds_up_only_the_time_in_which_a_caller_waits() -> None:
-    client = Watching(timeout_s=5.0)
+    client = WatchHarness(timeout_s=5.0)
     errors = []
     for now_s, is_awaited in ((50, False), (100, True), (103, True), (200, False), (201, True), (202, True)):
         client.watch.is_awaited = is_awaited

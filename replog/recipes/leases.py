@@ -9,7 +9,6 @@ The logic is async, on anyio. With a blocking client it runs on that client's ev
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -17,7 +16,6 @@ from datetime import timedelta
 from typing import Any, Final, TypeVar
 
 import anyio
-import sniffio
 
 from replog import blocking
 from replog.client import Client
@@ -186,21 +184,10 @@ class Renewal:
 
     @asynccontextmanager
     async def cancelling(self) -> AsyncIterator[None]:
-        """Renew during an async block, and cancel the block if the lease is lost.
-
-        anyio cancels every ``await``, including those in ``finally`` clauses, which asyncio code does not expect. So an
-        asyncio task is first cancelled once, as by ``asyncio.timeout``. anyio's cancellation follows after the length
-        of the lease, in case the block has swallowed the first.
-        """
-        task = asyncio.current_task() if sniffio.current_async_library() == "asyncio" else None
-        cancellations_before, has_cancelled = task.cancelling() if task else 0, False
+        """Renew during an async block, and cancel the block if the lease is lost."""
 
         async def keep() -> None:
-            nonlocal has_cancelled
             await self._keep()
-            if task is not None and not self._is_finished:
-                has_cancelled = task.cancel()
-                await anyio.sleep(self._length_s)
             tasks.cancel_scope.cancel()
 
         failure: BaseException | None = None
@@ -209,14 +196,11 @@ class Renewal:
             try:
                 yield
             except anyio.get_cancelled_exc_class():
-                if not (task and has_cancelled and task.cancelling() <= cancellations_before + 1):
-                    raise  # the single cancellation above is not the only one
+                raise
             except BaseException as error:
                 failure = error  # raised below, so that it is not wrapped in a group
             finally:
                 self._finish()
-                if task and has_cancelled:
-                    task.uncancel()
             tasks.cancel_scope.cancel()
         if failure is not None:
             raise failure

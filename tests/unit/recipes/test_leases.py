@@ -266,58 +266,24 @@ def test_a_worker_continues_after_a_late_reply() -> None:
     run("trio", body)
 
 
-async def lose_a_lock(client: SandboxClient, block: Callable[[], Awaitable[None]]) -> None:
-    """Run ``block`` under a lock whose next renewal fails."""
-    async with App.locks.hold(client, "door", ttl=LEASE) as lease:
-        client.app.call(App.locks.release, "door", lease._owner)
-        await block()
-
-
-@pytest.mark.parametrize(("cleanup_s", "is_finished"), [(LEASE_S / 2, True), (2 * LEASE_S, False)])
-def test_under_asyncio_a_lost_lease_leaves_time_for_cleanup(cleanup_s: float, is_finished: bool) -> None:
-    async def body(client: SandboxClient, _: object) -> None:
-        cleaned = asyncio.Event()
-
-        async def block() -> None:
-            try:
-                await anyio.sleep_forever()
-            finally:
-                await asyncio.sleep(cleanup_s)
-                cleaned.set()
-
-        task = asyncio.create_task(lose_a_lock(client, block))
-        with pytest.raises(LeaseLost):
-            await task
-        assert (cleaned.is_set(), task.cancelling()) == (is_finished, 0)
-
-    run("asyncio", body)
-
-
 @both_libraries
-def test_a_block_that_swallows_its_cancellation_is_cancelled_again(library: str) -> None:
+def test_a_lost_lease_cancels_every_await_of_its_block_except_shielded_ones(library: str) -> None:
     async def body(client: SandboxClient, _: object) -> None:
-        async def block() -> None:
-            with suppress(anyio.get_cancelled_exc_class()):
-                await anyio.sleep_forever()
-            await anyio.sleep_forever()
+        steps = []
+
+        async def hold() -> None:
+            async with App.locks.hold(client, "door", ttl=LEASE) as lease:
+                client.app.call(App.locks.release, "door", lease._owner)
+                with suppress(anyio.get_cancelled_exc_class()):
+                    await anyio.sleep_forever()
+                with anyio.CancelScope(shield=True):
+                    await anyio.sleep(1)
+                    steps.append("cleaned up")
+                await anyio.sleep(1)
+                steps.append("ran on without the lock")
 
         with pytest.raises(LeaseLost):
-            await lose_a_lock(client, block)
+            await hold()
+        assert steps == ["cleaned up"]
 
     run(library, body)
-
-
-def test_a_lost_lease_does_not_absorb_another_asyncio_cancellation() -> None:
-    async def body(client: SandboxClient, _: object) -> None:
-        async def block() -> None:
-            try:
-                await anyio.sleep_forever()
-            finally:
-                task.cancel()
-                await asyncio.sleep(1)
-
-        task = asyncio.create_task(lose_a_lock(client, block))
-        await asyncio.wait([task])
-        assert (task.cancelled(), task.cancelling()) == (True, 1)
-
-    run("asyncio", body)

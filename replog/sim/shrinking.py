@@ -44,7 +44,7 @@ Step = bytes | timedelta | str
 _RUN_DUE_TIMERS: Final = timedelta(0)
 PAUSE_MAX: Final = timedelta(minutes=1)
 """Clock faults can move log time by years, so a failure is first replayed with pauses of at most this length."""
-TIMERS_MAX: Final = 20_000
+FIRED_TIMERS_MAX: Final = 20_000
 """The number of timers after which a run in a sandbox ends. Periodic timers would make a long pause take too long."""
 AWAITED_TIMERS_MAX: Final = 2_000
 """The number of timers after which a seed no longer waits for pending ones."""
@@ -149,7 +149,7 @@ def _with_timers_awaited(commands: Sequence[bytes], random: Random, sandbox: _St
 
 
 class _TooManyTimers(Exception):
-    """A run has fired more than ``TIMERS_MAX`` timers."""
+    """A run has fired more than ``FIRED_TIMERS_MAX`` timers."""
 
 
 class _StepSandbox(testing.Sandbox):
@@ -177,7 +177,7 @@ class _StepSandbox(testing.Sandbox):
         return timedelta(milliseconds=max(0, due_ms - self._time_ms))
 
     def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
-        if self.timers_fired > TIMERS_MAX and self._time_ms > self._last_slot_ms:
+        if self.timers_fired > FIRED_TIMERS_MAX and self._time_ms > self._last_slot_ms:
             raise _TooManyTimers
         self._last_slot_ms, fired_before = self._time_ms, self._applier.timers_fired
         try:

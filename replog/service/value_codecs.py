@@ -396,7 +396,7 @@ class Record(Shape):
         self.fields, self.parts = fields, [field.shape for field in fields]
         self._defaults = [(field.name, unpack(field.default), field.default) for field in fields if field.default]
         self._containers = {one.name: unpack(one.default) for one in fields if one.default and one.is_default_mutable}
-        """The defaults that are decoded anew for each value, so that no two values share a mutable object."""
+        """The defaults that are decoded again for each value, so that no two values share a mutable object."""
         self._required = {field.name for field in fields if field.is_required}
         self._allowed = {field.name for field in fields} if is_strict else None
         self._generate(sorted(fields, key=itemgetter(0)))

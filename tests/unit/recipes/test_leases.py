@@ -179,14 +179,14 @@ def test_a_take_whose_reply_was_lost_gets_the_same_job_again() -> None:
 def test_a_lease_is_lost_as_soon_as_synchronous_work_overruns_it(library: str) -> None:
     async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
         async def overrun() -> None:
-            async with App.locks.hold(client, "door", ttl=LEASE) as lease:
+            async with App.locks.hold(client, "printer", ttl=LEASE) as lease:
                 assert not lease.is_lost
                 stall(LEASE_S)
                 assert lease.is_lost
 
         with pytest.raises(LeaseLost):
             await overrun()
-        async with App.locks.hold(client, "door", ttl=LEASE) as lease:
+        async with App.locks.hold(client, "printer", ttl=LEASE) as lease:
             await anyio.sleep(2 * LEASE_S)
         stall(LEASE_S)
         assert not lease.is_lost
@@ -222,7 +222,7 @@ def test_a_job_can_be_entered_only_once() -> None:
 def test_hold_without_waiting_asks_once_even_if_the_reply_is_late() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         with pytest.raises(TimeoutError):
-            async with App.locks.hold(client, "door", ttl=timedelta(seconds=client.latency_s / 2), timeout=0):
+            async with App.locks.hold(client, "printer", ttl=timedelta(seconds=client.latency_s / 2), timeout=0):
                 pytest.fail("the block ran")
         assert client.submitted == 2  # acquire and release
 
@@ -233,9 +233,9 @@ def test_hold_without_waiting_asks_once_even_if_the_reply_is_late() -> None:
 def test_a_ttl_shorter_than_a_round_trip_is_an_error(is_held: bool) -> None:
     async def body(client: SandboxClient, _: object) -> None:
         if is_held:
-            client.app.call(App.locks.acquire, "door", "other", LEASE)
+            client.app.call(App.locks.acquire, "printer", "other", LEASE)
         with pytest.raises(ValueError, match="ttl"):
-            async with App.locks.hold(client, "door", ttl=timedelta(seconds=client.latency_s / 2)):
+            async with App.locks.hold(client, "printer", ttl=timedelta(seconds=client.latency_s / 2)):
                 pytest.fail("the block ran")
 
     run("trio", body)
@@ -272,8 +272,8 @@ def test_a_lost_lease_cancels_every_await_of_its_block_except_shielded_ones(libr
         steps = []
 
         async def hold() -> None:
-            async with App.locks.hold(client, "door", ttl=LEASE) as lease:
-                client.app.call(App.locks.release, "door", lease._owner)
+            async with App.locks.hold(client, "printer", ttl=LEASE) as lease:
+                client.app.call(App.locks.release, "printer", lease._owner)
                 with suppress(anyio.get_cancelled_exc_class()):
                     await anyio.sleep_forever()
                 with anyio.CancelScope(shield=True):

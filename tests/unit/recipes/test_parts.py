@@ -70,29 +70,29 @@ def test_the_store_takes_built_in_values() -> None:
 
 
 def test_a_lock_goes_to_the_waiters_in_order_with_rising_tokens(app: Sandbox) -> None:
-    assert app.call(App.locks.acquire, "door", "z") == 1
-    assert app.call(App.locks.acquire, "door", "impatient") is None
+    assert app.call(App.locks.acquire, "printer", "z") == 1
+    assert app.call(App.locks.acquire, "printer", "impatient") is None
     for owner in ("y", "gone", "x", "y"):
-        assert app.call(App.locks.acquire, "door", owner, wait=True) is None
-    assert [waiter.owner for waiter in app.call(App.locks.waiters, "door")] == ["y", "gone", "x"]
+        assert app.call(App.locks.acquire, "printer", owner, wait=True) is None
+    assert [waiter.owner for waiter in app.call(App.locks.waiters, "printer")] == ["y", "gone", "x"]
     holders = []
     for owner in ("gone", "z", "y", "x"):
-        assert app.call(App.locks.release, "door", owner)
-        holders.append(app.call(App.locks.holder, "door"))
+        assert app.call(App.locks.release, "printer", owner)
+        holders.append(app.call(App.locks.holder, "printer"))
     assert holders == [Holder("z", 1), Holder("y", 2), Holder("x", 4), None]
-    assert app.call(App.locks.acquire, "door", "z") == 5
+    assert app.call(App.locks.acquire, "printer", "z") == 5
 
 
 def test_holders_and_waiters_expire_unless_they_renew(app: Sandbox) -> None:
     for owner, seconds in (("holder", 2), ("crashed", 2), ("patient", 9)):
-        app.call(App.locks.acquire, "door", owner, seconds * SECOND, wait=True)
+        app.call(App.locks.acquire, "printer", owner, seconds * SECOND, wait=True)
     app.advance(SECOND)
-    assert app.call(App.locks.renew, "door", 1, 2 * SECOND)
+    assert app.call(App.locks.renew, "printer", 1, 2 * SECOND)
     app.advance(SECOND)
-    assert app.call(App.locks.holder, "door") == Holder("holder", 1)
+    assert app.call(App.locks.holder, "printer") == Holder("holder", 1)
     app.advance(SECOND)
-    assert app.call(App.locks.holder, "door") == Holder("patient", 3)
-    assert not app.call(App.locks.renew, "door", 1)
+    assert app.call(App.locks.holder, "printer") == Holder("patient", 3)
+    assert not app.call(App.locks.renew, "printer", 1)
 
 
 def test_a_fenced_command_changes_all_parts_or_none(app: Sandbox) -> None:
@@ -180,11 +180,11 @@ class Forever(replog.Service):
 
 def test_the_longest_ttl_and_delay_work(app: Sandbox) -> None:
     app.call(App.kv.put, "a", 1, timedelta.max)
-    app.call(App.locks.acquire, "door", "me", timedelta.max)
+    app.call(App.locks.acquire, "printer", "me", timedelta.max)
     for delay in (timedelta.max, timedelta.min):
         app.call(App.mail.push, "a", delay)
     app.advance(timedelta(days=365 * 900))
-    assert (app.call(App.kv.get, "a"), app.call(App.locks.holder, "door")) == (1, Holder("me", 1))
+    assert (app.call(App.kv.get, "a"), app.call(App.locks.holder, "printer")) == (1, Holder("me", 1))
     assert [take(app), take(app)] == [(2, 1), None]
 
 

@@ -56,7 +56,7 @@ def dev(
     replicas: WholeNumber = 3,
     base_port: WholeNumber = 7101,
     data_dir: Annotated[Path | None, Parameter(metavar="DIR")] = None,
-    state_machine: Annotated[str | None, Parameter(metavar="MODULE:CLASS", show_default=False)] = None,
+    state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
     tls: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> None:
@@ -83,8 +83,7 @@ def dev(
     if not 1 <= replicas <= REPLICAS_MAX:
         raise ConfigError(f"--replicas {replicas} is out of range; choose 1 to {REPLICAS_MAX} (3 or 5 is usual).")
     folder = Path(os.path.realpath(data_dir)) if data_dir else None
-    if state_machine is None:
-        state_machine = (machine_in(folder) if folder else "") or _SHOP
+    state_machine = state_machine or (machine_in(folder) if folder else "") or _SHOP
     load_machine(state_machine)
     if folder:
         replicas = len(members_in(folder, replicas, base_port))

@@ -20,7 +20,9 @@ BASE_CLUSTER_VERSION: Final = 9
 """The rules of release 0.1, which apply until the log activates others. It is the oldest version that is supported."""
 CLUSTER_VERSION_10: Final = 10
 """Adds control entries and state machine versions, and allows mixed Python versions."""
-NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_10
+CLUSTER_VERSION_11: Final = 11
+"""Adds the wait for members that may have revealed results, and the changed results of release 0.3."""
+NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_11
 """Add a version whenever a change could make the same slot produce a different state or reply."""
 
 VERSIONS_KEY: Final = b"versions"

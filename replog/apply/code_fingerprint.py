@@ -22,7 +22,6 @@ import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import CodeType
 from typing import Final
 
 FINGERPRINT_CHARACTERS_MAX: Final = 80
@@ -42,12 +41,29 @@ def check_fingerprint(text: str) -> None:
         )
 
 
-@functools.lru_cache(maxsize=64)
 def fingerprint_of(machine: type, release: str) -> str:
     """Return the fingerprint of a state machine class under this Python and the given release of replog.
 
-    The result is cached, because a process keeps running the code that it imported even if the files change.
+    If there is a ``fingerprint_doubt``, no other process has this fingerprint, so the cluster guards its replies.
     """
+    return _unique_fingerprint(os.getpid()) if fingerprint_doubt(machine) else _hash(machine, release)
+
+
+def fingerprint_doubt(machine: type) -> str:
+    """Return why replog cannot tell which code ``machine`` runs, and how to end that. Empty if replog is sure."""
+    if not _locations(machine.__module__.partition(".")[0]):
+        return f"the class {machine.__name__:.100} has no file; define it in a module or set code_fingerprint"
+    return ""
+
+
+@functools.cache
+def _unique_fingerprint(_process_id: int) -> str:
+    return f"unsure-{os.urandom(6).hex()}"
+
+
+@functools.lru_cache(maxsize=64)
+def _hash(machine: type, release: str) -> str:
+    """Hash the code. The result is cached, because a process keeps running what it imported if the files change."""
     hashed = hashlib.blake2b(digest_size=6)
     for label, content in sorted(_ingredients(machine, release)):
         hashed.update(b"%d %d %s%s" % (len(label), len(content), label, content))
@@ -69,8 +85,6 @@ def _ingredients(machine: type, release: str) -> Iterator[tuple[bytes, bytes]]:
             yield b"distribution " + name.encode(), versions.encode()
             continue
         files = [pair for root in roots for pair in _code_files(root)]
-        if name in own and not files:
-            yield b"bytecode " + name.encode(), _bytecode(machine)
         for relative, path in files:
             content = _read(path)
             yield b"file " + os.fsencode(f"{name}/{relative}"), hashlib.blake2b(content).digest()
@@ -130,17 +144,3 @@ def _installed_versions(name: str, roots: list[Path]) -> str:
         installs = re.compile(rb"^%s[/.]" % name.encode(), re.MULTILINE)
         found += same_name or [entry for entry in records if installs.search(_read(directory / entry / "RECORD"))]
     return " ".join(sorted(found)).lower()
-
-
-def _bytecode(machine: type) -> bytes:
-    """Describe the methods of a class that has no source file, such as one from an interactive session."""
-    methods = (member for base in machine.__mro__ for member in vars(base).values())
-    return b"".join(_describe(method.__code__) for method in methods if hasattr(method, "__code__"))
-
-
-def _describe(constant: object) -> bytes:
-    if isinstance(constant, CodeType):
-        return constant.co_code + b"".join(map(_describe, (*constant.co_consts, *constant.co_names)))
-    if isinstance(constant, frozenset):
-        return b"".join(sorted(map(_describe, constant)))  # the iteration order depends on the hash seed
-    return ascii(constant).encode()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.apply.code_fingerprint import check_fingerprint, fingerprint_of
+from replog.apply.code_fingerprint import check_fingerprint, fingerprint_doubt, fingerprint_of
 from replog.state_machine import StateMachine
 
 FILES = {
@@ -77,20 +77,18 @@ def test_the_fingerprint_ignores_location_data_files_and_unrelated_modules(finge
 
 
 def test_the_python_version_and_the_release_change_the_fingerprint(monkeypatch: pytest.MonkeyPatch) -> None:
-    compute = fingerprint_of.__wrapped__
+    compute = fingerprint_of
     before = compute(StateMachine, "1.0")
     assert compute(StateMachine, "1.1") != before
     monkeypatch.setattr(platform, "python_version", lambda: "3.99.0")
-    assert compute(StateMachine, "1.0") != before
+    assert compute(type("StateMachine", (StateMachine,), {"__module__": StateMachine.__module__}), "1.0") != before
 
 
-def test_a_class_without_a_source_file_is_described_by_its_bytecode() -> None:
-    def typed_in(reply: str) -> str:
-        names = {"__name__": "no_such_module", "StateMachine": StateMachine}
-        exec(f"class Typed(StateMachine):\n    def apply(self, state, command): return {reply}", names)
-        return fingerprint_of(names["Typed"], "1.0")
-
-    assert typed_in("b'a'") == typed_in("b'a'") != typed_in("b'b'")
+def test_a_class_without_a_file_is_in_doubt() -> None:
+    typed = type("Typed", (StateMachine,), {"__module__": "no_such_module"})
+    assert "code_fingerprint" in fingerprint_doubt(typed)
+    assert fingerprint_of(typed, "1.0").startswith("unsure-")
+    assert not fingerprint_doubt(StateMachine)
 
 
 @pytest.mark.parametrize("text", ["", "two words", "x" * 81, "caf\xe9", "line\n"])

@@ -106,6 +106,11 @@ class Upgrades:
         """This node's profile. The object is replaced when the profile changes, and the peers must then be told."""
         self.profiles: dict[NodeId, Profile] = {}
         """The profiles of the connected peers."""
+        self._founding_version = min(self.profile.founding_version, self.profile.cluster_max)
+        """A new cluster's first version: the newest that this node and every voter that it has met allow.
+
+        It never rises, because a witness would obey a second ``FoundCluster`` that the other members ignore.
+        """
         self._versions, self._local = applier.versions, applier.local_versions
         self._is_busy = True
         """Whether ``on_turn`` has work even if no version has changed."""
@@ -121,6 +126,9 @@ class Upgrades:
 
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
         self.profiles[peer] = profile
+        if peer in self._replica.membership.voters:
+            # A newer release may have formatted the peer's directory.
+            self._founding_version = min(self._founding_version, profile.founding_version, profile.cluster_max)
 
     def on_peer_closed(self, peer: NodeId) -> None:
         self.profiles.pop(peer, None)
@@ -142,7 +150,7 @@ class Upgrades:
             self._await_snapshot(applier, now_s)
             return False
         if self.is_founding():
-            return self._propose(FoundCluster(self._founding_version(), applier.local_versions.machine_max), now_s)
+            return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
         if progress is not None and not progress.error:
             return self._propose(MigrateStep(applier.versions.machine, progress.steps), now_s)
         return False
@@ -186,13 +194,7 @@ class Upgrades:
 
     def is_founding(self) -> bool:
         """Return whether this is a new cluster whose log must first record its versions, so submissions wait."""
-        return _is_empty(self._position.applier) and self._founding_version() > BASE_CLUSTER_VERSION
-
-    def _founding_version(self) -> int:
-        """Return a new cluster's first version: the newest that this node and all connected voters allow."""
-        voters = self._replica.membership.voters
-        theirs = (profile.founding_version for peer, profile in self.profiles.items() if peer in voters)
-        return min((self._position.applier.local_versions.founding, *theirs))
+        return _is_empty(self._position.applier) and self._founding_version > BASE_CLUSTER_VERSION
 
     # --- an operator's request ---
 

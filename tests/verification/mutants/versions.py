@@ -128,8 +128,8 @@ MUTANTS = (
     _mutant(
         "a cluster is founded at a version that a connected voter lacks",
         UPGRADES,
-        "local_versions.founding, *theirs))",
-        "local_versions.founding,))",
+        "self._founding_version, profile.founding_version, profile.cluster_max)",
+        "self._founding_version, NEWEST_CLUSTER_VERSION)",
         DRIVER_TESTS,
     ),
     _mutant(

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 from structlog.testing import capture_logs
 
 from replog.apply.submission_format import FoundCluster, OpenSession, decode_submission, session_key
-from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
+from replog.apply.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, NEWEST_CLUSTER_VERSION, Versions
 from replog.node.interface.authorization import Role
-from replog.node.interface.events import ClientMessages, PeerClosed, PeerProfileChanged
+from replog.node.interface.events import ClientMessages, PeerClosed, PeerOpened, PeerProfileChanged
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value
 from replog.wire.client_messages import NOT_ALLOWED, RequestRefused, Submit
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
-from replog.wire.version_negotiation import BASE_PROFILE
+from replog.wire.version_negotiation import BASE_PROFILE, Profile
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers
 
@@ -64,6 +65,44 @@ def test_a_voter_of_the_previous_release_makes_a_new_cluster_start_at_the_old_ve
     for node in cluster.nodes:
         node.driver.put(PeerProfileChanged(cluster[node.number % 3 + 1].number, BASE_PROFILE))
     assert cluster.leader().driver.applier.versions == Versions()
+
+
+def founded_beside(profile: Profile, *, is_replaced: bool = False) -> int:
+    """Return the cluster version of a new cluster in which each node has met a voter with ``profile``.
+
+    Args:
+        is_replaced: Whether that voter then reconnects with this release.
+    """
+    cluster = cluster_of(NEW)
+    for node in cluster.nodes:
+        voter = cluster[node.number % 3 + 1].number
+        node.driver.put(PeerProfileChanged(voter, profile))
+        if is_replaced:
+            node.driver.put(PeerClosed(voter))
+            node.driver.put(PeerOpened(voter, profile=cluster[voter].driver.upgrades.profile))
+    return cluster.leader().driver.applier.versions.cluster
+
+
+@pytest.mark.parametrize("formatted_for", [CLUSTER_VERSION_10, NEW])
+def test_a_new_cluster_starts_at_a_version_that_the_release_of_each_voter_has(formatted_for: int) -> None:
+    profile = Profile("0.2.0", cluster_max=CLUSTER_VERSION_10, cluster_version=0, founding_version=formatted_for)
+    assert founded_beside(profile) == CLUSTER_VERSION_10
+
+
+def test_the_founding_version_does_not_rise_when_an_older_voter_leaves() -> None:
+    """A witness would obey a second ``FoundCluster`` with a higher version, which the other members ignore."""
+    profile = Profile("0.2.0", cluster_max=CLUSTER_VERSION_10, cluster_version=0, founding_version=CLUSTER_VERSION_10)
+    assert founded_beside(profile, is_replaced=True) == CLUSTER_VERSION_10
+
+
+def test_a_cluster_at_version_10_is_finalized() -> None:
+    cluster = cluster_of(CLUSTER_VERSION_10)
+    leader = cluster.leader()
+    assert leader.driver.applier.versions == Versions(CLUSTER_VERSION_10, 2)
+    while ask(cluster, leader).state is not UpgradeState.DONE:
+        cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
+        exchange_profiles(cluster)
+    assert leader.driver.applier.versions == Versions(NEW, 2)
 
 
 def test_finalizing_waits_until_every_member_has_a_durable_mark() -> None:

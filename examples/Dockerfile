@@ -1,6 +1,6 @@
 # One replica of the shop. Build it from the repository's root:
 #
-#   docker build --file examples/Dockerfile --tag replog-shop:0.2 .
+#   docker build --file examples/Dockerfile --tag replog-shop:0.3 .
 #
 # For your own application, install its package and change REPLOG_STATE_MACHINE. See docs/operate/containers.md.
 FROM python:3.12-slim-bookworm AS build

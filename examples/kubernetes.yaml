@@ -59,7 +59,7 @@ spec:
               app.kubernetes.io/name: replog
       containers:
         - name: replog
-          image: replog-shop:0.2
+          image: replog-shop:0.3
           args: [serve]
           env:
             - name: POD

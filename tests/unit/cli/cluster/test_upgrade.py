@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from replog import blocking
+from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.ports import free_ports
 from replog.wire.version_negotiation import RELEASE
 from tests.unit.apply.accounts import AccountsV2
@@ -29,9 +30,13 @@ async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
         assert "run `replog upgrade finalize`" in " ".join(shown.split())
         refused = await run("upgrade", "activate", 2)
         assert (refused.code, "replog upgrade finalize" in " ".join(refused.err.split())) == (4, True)
-        assert (await run("upgrade", "finalize")).out == "cluster version 10 is now in force\n"
+        assert (await run("upgrade", "finalize")).out == f"cluster version {NEWEST_CLUSTER_VERSION} is now in force\n"
         again = await run("upgrade", "finalize", "--json")
-        assert (again.code, again.fields["has_changed"], again.fields["cluster_version"]) == (0, False, 10)
+        assert (again.code, again.fields["has_changed"], again.fields["cluster_version"]) == (
+            0,
+            False,
+            NEWEST_CLUSTER_VERSION,
+        )
         assert [(await run("upgrade", "activate", version)).code for version in (0, 3, 2)] == [2, 4, 0]
 
         fields = (await run("upgrade", "status", "--json")).fields
@@ -51,7 +56,7 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
             return [before, client.finalize_upgrade().cluster_version, client.activate_version(2).machine_version]
 
     async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
-        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [9, 10, 2]
+        assert await trio.to_thread.run_sync(upgrade, cluster[1].address) == [9, NEWEST_CLUSTER_VERSION, 2]
 
 
 @pytest.mark.parametrize("words", [("status",), ("finalize",), ("activate", 2)])

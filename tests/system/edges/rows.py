@@ -126,7 +126,8 @@ NAMED: Sequence[tuple[str, ...]] = (
     ("replog", "member", "remove", "@", *NOBODY, "--json"),
     ("replog", "member", "set-address", "n1=@", *NOBODY),
     ("replog", "log", "tail", *NOBODY, "--from", "@"),
-    ("replog", "dev", "--state-machine", "@"),
+    # An empty name means the default machine. The port is checked after the name, and keeps that cluster from starting.
+    ("replog", "dev", "--base-port", "0", "--state-machine", "@"),
     ("replog", "dev", "--data-dir", "{T}/file", "--state-machine", "@:Shop"),
     ("replog", "sim", "--seeds", "0:1", "--steps", "10", "--state-machine", "@"),
     ("replog", "sim", "--replay-record", "@"),
@@ -346,7 +347,7 @@ PLACES: Mapping[str, str] = {
     "formatted, without its log": "cp -r {T}/good d; rm -r d/log",
     "identity is a folder": "mkdir -p d/identity",
     "log is a file": "cp -r {T}/good d; rm -r d/log; echo x > d/log",
-    "lock is a folder": "cp -r {T}/good d; rm d/lock; mkdir d/lock",
+    "lock is a folder": "cp -r {T}/good d; rm -f d/lock; mkdir d/lock",
     "may not be entered": "cp -r {T}/good d; chmod 000 d; # plain",
     "may not be read": "cp -r {T}/good d; chmod 000 d/identity d/log/data.mdb; # plain",
     "may not be written": "mkdir d; chmod 500 . d; # plain",

@@ -309,6 +309,7 @@ def test_a_port_in_use_is_named_in_a_usage_error(replog: Replog) -> None:
         (("--replicas", "0"), "--replicas 0"),
         (("--base-port", "65535"), "--base-port 65535"),
         (("--state-machine", "no_such_module:Shop"), "No module named 'no_such_module'"),
+        (("--state-machine", "", "--base-port", "0"), "--base-port 0"),  # the empty name means the default
     ],
 )
 def test_invalid_options_are_reported_directly(replog: Replog, words: tuple[str, ...], mentions: str) -> None:

@@ -10,6 +10,7 @@ import msgspec
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submission_format import Commands, OpenSession, session_key
+from replog.errors import StorageError
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.state_machine import Command, State, StateMachine, StateView
@@ -33,6 +34,15 @@ class Machine(StateMachine):
 
     def query(self, view: StateView, request: bytes) -> bytes:
         return view.get(request, b"")
+
+
+class BadSectorStore(MemoryStateStore):
+    """A state in which the key ``unreadable`` is on a bad sector."""
+
+    def get(self, key: bytes) -> bytes | None:
+        if key == b"unreadable":
+            raise StorageError("the disk failed")
+        return super().get(key)
 
 
 def new_store(kind: str, path: Path) -> StateStore:

@@ -126,6 +126,12 @@ def test_discarding_writes_discards_timers() -> None:
     assert (run.at(10), list(run.store.scan(b"", None))) == ([], [(b"kept", b"")])
 
 
+def test_discarding_writes_discards_timers_even_if_no_row_was_written() -> None:
+    run = Timed()
+    assert run.do(lambda state: (state.schedule("dropped", 5, b"dropped"), state.discard_writes())) == b""
+    assert run.at(10) == []
+
+
 def test_a_timer_that_raises_is_rolled_back_and_logged_and_the_others_fire() -> None:
     run = Timed()
     run.on_timer[b"a"] = lambda state: (state.put(b"spoiled", b""), state.schedule("again", 0, b"again"), fail(state))

@@ -139,6 +139,15 @@ def test_endless_recursion_is_logged_once_and_briefly() -> None:
     assert len(run.events[0]["stack"].splitlines()) == TRACEBACK_LINES_MAX + 3
 
 
+def test_a_frame_that_repeats_is_shown_once_with_its_count() -> None:
+    def descend(depth: int) -> bytes:
+        return descend(depth - 1) if depth else look_up(b"")
+
+    run = Logged(lambda _state, _command: descend(9))
+    run(b"")
+    assert f"{frame(descend, 1)}\n  [Previous line repeated 9 more times]\n" in run.events[0]["stack"]
+
+
 def test_capturing_runs_no_user_code_and_keeps_no_frame() -> None:
     """Only the leader captures tracebacks, so running user code or keeping a frame could make its state diverge."""
     accessed: list[str] = []

@@ -187,6 +187,13 @@ def test_a_witness_follows_the_cluster_version_but_needs_no_machine_version() ->
     assert replica.applier.versions == Versions(NEW)
 
 
+def test_a_witness_ignores_a_late_activation_of_an_older_cluster_version() -> None:
+    replica = Replica(Accounts())
+    replica.applier.strip()
+    replica.slot(ActivateCluster(NEW), ActivateCluster(NEW - 1))
+    assert replica.applier.versions == Versions(NEW)
+
+
 @pytest.mark.parametrize("entry", [FoundCluster(NEW, 1), PrepareCluster(NEW), ActivateCluster(NEW), ACTIVATE])
 def test_a_client_may_not_submit_a_control_entry(entry: LoggedSubmission) -> None:
     refusal = admit(Submit(0, msgspec.msgpack.encode(entry)))

@@ -1,0 +1,68 @@
+"""A trial run tells how commands would change the state's size, and changes nothing."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.apply import space_estimate
+from replog.apply.space_estimate import SpaceEstimate
+from replog.apply.submission_format import Commands
+from replog.errors import StorageError
+from replog.state_machine import Command, State
+
+from .harness import KEY, BadSectorStore, Run
+
+
+def edit(state: State, command: Command) -> bytes:
+    """Run ``key=value``, or delete the key if there is no value. Fail afterwards if the value is ``fail``."""
+    key, _, value = command.payload.partition(b"=")
+    state.get(key)
+    if value:
+        state.put(key, value)
+    else:
+        state.delete(key)
+    if value == b"fail":
+        raise ValueError("as asked")
+    return b""
+
+
+def estimate(run: Run, *payloads: bytes) -> SpaceEstimate:
+    return run.applier.estimate_space(Commands(run.session, run.sequence, run.sequence, list(payloads), KEY))
+
+
+@pytest.mark.parametrize(
+    ("payloads", "written_bytes", "growth_bytes"),
+    [
+        ([b"new=12345"], 8, 8),
+        ([b"old=1"], 4, -4),
+        ([b"old="], 0, -8),
+        ([b"old=", b"old="], 0, -8),
+        ([b"new=1", b"new=123"], 10, 6),
+        ([b"old=fail", b"new=1"], 4, 4),
+    ],
+    ids=str,
+)
+def test_the_estimate_counts_the_rows_of_the_commands_that_succeed(
+    payloads: list[bytes], written_bytes: int, growth_bytes: int
+) -> None:
+    run = Run(edit)
+    run(b"old=12345")
+    digest = run.applier.digest
+    assert estimate(run, *payloads) == (written_bytes, growth_bytes)
+    assert (list(run.store.scan(b"", None)), run.applier.digest) == ([(b"old", b"12345")], digest)
+
+
+def test_the_trial_ends_at_the_limit_of_one_slots_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(space_estimate, "SLOT_WRITES_BYTES_MAX", 4)
+    assert estimate(Run(edit), b"a=1", b"b=1", b"c=1") == (4, 4)
+
+
+def test_a_witness_runs_no_command_on_trial() -> None:
+    run = Run(edit)
+    run.applier.strip()
+    assert estimate(run, b"a=1") == (0, 0)
+
+
+def test_a_disk_error_in_a_trial_is_not_taken_for_a_failed_command() -> None:
+    with pytest.raises(StorageError, match="the disk failed"):
+        estimate(Run(edit, BadSectorStore()), b"unreadable=1")

@@ -19,6 +19,8 @@ from replog.node.interface.authorization import ALL_ROLES, Role
 from replog.node.interface.events import (
     ClientMessages,
     ClientOpened,
+    Compacted,
+    FloorInstalled,
     PeerMessages,
     PeerOpened,
     SlotsRead,
@@ -91,6 +93,11 @@ class DrivenNode:
         self.is_state_full = False
         self.is_alone = False
         """Whether the node is partitioned from all its peers."""
+        self.loses: Callable[[Message], bool] = lambda _message: False
+        """Whether a message that this node sends is lost."""
+        self.is_compacting = False
+        """Whether the log drops every slot that the driver no longer needs."""
+        self.snapshots_installed = 0
         self.is_log_short = False
         self.shrunk_through: Slot | None = None
         self._cluster = cluster
@@ -105,7 +112,9 @@ class DrivenNode:
             time_ms=int(cluster.clock.now_s * 1000),
         )
         around = DriverDependencies(
-            make_applier=lambda: Applier(machine, self.store, founding_version=cluster.founding_version),
+            make_applier=lambda: Applier(
+                machine, self.store, founding_version=cluster.founding_version, code=cluster.codes.get(number, "")
+            ),
             state_store=self.store,
             ports=Ports(log=self, state=self, peers=self, clients=self),
             clock=cluster.clock,
@@ -140,7 +149,8 @@ class DrivenNode:
         self.driver.put(SlotsRead(asked.target, slots))
 
     def compact(self, through: Slot) -> None:
-        """Ignore the request, because no test here needs a compacted log."""
+        if self.is_compacting:
+            self.driver.put(Compacted(self.log.compact(through, slots_max=through)))
 
     def shrink(self, through: Slot) -> None:
         self.shrunk_through = through
@@ -149,7 +159,10 @@ class DrivenNode:
         return self.is_log_short
 
     def install_floor(self, through: Slot, membership: Membership) -> None:
-        raise AssertionError(f"no test here installs a state, and one at slot {through} was swapped in")
+        assert self.is_compacting, f"a snapshot of slot {through} was installed, although the logs are not compacted"
+        self.snapshots_installed += 1
+        self.log.install_floor(through, membership)
+        self.driver.put(FloorInstalled(through))
 
     def abstain(self, reason: str) -> None:
         self.log.abstain(reason)
@@ -165,8 +178,9 @@ class DrivenNode:
     def send(self, peer: NodeId, messages: list[Message]) -> None:
         self.said += [(peer, message) for message in messages]
         other = self._cluster[peer]
-        if not (self.is_alone or other.is_alone):
-            other.driver.put(PeerMessages(self.number, messages))
+        arriving = [message for message in messages if not self.loses(message)]
+        if arriving and not (self.is_alone or other.is_alone):
+            other.driver.put(PeerMessages(self.number, arriving))
 
     def bytes_received(self, peer: NodeId) -> int:
         return -1  # there are no real connections, so none is ever closed as dead
@@ -212,15 +226,21 @@ class DrivenNode:
 
 
 class Drivers:
-    """A cluster of drivers. A message is delivered in the receiver's next turn, and the first node leads."""
+    """A cluster of drivers. A message is delivered in the receiver's next turn, and the first node leads.
+
+    Args:
+        codes: The code fingerprints, by node number. A node without one does not verify its replies.
+    """
 
     def __init__(
         self,
         count: int = 3,
         machine: Callable[[Clock], StateMachine] = lambda _clock: Ledger(),
         founding_version: int = BASE_CLUSTER_VERSION,
+        codes: Mapping[int, str] = {},
         **node: Any,
     ) -> None:
+        self.codes = codes
         self.founding_version = founding_version
         self.clock = Clock()
         self.membership = Membership(1, tuple(NodeId(number) for number in range(1, count + 1)))

@@ -1,0 +1,53 @@
+"""An embedded replica answers stale reads without the driver, and must still reveal only verified state (V3)."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+
+import replog
+from replog.config import NodeOptions
+from replog.errors import Unavailable
+from replog.state_machine import Command, State
+from replog.storage.datadir.create import format_directory
+
+from .in_process_cluster import DEADLINE_S, eventually
+from .machines import AllDivergeLedger
+from .test_embedding import config_of
+
+
+class WatchedLedger(AllDivergeLedger):
+    """A ledger that no other replica agrees with, and that tells the test when it has run a command."""
+
+    has_applied = False
+
+    def apply(self, state: State, command: Command) -> bytes:
+        self.has_applied = True
+        return super().apply(state, command)
+
+
+async def test_a_stale_read_does_not_show_a_write_that_has_no_certificate(
+    tmp_path: Path, unused_ports: list[int]
+) -> None:
+    """Two replicas under ``verify_always`` disagree about a command, so its write is applied but never certified."""
+    machines = {number: WatchedLedger(number) for number in (1, 2)}
+    options = NodeOptions(verify_always=True, stop_timeout_s=0.1)
+    async with AsyncExitStack() as stack:
+        replicas = []
+        for number, machine in machines.items():
+            config = attrs.evolve(config_of(tmp_path, number, unused_ports[:2]), node=options)
+            format_directory(config.data_dir, node=f"n{number}", members=["n1", "n2"], cluster="stale")
+            replicas.append(await stack.enter_async_context(replog.open_replica(config, machine)))
+        for replica in replicas:
+            assert await replica.query(b"a", consistency="stale", timeout=DEADLINE_S) == b"0"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: replicas[0].submit(b"a", timeout=10 * DEADLINE_S))
+            await eventually(lambda: all(machine.has_applied for machine in machines.values()))
+            for replica in 5 * replicas:  # a read that finds the node busy goes through the driver instead
+                with pytest.raises(Unavailable):
+                    await replica.query(b"a", consistency="stale", timeout=0.02)
+            nursery.cancel_scope.cancel()

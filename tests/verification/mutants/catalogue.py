@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
-from . import client, core, deploys, disk, edges, feed, journal, members, reads, versions
+from . import (
+    client,
+    compaction,
+    core,
+    deploys,
+    disk,
+    edges,
+    feed,
+    held_results,
+    journal,
+    members,
+    rate_limits,
+    reads,
+    versions,
+)
 from .mutation import Mutant
 
 CATALOGUE: dict[str, tuple[Mutant, ...]] = {
@@ -16,5 +30,8 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "journal": journal.MUTANTS,
     "feed": feed.MUTANTS,
     "reads": reads.MUTANTS,
+    "held_results": held_results.MUTANTS,
+    "compaction": compaction.MUTANTS,
+    "rate_limits": rate_limits.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

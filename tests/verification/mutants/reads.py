@@ -32,6 +32,19 @@ MUTANTS = (
         tests=ROLE_TESTS,
     ),
     Mutant(
+        "a follower's read joins a request that is sent again",
+        18,
+        (
+            Change(
+                FOLLOWER,
+                "        elif self._asked and now_s >= self._resend_at_s:\n",
+                "        elif self._asked and now_s >= self._resend_at_s:\n"
+                "            self._asked, self._waiting = self._asked + self._waiting, []\n",
+            ),
+        ),
+        tests=ROLE_TESTS,
+    ),
+    Mutant(
         "a follower takes a late reply for its current request",
         18,
         (Change(FOLLOWER, "message.request == self._request and self._asked", "self._asked"),),

@@ -1,4 +1,4 @@
-"""Connect to nodes with an adaptive timeout, and detect that the cluster has been replaced.
+"""Connect to the nodes of one cluster with an adaptive timeout, and detect that the cluster has been replaced.
 
 The timeout doubles when every node has failed and at least one attempt timed out, because the network may be slow.
 ``core.endpoints`` chooses which node to connect to.
@@ -6,16 +6,18 @@ The timeout doubles when every node has failed and at least one attempt timed ou
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Protocol
 
 import anyio
 
-from replog.errors import ClusterReplaced
+from replog.errors import ClusterReplaced, Refused
 from replog.net.dial import OtherCluster
 from replog.net.link import Link
 from replog.wire.codec import Welcome
 
 from .core.endpoints import Endpoints
+from .core.known_cluster import EndpointSurvey, KnownCluster
 from .io_loop import DIAL_ERRORS
 
 LONGER_TIMES_MAX = 4
@@ -53,11 +55,12 @@ class Dialer:
         """
         self._has_timed_out = False
         """Whether any of those failures was a timeout."""
+        self._known: KnownCluster | None = None
 
     async def __call__(self, address: str, cluster: bytes) -> tuple[Link, Welcome]:
         began_s = anyio.current_time()
         try:
-            found = await self._dial(address, cluster, timeout_s=self._timeout_factor * self._timeout_s)
+            found = await self._dial_member(address, cluster)
         except DIAL_ERRORS as error:
             self._failed[address] = error.cluster if isinstance(error, OtherCluster) else b""
             found_there = {self._failed.get(known) for known in self._endpoints.addresses}
@@ -72,6 +75,48 @@ class Dialer:
         if anyio.current_time() < began_s + self._timeout_s:
             self._timeout_factor = 1
         return found
+
+    async def _dial_member(self, address: str, cluster: bytes) -> tuple[Link, Welcome]:
+        """Connect to ``address``, and raise ``Refused`` unless the node belongs to this client's cluster."""
+        link, welcome = await self._dial(address, cluster, timeout_s=self._timeout_factor * self._timeout_s)
+        try:
+            if self._known is None:
+                await self._survey(address, welcome)
+            # The caller asks for another cluster id only after ``ClusterReplaced``.
+            if self._known is None or cluster not in (b"", self._known.cluster):
+                self._known = KnownCluster(welcome)
+            if not self._known.includes(welcome):
+                raise OtherCluster(
+                    f"the node at {address} belongs to another cluster than the one that this client has used, "
+                    "perhaps one that was founded again under the same name: check the current state, then create a "
+                    "new client",
+                    welcome.cluster,
+                )
+        except BaseException:
+            link.close()
+            raise
+        self._known.note(welcome)
+        return link, welcome
+
+    async def _survey(self, address: str, first: Welcome) -> None:
+        """Raise ``Refused`` if the other endpoints cast doubt on the first node that has answered."""
+        survey = EndpointSurvey(self._endpoints.given, address, first)
+        if survey.has_majority or not first.members:
+            return
+
+        async def ask(other: str) -> None:
+            with suppress(*DIAL_ERRORS):
+                link, welcome = await self._dial(other, b"", timeout_s=self._timeout_factor * self._timeout_s)
+                link.close()
+                survey.on_answer(other, welcome)
+            if survey.has_majority:
+                tasks.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as tasks:
+            for other in survey.unknown:
+                tasks.start_soon(ask, other)
+        if survey.refusal:
+            raise Refused(survey.refusal)
 
     def _reset_failures(self) -> None:
         self._failed.clear()

@@ -187,11 +187,14 @@ class IoLoop:
     def _on_replaced(self, error: ClusterReplaced) -> None:
         """Stop accepting new calls, because the cluster was restored from a backup or recreated.
 
-        Commands in flight are resent to the new cluster, which may know their outcome.
+        Commands in flight are resent to a cluster with a new id, which may know their outcome. One with the same id was
+        founded again, and knows none.
         """
-        self.cluster = error.cluster
         self.on_replaced(error)
         self._protocol.retire(str(error))
+        if error.cluster == self.cluster:
+            self._protocol.end_all(str(error))
+        self.cluster = error.cluster
 
     async def _use(self, link: Link, welcome: Welcome) -> None:
         """Receive and dispatch messages until the connection ends."""

@@ -17,6 +17,7 @@ from replog.admin_http.listener import AdminListener
 from replog.admin_http.routes import Routes, Source, is_name_of_this_machine
 from replog.bootstrap.blank_start import BlankStart
 from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
+from replog.bootstrap.second_cluster import refuse_second_cluster, stop_if_second_cluster
 from replog.client.admin.status_poll import ask_part, look, report_fields
 from replog.errors import ConfigError, Lacking, SetBack, Unavailable
 from replog.net.resolver import describe_dns_error
@@ -70,7 +71,7 @@ async def run_replica(
             caller's event loop instead of a thread of its own, and must switch threads to apply each slot.
 
     Raises:
-        Refused: The data directory is not formatted, or another process is using it.
+        Refused: The data directory is not formatted, another process is using it, or it holds a second cluster.
         StorageError: The disk failed or its data is corrupt. The node must be restarted.
         StateDiverged: The state machine is not deterministic.
         MemberRemoved: This node was removed from the cluster and is no longer needed.
@@ -103,6 +104,7 @@ async def _run_node(
             async with _node_admin_listener(node), trio.open_nursery() as nursery:
                 if config.bootstrap.is_enabled:
                     nursery.start_soon(keep_membership, node)
+                    nursery.start_soon(stop_if_second_cluster, node)
                 await node.run(listeners, _Started(node, task_status))
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
@@ -222,6 +224,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
     with ExitStack() as stack:
         directory = open_directory(config.data_dir)
         stack.callback(directory.close)
+        refuse_second_cluster(config.data_dir)
         if recorder is not None:
             stack.callback(recorder.close)
         log_store = directory.open_log(config.log)

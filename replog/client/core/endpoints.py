@@ -25,7 +25,8 @@ class Endpoints:
         self.addresses = list(dict.fromkeys(address_checked(address, "endpoints") for address in addresses))
         if not self.addresses:
             raise ValueError("endpoints is empty: specify at least one host:port")
-        self._given = tuple(self.addresses)
+        self.given = tuple(self.addresses)
+        """The configured endpoints."""
         self._version = 0
         self._options = options
         self._next = random.randrange(len(self.addresses))
@@ -63,7 +64,7 @@ class Endpoints:
         """
         if version < self._version:
             return
-        known = self.addresses if version == self._version else self._given
+        known = self.addresses if version == self._version else self.given
         self._version = version
         new = [address for address in addresses if address not in known and _is_address(address)]
         self.addresses = list(dict.fromkeys([*known, *new]))

@@ -17,6 +17,7 @@ from replog.net.link import Link
 from replog.node.driver.driver import Driver
 from replog.node.interface.authorization import roles_of
 from replog.node.interface.events import ClientOpened
+from replog.node.second_founding import proves_second_founding
 from replog.node.settings import ReplicaConfig
 from replog.node.transport.bind_checks import is_encrypted
 from replog.paxos.ballot import NodeId, node_name
@@ -64,6 +65,8 @@ class Handshake:
         self._driver = driver
         self._links = links
         self._address_book = driver.peer_handler.address_book
+        self.has_met_first_cluster = False
+        """Whether a peer has shown that this node founded a second cluster beside the peer's."""
 
     def refusal_of(self, hello: Hello) -> str:
         """Return the reason to refuse the sender of ``hello``, or an empty string to accept it."""
@@ -91,6 +94,9 @@ class Handshake:
         if not hello.node:
             return ""
         peer = NodeId(hello.node)
+        if not self.memory.incarnations:  # after a crash, a node that has had peers may briefly seem to be alone
+            membership, genesis = self._driver.replica.membership, self._driver.applier.genesis
+            self.has_met_first_cluster |= proves_second_founding(hello, own.node, membership, genesis)
         return (
             self._address_book.refusal_of(peer, hello.incarnation, hello.version)
             or self.release_refusal(peer, hello.profile)

@@ -9,6 +9,7 @@ DIR/            mode 0700
   genesis       identifies the first batch of the cluster's log, once that is known (``cluster_fingerprint_file``)
   founding      exists only during a restore (``from_snapshot``); blocks startup
   candidate     exists only while a node in bootstrap mode waits to format the directory (``bootstrap_marker``)
+  second-cluster  exists only if the node founded a second cluster (``replog.bootstrap``); blocks startup
   migrated      exists only if the first release formatted the directory (``migration``)
   log/          LMDB and write-ahead journal: the durable Paxos state, with a second copy of the identity
   state/        LMDB: the state machine's data; created by the state store

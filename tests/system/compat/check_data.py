@@ -2,26 +2,40 @@
 
 from __future__ import annotations
 
+import lzma
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from .cluster import MACHINES
-from .datasets import ENDINGS, check_directories, check_restore, write_dataset
+from .datasets import ENDINGS, check_directories, check_recovery, check_rehearsal, check_restore, write_dataset
+from .fixtures import log_path, write_log
 from .releases import RELEASES, Release, Tree
 
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("ending", ENDINGS)
-@pytest.mark.parametrize("machine", MACHINES)
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+@pytest.mark.parametrize(
+    ("release", "machine"),
+    [pytest.param(one, machine, id=f"{one.commit}-{machine}") for one in RELEASES for machine in one.machines],
+)
 def test_data_of_a_release_opens(
     release: Release, machine: str, ending: str, tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
     dataset = tmp_path / "dataset"
     write_dataset(release, tree_of(release), dataset, machine, ending, size=3)
-    check_directories(dataset, machine, size=3)
+    if machine == "catalog":
+        check_recovery(release, dataset, machine, tmp_path / "recovered", size=3)
+    check_directories(release, dataset, machine, size=3)
     if release.has_backups and ending == "stopped":
+        check_rehearsal(dataset, machine)
         for source in ("backup", "archive"):
-            check_restore(dataset, machine, source, tmp_path / source, size=3)
+            check_restore(release, dataset, machine, source, tmp_path / source, size=3)
+
+
+@pytest.mark.parametrize("release", [one for one in RELEASES if one.has_services], ids=lambda release: release.commit)
+def test_the_stored_log_is_what_the_release_writes(
+    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    stored = lzma.decompress(log_path(release.commit).read_bytes())
+    assert write_log(tree_of(release), tmp_path).splitlines() == stored.splitlines()

@@ -14,7 +14,7 @@ from replog.ports import free_ports, held
 
 from .releases import PROGRAMS, Tree
 
-MACHINES = {"shop": "shop_sm:Shop", "ledger": "ledger:Ledger"}
+MACHINES = {"shop": "shop_sm:Shop", "ledger": "ledger:Ledger", "catalog": "catalog:CatalogV2"}
 WAIT_S_MAX = 120.0
 
 
@@ -27,6 +27,10 @@ class Cluster:
     def __init__(self, folder: Path, machine: str, size: int) -> None:
         self.folder = folder
         self.machine = machine
+        self.state_machine = MACHINES[machine]
+        """The class that ``configure`` names."""
+        self.program: tuple[object, ...] = ("-m", "replog")
+        """The arguments that make Python run a node's ``replog`` command."""
         self._cleanup = ExitStack()
         self._nodes: dict[str, subprocess.Popen[str]] = {}
         self.addresses = {f"n{number}": self.reserve_address() for number in range(1, size + 1)}
@@ -67,7 +71,7 @@ class Cluster:
             config = self.folder / f"{node}.toml"
             admin = f'[admin]\naddress = "{admin_address}"\n' if admin_address and node == "n1" else ""
             config.write_text(
-                f'data_dir = "{node}"\nstate_machine = "{MACHINES[self.machine]}"\n[members]\n{members}{admin}'
+                f'data_dir = "{node}"\nstate_machine = "{self.state_machine}"\n[members]\n{members}{admin}'
             )
 
     def stop_node(self, node: str, *, is_killed: bool = False) -> None:
@@ -79,7 +83,20 @@ class Cluster:
     def start_node(self, node: str, tree: Tree) -> None:
         """Start one node with the configuration that ``configure`` wrote."""
         config = self.folder / f"{node}.toml"
-        self._nodes[node] = self.spawn(tree, f"{node}.log", "-m", "replog", "serve", "--config", config)
+        self._nodes[node] = self.spawn(tree, f"{node}.log", *self.program, "serve", "--config", config)
+
+    def join(self, node: str, tree: Tree) -> None:
+        """Add a voter with an empty directory, and start it."""
+        address = self.addresses[node] = self.reserve_address()
+        tree.replog("join", self.folder / node, "--address", address, "--learner", "--endpoints", self.endpoints)
+        self.configure()
+        self.start_node(node, tree)
+        tree.replog("member", "promote", node, "--endpoints", self.endpoints)
+        self.endpoints += f",{address}"
+
+    def upgrade(self, tree: Tree, *words: object) -> Any:
+        """Run ``replog upgrade WORDS`` and return its output."""
+        return tree.replog("upgrade", *words, "--endpoints", self.endpoints, "--timeout", WAIT_S_MAX)
 
     def spawn(self, tree: Tree, output_name: str, *arguments: object) -> subprocess.Popen[str]:
         """Start a process whose standard output and error are appended to a file in the cluster's folder."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-pytest.register_assert_rewrite("tests.system.compat.datasets")
+pytest.register_assert_rewrite("tests.system.compat.catalog_data", "tests.system.compat.datasets")
 
 from .releases import MissingRelease, Release, Tree, extract  # noqa: E402
 

@@ -12,6 +12,9 @@ from typing import Any
 
 import attrs
 
+from replog.apply.versions import NEWEST_CLUSTER_VERSION
+
+from . import catalog_data
 from .cluster import MACHINES, WAIT_S_MAX, Cluster
 from .programs.ledger import body_of
 from .releases import TODAY, Release, Tree
@@ -50,15 +53,20 @@ def write_dataset(release: Release, tree: Tree, folder: Path, machine: str, endi
     expected = {}
     with Cluster(folder, machine, size) as cluster:
         cluster.init(tree)
-        cluster.start(tree)
+        if machine == "catalog":
+            catalog_data.start_with_pending_work(cluster, tree)
+        else:
+            cluster.start(tree)
         if machine == "shop":
             tree.run(*cluster.workload("seed"))
         tree.run(*cluster.workload("load", "first", 100))
         if with_backups:
-            expected["backup"] = Expected(_dump(tree, cluster))
+            expected["backup"] = Expected(dump_state(tree, cluster))
             tree.replog("backup", "create", folder / "saved.backup", "--endpoints", cluster.endpoints)
+        if machine == "catalog":
+            tree.run(*cluster.workload("be_rejected"))
         tree.run(*cluster.workload("step", "second", NEW_SLOTS))
-        state = _dump(tree, cluster)
+        state = dump_state(tree, cluster)
         if with_backups:
             expected["archive"] = Expected(state)
             _archive(tree, cluster)
@@ -70,13 +78,13 @@ def write_dataset(release: Release, tree: Tree, folder: Path, machine: str, endi
     (folder / "expected.json").write_text(json.dumps({name: attrs.asdict(each) for name, each in expected.items()}))
 
 
-def check_directories(dataset: Path, machine: str, *, size: int) -> None:
+def check_directories(release: Release, dataset: Path, machine: str, *, size: int) -> None:
     """Start today's code on the dataset's directories, at new addresses, and check the cluster."""
     with Cluster(dataset, machine, size) as cluster:
-        _check_cluster(cluster, _read_expected(dataset, "directories"))
+        _check_cluster(release, cluster, _read_expected(dataset, "directories"))
 
 
-def check_restore(dataset: Path, machine: str, source: str, folder: Path, *, size: int) -> None:
+def check_restore(release: Release, dataset: Path, machine: str, source: str, folder: Path, *, size: int) -> None:
     """Restore a new cluster in ``folder`` with today's code, and check it. ``source`` is backup or archive."""
     backup, flags = dataset / "saved.backup", []
     if source == "archive":
@@ -89,12 +97,29 @@ def check_restore(dataset: Path, machine: str, source: str, folder: Path, *, siz
         for node in cluster.addresses:
             words = ["restore", backup, folder / node, "--node", node, *cluster.member_flags, *flags, *cluster_id]
             cluster_id = ["--cluster", TODAY.replog(*words)["cluster_id"]]
-        _check_cluster(cluster, _read_expected(dataset, source))
+        _check_cluster(release, cluster, _read_expected(dataset, source))
+
+
+def check_recovery(release: Release, dataset: Path, machine: str, folder: Path, *, size: int) -> None:
+    """Recover a one-node cluster in ``folder`` from the dataset's directories with today's code, and check it."""
+    with Cluster(folder, machine, 1) as cluster:
+        cluster.configure()
+        plan, directories = folder / "plan.json", [dataset / f"n{number}" for number in range(1, size + 1)]
+        TODAY.replog("recover", "survey", *directories, "--plan", plan)
+        for step in ("apply", "verify"):
+            TODAY.replog("recover", step, plan, folder / "n1", "--config", folder / "n1.toml")
+        _check_cluster(release, cluster, _read_expected(dataset, "directories"))
+
+
+def check_rehearsal(dataset: Path, machine: str) -> None:
+    """Replay the dataset's archive with today's code, which fails unless it computes the archived digests."""
+    flags = ["--archive", dataset / "archive", "--state-machine", MACHINES[machine]]
+    TODAY.replog("upgrade", "rehearse", dataset / "saved.backup", *flags)
 
 
 def check_state(machine: str, state: dict[str, Any], expected: Expected) -> None:
     """Assert that ``state`` has every expected key, every acknowledged command exactly once, and nothing else."""
-    is_ledger = machine == "ledger"
+    is_ledger = machine != "shop"
     prefix = "entry/" if is_ledger else "order/"
     changed_by_load = ("count", "last/") if is_ledger else ("product/load", "stock/load", "totals")
     for key, value in expected.state.items():
@@ -143,14 +168,17 @@ def _contains(new: Any, old: Any) -> bool:
     return new == old
 
 
-def _check_cluster(cluster: Cluster, expected: Expected) -> None:
-    """Check the data, write more, restart, and check again. The nodes must agree throughout."""
+def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> None:
+    """Check the data, write more, restart, finalize, and check again. The nodes must agree throughout."""
     cluster.start(TODAY)
-    state = _dump(TODAY, cluster)
+    if cluster.machine == "catalog":
+        catalog_data.wait_for_pending_work(cluster)
+        expected = attrs.evolve(expected, state=catalog_data.after_timers(expected.state))
+    state = dump_state(TODAY, cluster)
     check_state(cluster.machine, state, expected)
     if cluster.machine == "shop":  # Any command may expire the unpaid orders of an old fixture, so expire them first.
         TODAY.run(*cluster.workload("expire"))
-        state = _dump(TODAY, cluster)
+        state = dump_state(TODAY, cluster)
     expected = Expected.after(state, TODAY.run(*cluster.workload("step", "new", NEW_SLOTS)))
     assert len(expected.acknowledged) == NEW_SLOTS
     check_replicas_agree(cluster)
@@ -158,11 +186,15 @@ def _check_cluster(cluster: Cluster, expected: Expected) -> None:
     for node in cluster.addresses:
         TODAY.replog("verify", cluster.folder / node)
     cluster.start(TODAY)
-    check_state(cluster.machine, _dump(TODAY, cluster), expected)
+    assert cluster.upgrade(TODAY, "status")["cluster_version"] == release.cluster_version
+    assert cluster.upgrade(TODAY, "finalize")["cluster_version"] == NEWEST_CLUSTER_VERSION
+    check_state(cluster.machine, dump_state(TODAY, cluster), expected)
     check_replicas_agree(cluster)
     if cluster.machine == "shop":
         audit = json.loads(TODAY.run("-m", "shop_sm", "audit", "--endpoints", cluster.endpoints, "--json"))
         assert audit["ok"], audit
+    if cluster.machine == "catalog":
+        TODAY.run(*cluster.workload("resume"))
     cluster.stop()
 
 
@@ -179,7 +211,7 @@ def check_replicas_agree(cluster: Cluster) -> None:
     assert len({member["digest"] for member in members}) == 1, f"the replicas diverged: {members}"
 
 
-def _dump(tree: Tree, cluster: Cluster) -> dict[str, Any]:
+def dump_state(tree: Tree, cluster: Cluster) -> dict[str, Any]:
     return json.loads(tree.run(*cluster.workload("dump")))
 
 

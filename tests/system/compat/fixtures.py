@@ -1,18 +1,18 @@
-"""Small one-node datasets that a release wrote, stored in the repository for ``make test``.
+"""Small one-node datasets and a log that a release wrote, stored in the repository for ``make test``.
 
 ``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs git history.
 """
 
 from __future__ import annotations
 
+import lzma
 import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
-from .cluster import MACHINES
 from .datasets import ENDINGS, write_dataset
-from .releases import RELEASES, MissingRelease, Release, Tree, extract
+from .releases import PROGRAMS, RELEASES, MissingRelease, Release, Tree, extract
 
 FOLDER = Path(__file__).parent / "data"
 _CONTENTS = ("n1", "saved.backup", "archive", "expected.json")
@@ -23,6 +23,16 @@ _KILL_ATTEMPTS = 10
 
 def fixture_path(commit: str, machine: str, ending: str) -> Path:
     return FOLDER / commit / f"{machine}-{ending}.tar.xz"
+
+
+def log_path(commit: str) -> Path:
+    return FOLDER / commit / "catalog-log.jsonl.xz"
+
+
+def write_log(tree: Tree, folder: Path) -> bytes:
+    """Return the log that ``programs/catalog_log.py`` writes with the code of ``tree``."""
+    tree.run(PROGRAMS / "catalog_log.py", folder / "log.jsonl")
+    return (folder / "log.jsonl").read_bytes()
 
 
 def unpack(fixture: Path, folder: Path) -> Path:
@@ -56,7 +66,7 @@ def regenerate(release: Release) -> None:
     """Replace the fixtures of a release."""
     with tempfile.TemporaryDirectory() as source, tempfile.TemporaryDirectory() as scratch:
         tree = extract(release.commit, Path(source))
-        for machine in MACHINES:
+        for machine in release.machines:
             for ending in ENDINGS:
                 dataset = _write(release, tree, Path(scratch), machine, ending)
                 path = fixture_path(release.commit, machine, ending)
@@ -66,6 +76,8 @@ def regenerate(release: Release) -> None:
                         if (dataset / name).exists():
                             archive.add(dataset / name, name, filter=_portable)
                 print(f"{path}: {path.stat().st_size:,} bytes")
+        if release.has_services:
+            log_path(release.commit).write_bytes(lzma.compress(write_log(tree, Path(scratch))))
 
 
 if __name__ == "__main__":

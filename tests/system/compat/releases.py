@@ -22,20 +22,35 @@ class Release:
 
     Attributes:
         commit: Its abbreviated hash.
+        version: The release that its nodes announce.
+        cluster_version: Its newest cluster version.
         has_backups: Whether it has ``replog backup`` and ``replog archive``.
         has_http: Whether it has the admin listener and the shop's web application.
         has_journal: Whether its log has a write-ahead journal.
     """
 
     commit: str
+    version: str
+    cluster_version: int
     has_backups: bool = True
     has_http: bool = True
     has_journal: bool = True
 
+    @property
+    def has_services(self) -> bool:
+        """Whether it has typed services, recipes, timers and state machine versions."""
+        return self.cluster_version >= 10
+
+    @property
+    def machines(self) -> tuple[str, ...]:
+        """The keys of ``cluster.MACHINES`` that it can run."""
+        return ("shop", "ledger", "catalog") if self.has_services else ("shop", "ledger")
+
 
 RELEASES = (
-    Release("7792e108", has_backups=False, has_http=False, has_journal=False),
-    Release("b0af8f34"),
+    Release("7792e108", "0.1.0", 9, has_backups=False, has_http=False, has_journal=False),
+    Release("b0af8f34", "0.1.0", 9),
+    Release("46631f8c", "0.2.0.dev0", 10),
 )
 """Oldest first. To add a release, add a row."""
 

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import MACHINES
 from .datasets import ENDINGS, check_directories, check_restore
 from .fixtures import fixture_path, unpack
 from .releases import RELEASES, TODAY, Release
 
-each_release = pytest.mark.parametrize("release", RELEASES[1:], ids=lambda release: release.commit)
-"""The tests of the migration have the fixtures of the first release."""
-
-pytestmark = [each_release, pytest.mark.parametrize("machine", MACHINES)]
+# The tests of the migration have the fixtures of the first release.
+pytestmark = pytest.mark.parametrize(
+    ("release", "machine"),
+    [pytest.param(one, machine, id=f"{one.commit}-{machine}") for one in RELEASES[1:] for machine in one.machines],
+)
 
 
 @pytest.mark.processes
@@ -26,7 +26,7 @@ def test_a_directory_opens(release: Release, machine: str, ending: str, tmp_path
     dataset = unpack(fixture_path(release.commit, machine, ending), tmp_path)
     if ending == "killed":
         assert TODAY.replog("inspect", dataset / "n1")["log"]["journaled_count"] > 0
-    check_directories(dataset, machine, size=1)
+    check_directories(release, dataset, machine, size=1)
 
 
 @pytest.mark.processes
@@ -34,9 +34,9 @@ def test_a_directory_opens(release: Release, machine: str, ending: str, tmp_path
 def test_a_cluster_is_restored(release: Release, machine: str, source: str, tmp_path: Path) -> None:
     dataset = unpack(fixture_path(release.commit, machine, "stopped"), tmp_path / "dataset")
     python = TODAY.replog("backup", "inspect", dataset / "saved.backup")["terms"]["Python"]
-    if source == "archive" and python != sys.implementation.cache_tag:
+    if source == "archive" and release.cluster_version < 10 and python != sys.implementation.cache_tag:
         pytest.skip(f"replog replays an archive only under the Python that wrote it, {python}")
-    check_restore(dataset, machine, source, tmp_path / "restored", size=1)
+    check_restore(release, dataset, machine, source, tmp_path / "restored", size=1)
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

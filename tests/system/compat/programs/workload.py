@@ -7,7 +7,8 @@
     workload.py MACHINE ENDPOINTS expire             close the shop's overdue orders
     workload.py MACHINE ENDPOINTS dump               print the whole state as one JSON object
 
-MACHINE is ``ledger`` or ``shop``. This program runs against every release, so it uses nothing that the oldest lacks.
+MACHINE is ``ledger``, ``shop`` or ``catalog``, whose other commands are in ``catalog_client``. This program runs
+against every release, so it uses nothing that the oldest lacks.
 """
 
 from __future__ import annotations
@@ -73,6 +74,11 @@ async def submit_each(machine: str, client: replog.Client, names: Iterator[str],
         if machine == "ledger":
             receipt = await client.submit(f"{name}:{body_of(name)}".encode(), timeout=TIMEOUT_S)
             report(acknowledged=name, reply=int(receipt.reply))
+        elif machine == "catalog":
+            from catalog import Catalog
+
+            number = await client.with_options(timeout=TIMEOUT_S).call(Catalog.record, name, body_of(name))
+            report(acknowledged=name, reply=number)
         else:
             shop = ShopClient(client, timeout_s=TIMEOUT_S)
             placed = await shop.place_order(name, "load", [("load", 1)])
@@ -108,6 +114,10 @@ async def main(machine: str, endpoints: str, *words: str) -> None:
     async with replog.connect(endpoints.split(",")) as client:
         shop = ShopClient(client, timeout_s=TIMEOUT_S)
         match words:
+            case [command] if machine == "catalog":
+                import catalog_client
+
+                await getattr(catalog_client, command)(client)
             case ["seed"]:
                 await seed(shop)
             case ["load" | "step" as mode, prefix, total]:

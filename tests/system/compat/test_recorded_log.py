@@ -1,0 +1,62 @@
+"""Today's code replays a log that a release wrote, and computes that release's digests and replies in every slot.
+
+Library code that runs inside ``apply`` may change a result only under a newer cluster version. If a test here fails,
+keep the old behaviour for the older versions. ``programs/catalog_log.py`` has the calls.
+"""
+
+from __future__ import annotations
+
+import json
+import lzma
+from typing import Any
+
+import pytest
+
+from replog.apply.applier import Applier
+from replog.paxos.ballot import Slot
+from replog.storage.state.memory_store import MemoryStateStore
+
+from .fixtures import log_path
+from .programs import catalog
+from .programs.client_replies import replies_in
+from .releases import RELEASES, Release
+
+each_release = pytest.mark.parametrize(
+    "release", [one for one in RELEASES if one.has_services], ids=lambda release: release.commit
+)
+
+
+def slots_of(release: Release) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in lzma.decompress(log_path(release.commit).read_bytes()).splitlines()]
+
+
+def apply_and_compare(applier: Applier, slot: dict[str, Any]) -> None:
+    number = Slot(applier.applied_through + 1)
+    replies = replies_in(applier.apply(number, bytes.fromhex(slot["value"])))
+    assert readable(replies) == readable(slot["replies"]), f"slot {number} ({slot['label']}) has other replies"
+    assert applier.digest.hex() == slot["digest"], f"slot {number} ({slot['label']}) has other writes or timers"
+
+
+def readable(replies: list[str | None]) -> list[bytes | str]:
+    return ["failed" if reply is None else bytes.fromhex(reply) for reply in replies]
+
+
+@each_release
+def test_a_replica_that_restarts_after_every_slot_computes_the_same_results(release: Release) -> None:
+    """The replica runs the version of the service that was deployed at each slot."""
+    store = MemoryStateStore()
+    for slot in slots_of(release):
+        applier = Applier(getattr(catalog, slot["machine"])(), store)
+        apply_and_compare(applier, slot)
+        assert applier.begin_flush()
+        applier.flush()
+        applier.end_flush()
+    assert (applier.versions.cluster, applier.versions.machine) == (release.cluster_version, 3)
+
+
+@each_release
+def test_a_replica_with_the_newest_version_of_the_service_computes_the_same_results(release: Release) -> None:
+    applier = Applier(catalog.CatalogV3(), MemoryStateStore())
+    for slot in slots_of(release):
+        apply_and_compare(applier, slot)
+    assert (applier.versions.machine, applier.versions.migration, applier.violations()) == (3, None, [])

@@ -4,7 +4,7 @@ Each request that changes keys gets the next *revision*. The history serves read
 replog's own watch cannot replace it, because that may skip to the newest values, and etcd's may not.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from msgspec import Struct
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 import replog
 
 from . import errors
+from .budget import Meter
 from .errors import EtcdError
 from .messages import Event, EventType, Filter, Header, KeyRange, KeyValue, WatchCreateRequest, WatchResponse
 
@@ -58,12 +59,10 @@ class Keyspace(replog.Part):
         if 0 < revision < self.head().compacted:
             raise EtcdError(*errors.COMPACTED)
 
-    def read(self, keys: KeyRange, revision: int = 0) -> Iterator[KeyValue]:
-        """Iterate over a range in key order, as it was at a readable revision."""
-        if revision <= 0:
-            return self.rows(keys, revision)
-        newest = {kv.key: kv for kv in self.rows(keys, revision) if kv.mod_revision <= revision}
-        return (kv for kv in newest.values() if kv.version)
+    def read(self, keys: KeyRange, revision: int, meter: Meter) -> Iterator[KeyValue]:
+        """Iterate over a range in key order, as it was at a readable revision. Charge every row visited."""
+        rows = meter.charged(self.rows(keys, revision))
+        return rows if revision <= 0 else _as_of(revision, rows)
 
     def rows(self, keys: KeyRange, revision: int) -> Iterator[KeyValue]:
         """Iterate over the rows that ``read`` visits. For a past revision, those are all versions of the keys."""
@@ -124,18 +123,25 @@ class Keyspace(replog.Part):
             if not watch.includes(key):
                 continue
             kv = self.versions[key, revision]
+            size_bytes += len(kv.value)
             if (Filter.NOPUT if kv.version else Filter.NODELETE) not in watch.filters:
                 previous = self._version_before(key, revision) if watch.prev_kv else None
                 events.append(Event(EventType.PUT if kv.version else EventType.DELETE, kv, previous))
-                size_bytes += len(kv.value) + len(previous.value if previous else b"")
+                size_bytes += len(previous.value if previous else b"")
         return WatchResponse(Header(through), watch.watch_id, events=tuple(events))
 
     @replog.invariant
     def history_ends_in_the_current_keys(self) -> bool:
-        return list(self.read(KeyRange(b"", b"\0"), self.head().revision)) == list(self.current.values())
+        return list(_as_of(self.head().revision, self.versions.values())) == list(self.current.values())
 
     @replog.invariant
     def history_has_every_readable_revision(self) -> bool:
         head = self.head()
         revisions = {revision for (revision, _), key in self.changes.items() if (key, revision) in self.versions}
         return revisions >= set(range(max(head.compacted, 2), head.revision + 1))
+
+
+def _as_of(revision: int, versions: Iterable[KeyValue]) -> Iterator[KeyValue]:
+    """Pick each key's version at ``revision`` from versions in the order of key and revision."""
+    newest = {kv.key: kv for kv in versions if kv.mod_revision <= revision}
+    return (kv for kv in newest.values() if kv.version)

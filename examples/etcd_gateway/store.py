@@ -19,6 +19,7 @@ import replog
 
 from . import errors
 from . import messages as m
+from .budget import CHANGED_BYTES_MAX, MIB, QUERY_RESPONSE_BYTES_MAX, ROW_BYTES, Budget, size_of
 from .errors import EtcdError
 from .keyspace import CHANGES_MAX, Keyspace
 from .validation import Operation, flattened, operation_of, validate
@@ -46,6 +47,7 @@ class Lease(Struct, frozen=True):
     ttl_s: int
     expires: datetime
     key_count: int = 0
+    size_bytes: int = 0
 
 
 class Branch(Struct, frozen=True):
@@ -71,32 +73,33 @@ class Store(replog.Service):
     def range(self, request: m.RangeRequest) -> m.RangeResponse:
         validate(request)
         self.keys.check_readable(request.revision)
-        return self._range(request)
+        return self._range(request, Budget(QUERY_RESPONSE_BYTES_MAX))
 
     @replog.command
     def put(self, request: m.PutRequest) -> m.PutResponse:
         validate(request)
         self._check_lease(request.lease)
         self._check_key_exists(request)
-        return self._put(request, self.keys.head().revision + 1)
+        return self._put(request, self.keys.head().revision + 1, Budget())
 
     @replog.command
     def delete(self, request: m.DeleteRequest) -> m.DeleteResponse:
         validate(request)
-        return self._delete(request, self.keys.head().revision + 1)
+        return self._delete(request, self.keys.head().revision + 1, Budget())
 
     @replog.command
     def txn(self, request: m.TxnRequest) -> m.TxnResponse:
         """Run a transaction. All comparisons and checks see the state before it, also those of nested transactions."""
         validate(request)
         self._check_read_size(request)
-        branch = self._choose(request)
+        budget = Budget()
+        branch = self._choose(request, budget)
         for put in (one for one in branch.requests() if isinstance(one, m.PutRequest)):
             self._check_key_exists(put)
             self._check_lease(put.lease)
         for read in (one for one in branch.requests() if isinstance(one, m.RangeRequest)):
             self.keys.check_readable(read.revision)
-        response = self._run(branch, self.keys.head().revision + 1)
+        response = self._run(branch, self.keys.head().revision + 1, budget)
         return replace(response, header=self.keys.header())
 
     @replog.command
@@ -104,8 +107,8 @@ class Store(replog.Service):
         self.keys.compact(request.revision)
         return m.Response(self.keys.header())
 
-    def _range(self, request: m.RangeRequest) -> m.RangeResponse:
-        found = list(self.keys.read(request, request.revision))
+    def _range(self, request: m.RangeRequest, budget: Budget) -> m.RangeResponse:
+        found = list(self.keys.read(request, request.revision, budget.read))
         kvs = [
             kv
             for kv in ([] if request.count_only else found)
@@ -114,24 +117,31 @@ class Store(replog.Service):
         ]
         kvs.sort(key=_getter(request.sort_target), reverse=request.sort_order is m.SortOrder.DESCEND)
         page = kvs[: request.limit] if request.limit > 0 else kvs
-        shown = tuple(replace(kv, value=b"") if request.keys_only else kv for kv in page)
+        shown = tuple(budget.returned.charged(replace(kv, value=b"") if request.keys_only else kv for kv in page))
         return m.RangeResponse(self.keys.header(), shown, more=len(page) < len(kvs), count=len(found))
 
-    def _put(self, request: m.PutRequest, revision: int) -> m.PutResponse:
+    def _put(self, request: m.PutRequest, revision: int, budget: Budget) -> m.PutResponse:
         old = self.keys.current.get(request.key, m.KeyValue(create_revision=revision))
         value = old.value if request.ignore_value else request.value
         lease = old.lease if request.ignore_lease else request.lease
-        self._move_key(old.lease, lease)
-        self.keys.write(m.KeyValue(request.key, old.create_revision, revision, old.version + 1, value, lease))
+        new = m.KeyValue(request.key, old.create_revision, revision, old.version + 1, value, lease)
+        self._replace(old, new, budget)
+        budget.returned.charge(size_of(old) if request.prev_kv else 0)
         return m.PutResponse(self.keys.header(), old if request.prev_kv and old.version else None)
 
-    def _delete(self, request: m.DeleteRequest, revision: int) -> m.DeleteResponse:
+    def _delete(self, request: m.DeleteRequest, revision: int, budget: Budget) -> m.DeleteResponse:
         deleted = []
-        for kv in self.keys.read(request):
-            self._move_key(kv.lease, 0)
-            self.keys.write(m.KeyValue(kv.key, mod_revision=revision))
+        for kv in self.keys.read(request, 0, budget.read):
+            self._replace(kv, m.KeyValue(kv.key, mod_revision=revision), budget)
             deleted.append(kv)
-        return m.DeleteResponse(self.keys.header(), len(deleted), tuple(deleted) if request.prev_kv else ())
+        shown = tuple(budget.returned.charged(deleted if request.prev_kv else ()))
+        return m.DeleteResponse(self.keys.header(), len(deleted), shown)
+
+    def _replace(self, old: m.KeyValue, new: m.KeyValue, budget: Budget) -> None:
+        budget.changed.charge(size_of(old) + size_of(new))
+        self._count_in_lease(old, -1)
+        self._count_in_lease(new, 1)
+        self.keys.write(new)
 
     def _check_key_exists(self, request: m.PutRequest) -> None:
         if (request.ignore_value or request.ignore_lease) and request.key not in self.keys.current:
@@ -141,34 +151,35 @@ class Store(replog.Service):
         operations = list(flattened(request))
         reads = [self.keys.rows(one, one.revision) for one in operations if isinstance(one, m.RangeRequest)]
         reads += [self.keys.rows(one, 0) for txn in operations if isinstance(txn, m.TxnRequest) for one in txn.compare]
-        if any(islice(chain(*reads), READS_MAX, None)):
+        if any(islice(Budget().read.charged(chain(*reads)), READS_MAX, None)):
             raise errors.unsupported(f"reading more than {READS_MAX} keys or versions in one transaction")
 
-    def _choose(self, request: m.TxnRequest) -> Branch:
-        succeeded = all(map(self._holds, request.compare))
+    def _choose(self, request: m.TxnRequest, budget: Budget) -> Branch:
+        succeeded = all(self._holds(compare, budget) for compare in request.compare)
         operations = map(operation_of, request.success if succeeded else request.failure)
-        return Branch(succeeded, [self._choose(one) if isinstance(one, m.TxnRequest) else one for one in operations])
+        steps = [self._choose(one, budget) if isinstance(one, m.TxnRequest) else one for one in operations]
+        return Branch(succeeded, steps)
 
-    def _holds(self, compare: m.Compare) -> bool:
+    def _holds(self, compare: m.Compare, budget: Budget) -> bool:
         """Compare every key of the range. A missing key has zero in each field, but no value."""
-        kvs = list(self.keys.read(compare))
+        kvs = list(self.keys.read(compare, 0, budget.read))
         if not kvs and compare.target is m.CompareTarget.VALUE:
             return False
         field = _getter(compare.target)
         return all(_COMPARISONS[compare.result](field(kv), field(compare)) for kv in kvs or [m.KeyValue()])
 
-    def _run(self, branch: Branch, revision: int) -> m.TxnResponse:
+    def _run(self, branch: Branch, revision: int, budget: Budget) -> m.TxnResponse:
         responses = []
         for step in branch.steps:
             match step:
                 case m.RangeRequest():
-                    responses.append(m.ResponseOp(response_range=self._range(step)))
+                    responses.append(m.ResponseOp(response_range=self._range(step, budget)))
                 case m.PutRequest():
-                    responses.append(m.ResponseOp(response_put=self._put(step, revision)))
+                    responses.append(m.ResponseOp(response_put=self._put(step, revision, budget)))
                 case m.DeleteRequest():
-                    responses.append(m.ResponseOp(response_delete_range=self._delete(step, revision)))
+                    responses.append(m.ResponseOp(response_delete_range=self._delete(step, revision, budget)))
                 case Branch():
-                    responses.append(m.ResponseOp(response_txn=self._run(step, revision)))
+                    responses.append(m.ResponseOp(response_txn=self._run(step, revision, budget)))
         return m.TxnResponse(succeeded=branch.succeeded, responses=tuple(responses))
 
     # --- leases ---
@@ -211,6 +222,7 @@ class Store(replog.Service):
 
     @replog.query
     def list_leases(self) -> m.LeasesResponse:
+        Budget(QUERY_RESPONSE_BYTES_MAX).returned.charge(len(self.leases) * ROW_BYTES)
         return m.LeasesResponse(self.keys.header(), tuple(map(m.LeaseStatus, self.leases)))
 
     @replog.command
@@ -239,14 +251,14 @@ class Store(replog.Service):
         if lease_id and lease_id not in self.leases:
             raise EtcdError(*errors.LEASE_NOT_FOUND)
 
-    def _move_key(self, old_id: int, new_id: int) -> None:
-        """Count a key that changes its lease. A lease never gets more keys than its expiry can delete."""
-        for lease_id, change in ((old_id, -1), (new_id, 1)):
-            if lease_id and old_id != new_id:
-                lease = self.leases[lease_id]
-                if lease.key_count + change > CHANGES_MAX:
-                    raise errors.unsupported(f"more than {CHANGES_MAX} keys with one lease")
-                self.leases[lease_id] = replace(lease, key_count=lease.key_count + change)
+    def _count_in_lease(self, kv: m.KeyValue, sign: int) -> None:
+        """Add a key to its lease's totals, or subtract it. A lease never gets more than one revision may delete."""
+        if kv.lease:
+            lease = self.leases[kv.lease]
+            key_count, size_bytes = lease.key_count + sign, lease.size_bytes + sign * size_of(kv)
+            if key_count > CHANGES_MAX or size_bytes > CHANGED_BYTES_MAX:
+                raise errors.unsupported(f"more than {CHANGES_MAX} keys or {CHANGED_BYTES_MAX // MIB} MiB in one lease")
+            self.leases[kv.lease] = replace(lease, key_count=key_count, size_bytes=size_bytes)
 
     def _keys_of(self, lease_id: int) -> tuple[bytes, ...]:
         return tuple(sorted(key for key, _ in self.keys.by_lease.find(lease_id)))
@@ -256,7 +268,8 @@ class Store(replog.Service):
         for kv in self.keys.current.values():
             assert not kv.lease or kv.lease in self.leases, f"{kv.key!r} has outlived its lease"
         for lease_id, lease in self.leases.items():
-            assert lease.key_count == len(self._keys_of(lease_id)), f"lease {lease_id} has miscounted its keys"
+            sizes = [size_of(kv) for _, kv in self.keys.by_lease.find(lease_id)]
+            assert (lease.key_count, lease.size_bytes) == (len(sizes), sum(sizes)), f"lease {lease_id} has miscounted"
 
     # --- members ---
 

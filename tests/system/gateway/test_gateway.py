@@ -148,6 +148,16 @@ def test_the_deepest_transaction_and_a_large_value_are_accepted(gateway: Endpoin
     assert (gateway.get("deep") or {}).get("value") == b64(bytes(900_000))
 
 
+def test_a_small_transaction_that_reads_a_large_range_many_times_is_refused(gateway: Endpoint) -> None:
+    for number in range(10):
+        gateway.put(f"large/{number}", "x" * 900_000)
+    keys = {"key": b64("large/"), "range_end": b64("large0")}
+    status, error = gateway.send("/v3/kv/txn", {"success": [{"request_range": keys}] * 40})
+    assert (status, error["code"]) == (501, 12)
+    assert len(gateway.call("kv/range", **keys)["kvs"]) == 10
+    assert gateway.call("kv/deleterange", **keys)["deleted"] == "10"
+
+
 def test_a_gateway_listens_only_on_loopback(gateways: Gateways, gateway: Endpoint) -> None:
     connections = psutil.Process(gateways.processes["n1"].pid).net_connections()
     listening = {tuple(one.laddr) for one in connections if one.status == psutil.CONN_LISTEN}

@@ -544,7 +544,8 @@ class _Interrupter:
             main = threading.main_thread().ident
             if self._is_armed and main and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
                 self.has_interrupted = True
-                signal.pthread_kill(main, signal.SIGINT)
+                if sys.platform != "win32":  # no replica runs there
+                    signal.pthread_kill(main, signal.SIGINT)
 
     def disarm(self) -> None:
         with self._lock:

@@ -56,7 +56,7 @@ def pass_over(_number: int, _frame: FrameType | None = None) -> None:
 def has_terminal() -> bool:
     """Return whether the process has a controlling terminal."""
     try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
+        os.close(os.open("/dev/tty", os.O_RDONLY | getattr(os, "O_NOCTTY", 0)))
     except OSError:
         return False
     return True

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import cyclopts
 
 from replog.cli_kit.runner import add_command, new_app, run
+from replog.process.operating_system import require_supported
 
 _STARTING = cyclopts.Group("Start", sort_key=1)
 _USING = cyclopts.Group("Use", sort_key=2)
@@ -86,6 +87,12 @@ _GROUPS = (
     (_CHECKING, "debug", "Collect diagnostics.", _BUNDLE),
     (_CHECKING, "config", "Check configuration.", _CHECK),
 )
+_STORING = {
+    *("dev", "init", "join", "rejoin", "serve", "config check", "inspect", "verify"),
+    *("archive", "restore", "backup", "recover", "upgrade rehearse"),
+    *("cert ca", "cert node", "cert client", "cert renew"),
+}
+"""The commands and groups that handle stored data. An unsupported system refuses them before they create anything."""
 
 
 def build_app(tokens: Sequence[str] = ()) -> cyclopts.App:
@@ -116,4 +123,11 @@ def _version() -> str:
 
 def command(tokens: Sequence[str]) -> int:
     """Run the ``replog`` command with the arguments ``tokens``, and return its exit code."""
-    return run(build_app(tokens), tokens)
+    app = build_app(tokens)
+
+    def dispatch(tokens: Sequence[str]) -> object:
+        if _STORING & {" ".join(tokens[:1]), " ".join(tokens[:2])} and set(tokens).isdisjoint(app.help_flags):
+            require_supported()
+        return app(tokens)
+
+    return run(dispatch, tokens)

@@ -30,6 +30,7 @@ BYTES_MAX: Final = 4 * 2**20
 """The default limit on buffered log output."""
 EXIT_FLUSH_S: Final = 1.0
 """How long the process waits at exit for buffered lines to be written."""
+_PIPE_BUF: Final[int] = getattr(select, "PIPE_BUF", 512)  # Windows has none; 512 is the least that POSIX allows
 _PAUSE_S: Final = 0.5
 """The delay after a write error before the next attempt. A full disk may have free space by then."""
 
@@ -143,7 +144,7 @@ class LogSink(io.TextIOBase):
         with contextlib.suppress(OSError, ValueError):
             while self._waiting and select.select([], [self._descriptor], [], 0)[1]:
                 line = self._waiting.popleft()
-                data, rest = line[: select.PIPE_BUF], line[select.PIPE_BUF :]
+                data, rest = line[:_PIPE_BUF], line[_PIPE_BUF:]
                 if rest:
                     self._waiting.appendleft(rest)
                 self._waiting_bytes -= len(data)

@@ -21,6 +21,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Literal, TextIO
 
+from replog.process.operating_system import stream_error
+
 from .console import shown, shown_in_json
 from .log_sink import open_standard_streams
 
@@ -69,8 +71,9 @@ class _BlockingFile(io.FileIO):
 
 
 def _is_blocking(stream: TextIO) -> bool:
-    with suppress(OSError, ValueError):  # the stream may have no descriptor
-        return os.get_blocking(stream.fileno())
+    if hasattr(os, "get_blocking"):  # Windows has it only since Python 3.12
+        with suppress(OSError, ValueError):  # the stream may have no descriptor
+            return bool(os.get_blocking(stream.fileno()))
     return True
 
 
@@ -105,7 +108,7 @@ def to_stdout() -> Iterator[None]:
         sys.stdout.flush()
     except OSError as error:
         discard_output(sys.stdout)
-        raise OSError(error.errno, error.strerror, STDOUT) from None
+        raise stream_error(error, STDOUT) from None
 
 
 def discard_output(stream: TextIO) -> None:

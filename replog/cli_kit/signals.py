@@ -20,7 +20,7 @@ from types import FrameType
 from typing import TYPE_CHECKING
 
 from replog.command_start import end_at_once
-from replog.process.operating_system import SIGHUP, register_at_fork
+from replog.process.operating_system import SIGHUP, block_signals, register_at_fork
 
 from .printing import flush_or_discard, note
 
@@ -37,18 +37,18 @@ _scopes: list[trio.CancelScope] = []
 
 
 _before = threading.local()
-"""The forking thread's signal mask, saved so that it can be restored after the fork."""
+"""The function that restores the forking thread's signal mask after the fork."""
 
 
 def _block_signals() -> None:
     """Block the stop signals before a fork, so that the child receives none until it has reset its handlers."""
     if _scopes:
-        _before.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+        _before.unblock = block_signals(_STOP_SIGNALS)
 
 
 def _unblock_signals() -> None:
     if _scopes:
-        signal.pthread_sigmask(signal.SIG_SETMASK, _before.mask)
+        _before.unblock()
 
 
 def _reset_handlers_in_child() -> None:
@@ -105,13 +105,13 @@ def _sigint_handled() -> Iterator[None]:
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         yield
         return
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    unblock = block_signals({signal.SIGINT})
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        unblock()
 
 
 @contextmanager

@@ -8,7 +8,6 @@ from __future__ import annotations
 import errno
 import itertools
 import math
-import os
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -18,12 +17,14 @@ import anyio
 
 from replog.errors import ClusterReplaced, ConfigError, Refused
 from replog.paxos.ballot import NodeId
+from replog.process.operating_system import socket_error
 from replog.wire.addresses import split_address
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
 from replog.wire.principal import identity_mismatch
 from replog.wire.version_negotiation import CLIENT_PROFILE
 
 from .link import Link, LinkClosed, Untrusted
+from .readiness import current_readiness
 from .resolver import NAMES, Address
 from .tls.channel import HungUp, TlsError
 from .tls.credentials import Credentials
@@ -287,11 +288,11 @@ async def _connected(family: int, sockaddr: Any) -> socket.socket:
     try:
         sock.setblocking(False)
         code = sock.connect_ex(sockaddr)
-        if code == errno.EINPROGRESS:
-            await anyio.wait_writable(sock)
+        if code in (errno.EINPROGRESS, errno.EWOULDBLOCK):  # Windows reports the second
+            await current_readiness().wait_writable(sock)
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            raise OSError(code, os.strerror(code))
+            raise socket_error(code)
     except BaseException:
         sock.close()
         raise

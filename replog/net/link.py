@@ -16,11 +16,10 @@ from __future__ import annotations
 import socket
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 
 import anyio
 import attrs
-import sniffio
 import trio
 
 from replog.paxos.cluster_identity import UNKNOWN
@@ -33,6 +32,7 @@ from replog.wire.version_negotiation import BASE_PROFILE
 
 from .memory_budget import Budget
 from .reactor import Reactor, current_reactor
+from .readiness import current_readiness
 from .tls.channel import TlsError, TlsSocket
 from .tls.credentials import Credentials
 
@@ -43,18 +43,6 @@ _CLOSED_HERE = "this end closed the link"
 
 Frames = Sequence[tuple[Kind, bytes]]
 """The kind and the payload of each of several frames."""
-
-
-def _readable_of_this_loop() -> Callable[[socket.socket], Awaitable[None]]:
-    """Return the running event loop's function that waits for a socket to become readable.
-
-    Under trio this is trio's own function, which costs a third as much as anyio's.
-    """
-    try:
-        is_trio = sniffio.current_async_library() == "trio"
-    except sniffio.AsyncLibraryNotFoundError:
-        is_trio = False
-    return trio.lowlevel.wait_readable if is_trio else anyio.wait_readable
 
 
 def _do_nothing() -> None:
@@ -111,7 +99,7 @@ class Link:
         self._receive_into: Callable[[memoryview], int] = sock.recv_into
         self._splitter = FrameSplitter(kinds, payload_bytes_max)
         self._received = _scratch.received
-        self._wait_readable = _readable_of_this_loop()
+        self._readiness = current_readiness()
         self._serving: _Serving | None = None
         self.write_buffer_bytes_max = write_buffer_bytes_max
         self._unsent: deque[bytes | memoryview] = deque()
@@ -167,7 +155,7 @@ class Link:
         """Wait for the first byte, peek at it and return whether it is ``first``. May raise ``LinkClosed``."""
         while True:
             try:
-                await self._wait_readable(self._sock)
+                await self._readiness.wait_readable(self._sock)
                 data = self._sock.recv(1, socket.MSG_PEEK)
             except BlockingIOError:
                 continue
@@ -197,7 +185,7 @@ class Link:
                         raise LinkClosed(_CLOSED_HERE)
                     if tls.advance_handshake():
                         break
-                await self._wait_readable(self._sock)
+                await self._readiness.wait_readable(self._sock)
         except TlsError as error:
             raise Untrusted(str(error)) from error
         except (OSError, anyio.ClosedResourceError, trio.ClosedResourceError) as error:
@@ -277,7 +265,7 @@ class Link:
 
     async def _drain(self) -> None:
         while self._unsent and not self.is_closed:
-            await anyio.wait_writable(self._sock)
+            await self._readiness.wait_writable(self._sock)
             if self.is_closed:
                 return
             piece = self._take_chunk()
@@ -364,7 +352,7 @@ class Link:
     async def _until_readable(self) -> None:
         try:
             if not self.is_closed:
-                await self._wait_readable(self._sock)
+                await self._readiness.wait_readable(self._sock)
         except (anyio.ClosedResourceError, trio.ClosedResourceError) as error:
             raise LinkClosed(_CLOSED_HERE) from error
         except OSError as error:
@@ -410,7 +398,7 @@ class Link:
             self._budget.forget(self)
         if self._tls is not None:
             self._tls.send_close_notify()
-        anyio.notify_closing(self._sock)
+        self._readiness.notify_closing(self._sock)
         self._sock.close()
         self._has_unsent.set()
         self._is_drained.set()

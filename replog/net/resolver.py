@@ -24,6 +24,7 @@ FRESH_S: Final = 0.25
 """How long to wait for a new DNS answer when the name is already cached."""
 NAMES_MAX: Final = 1_000
 """The size limit of the cache. It is needed because remote nodes supply some of the names."""
+_TEMPORARY_ERRORS: Final = (socket.EAI_AGAIN, getattr(socket, "EAI_SYSTEM", socket.EAI_AGAIN))  # Windows has only one
 
 
 class Address(NamedTuple):
@@ -56,7 +57,7 @@ def look_up(host: str) -> list[Address]:
 
 def is_passing(error: BaseException) -> bool:
     """Return whether a DNS error is temporary."""
-    return isinstance(error, socket.gaierror) and error.errno in (socket.EAI_AGAIN, socket.EAI_SYSTEM)
+    return isinstance(error, socket.gaierror) and error.errno in _TEMPORARY_ERRORS
 
 
 def describe_dns_error(error: BaseException) -> str:

@@ -2,7 +2,7 @@
 
 Nodes run on Linux and macOS, and ``require_supported`` refuses every other system. The client needs nothing from here
 that Windows lacks. Each function tests for the call that it uses rather than for the system's name, so a test on Linux
-reaches the other paths by removing that call.
+reaches the other paths by removing that call. A test of ``sys.platform`` beside it lets mypy check each system.
 
 An ``OSError`` from a call on a descriptor carries the name of the call and the path of the file (see ``naming``).
 """
@@ -16,7 +16,7 @@ import signal
 import socket
 import struct
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
@@ -51,10 +51,14 @@ _PR_SET_PDEATHSIG: Final = 1
 def require_supported() -> None:
     """Raise ``Refused`` unless this operating system can hold a data directory, a backup or an archive."""
     if sys.platform not in ("linux", "darwin") or _fcntl is None or not hasattr(os, "pwrite"):
-        raise Refused(
-            f"replog stores data only on Linux and macOS, whose file calls this system ({sys.platform}) lacks. "
-            "Run nodes and backups on Linux, for example in WSL 2 or a container. Clients work here."
-        )
+        raise _unsupported()
+
+
+def _unsupported() -> Refused:
+    return Refused(
+        f"replog stores data only on Linux and macOS, whose file calls this system ({sys.platform}) lacks. "
+        "Run nodes and backups on Linux, for example in WSL 2 or a container. Clients work here."
+    )
 
 
 def is_linux() -> bool:
@@ -112,13 +116,13 @@ def has_volatile_drive_cache() -> bool:
 
 def evict_from_cache(descriptor: int, offset: int, length: int) -> None:
     """Drop a range of a file from the page cache, if the system can. Length 0 means to the end of the file."""
-    if hasattr(os, "posix_fadvise"):
+    if sys.platform == "linux" and hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
 
 
 def expect_sequential_reads(descriptor: int) -> None:
     """Ask the system to read ahead in a file, if it takes such advice."""
-    if hasattr(os, "posix_fadvise"):
+    if sys.platform == "linux" and hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_SEQUENTIAL)
 
 
@@ -147,13 +151,15 @@ def allocate(descriptor: int, offset: int, count: int) -> None:
 
 def free_disk_bytes(file: Path | int) -> int:
     """Return the space that this user can still take on the file system of a path or descriptor."""
+    if sys.platform == "win32":
+        raise _unsupported()
     disk = os.statvfs(file)
     return disk.f_bavail * disk.f_frsize
 
 
 def is_on_read_only_mount(path: str) -> bool:
     """Return whether ``path`` is known to be on a read-only mount. Raises ``OSError``."""
-    return hasattr(os, "statvfs") and bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+    return sys.platform != "win32" and hasattr(os, "statvfs") and bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 
 def has_permission_bits() -> bool:
@@ -219,6 +225,8 @@ def lock_name(name: str) -> ExitStack:
 
     Linux has abstract sockets for this. Elsewhere it is a file in the temporary directory. Raises ``OSError``.
     """
+    if sys.platform == "win32":
+        raise _unsupported()
     with ExitStack() as stack:
         if is_linux():
             stack.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
@@ -241,6 +249,14 @@ def register_at_fork(**handlers: Callable[[], object]) -> None:
     """Call ``os.register_at_fork`` on a system that can fork."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(**handlers)
+
+
+def block_signals(numbers: Iterable[int]) -> Callable[[], object]:
+    """Block signals in this thread, and return a function that restores its signal mask. Windows has no such mask."""
+    if sys.platform == "win32" or not hasattr(signal, "pthread_sigmask"):
+        return lambda: None
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+    return lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def parent_death_hook() -> Callable[[], object] | None:
@@ -297,6 +313,15 @@ def resident_bytes() -> int | None:
 # --- sockets and terminals ---
 
 
+def socket_error(code: int) -> OSError:
+    """Return the exception for a socket's error code. On Windows, ``os.strerror`` has no text for these codes."""
+    if sys.platform == "win32":
+        import ctypes
+
+        return ctypes.WinError(code)
+    return OSError(code, os.strerror(code))
+
+
 def set_user_timeout(sock: socket.socket, seconds: float) -> None:
     """Make a TCP connection fail when data stays unacknowledged for ``seconds``. Only Linux has this option."""
     option = getattr(socket, "TCP_USER_TIMEOUT", None)
@@ -312,6 +337,13 @@ def unacknowledged_bytes(sock: socket.socket) -> int:
         with suppress(OSError):
             _fcntl.ioctl(sock, _termios.TIOCOUTQ, count)
     return int.from_bytes(count, sys.byteorder)
+
+
+def stream_error(error: OSError, name: str) -> OSError:
+    """Return the error of a failed write with the stream's name. Windows reports a broken pipe as ``EINVAL``."""
+    if error.errno == errno.EINVAL and sys.platform == "win32":
+        return OSError(errno.EPIPE, os.strerror(errno.EPIPE), name)
+    return OSError(error.errno, error.strerror, name)
 
 
 def can_read_keys() -> bool:

@@ -48,7 +48,7 @@ def bundle(
     silent = [member.node for member in observation.report.members if member.node not in diagnostics]
     whole = {"schema": 1, "at": now.isoformat(), "report": _report(observation), "nodes": diagnostics}
     data = gzip.compress(json_module.dumps(whole, indent=1).encode(), mtime=0)
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as stream:
             stream.write(data)

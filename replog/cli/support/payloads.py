@@ -116,7 +116,7 @@ def _note_encoding(encoding: str | None, first_payload: bytes) -> None:
 
 def _stdin() -> int:
     if sys.stdin.isatty():
-        note("reading standard input; Ctrl-D ends it")
+        note(f"reading standard input; {'Ctrl-Z and Enter end' if os.name == 'nt' else 'Ctrl-D ends'} it")
     return sys.stdin.fileno()
 
 

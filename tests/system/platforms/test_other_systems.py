@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import ast
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 import trio
 
-import replog
 from replog.local_cluster import local_cluster
+
+from .systems import IMITATION, ROOT, python, variables
 
 pytestmark = pytest.mark.processes
 
-IMITATION = Path(__file__).parent / "imitation"
-ROOT = Path(replog.__file__).parent.parent
 MACHINE = "examples.counter:Counter"
 CLIENT = """
 import sys, replog, replog.blocking, replog.ports
@@ -25,15 +21,6 @@ class Machine(replog.StateMachine): ...
 with replog.blocking.connect([sys.argv[1]]) as client:
     print(client.submit(b"5", timeout=120).reply, client.query(b"", timeout=120))
 """
-
-
-def variables(system: str) -> dict[str, str]:
-    return {"IMITATED_SYSTEM": system, "PYTHONPATH": os.pathsep.join((str(IMITATION), str(ROOT)))}
-
-
-def python(system: str, *arguments: object) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, *map(str, arguments)]
-    return subprocess.run(command, env=os.environ | variables(system), capture_output=True, text=True, timeout=280)
 
 
 def test_only_one_module_uses_platform_specific_calls() -> None:
@@ -67,12 +54,8 @@ async def test_a_macos_node_serves_a_windows_client(tmp_path: Path, monkeypatch:
     assert not [call for call in calls if call.startswith("plain")]
 
 
-@pytest.mark.parametrize(
-    ("system", "words"),
-    [("windows", "init DIR --node n1 --member n1=127.0.0.1:1"), ("windows", "dev"), ("freebsd14", "verify DIR")],
-)
-def test_an_unsupported_system_gets_one_clear_error(system: str, words: str, tmp_path: Path) -> None:
-    done = python(system, "-m", "replog", *words.replace("DIR", str(tmp_path / "n1")).split())
+def test_an_unsupported_system_gets_one_clear_error(tmp_path: Path) -> None:
+    done = python("freebsd14", "-m", "replog", "verify", tmp_path / "n1")
     assert done.returncode == 4, done.stderr
     assert "only on Linux and macOS" in " ".join(done.stderr.split())
     assert "Traceback" not in done.stderr

@@ -2,18 +2,23 @@
 
 The imitation removes what the system lacks according to Python's documentation. For macOS it also adds ``F_FULLFSYNC``,
 and appends the path of each file that gets this call, or a plain fsync, to the file ``SYNC_TRACE``.
+For Windows it also imitates the result of a non-blocking connect, the default selector and asyncio's default loop.
 """
 
+import asyncio
+import errno
 import fcntl
 import importlib
 import os
+import select
+import selectors
 import signal
 import socket
 import sys
 from typing import Any
 
 F_FULLFSYNC = 51
-_LIBRARIES = ("anyio", "asyncio", "ctypes", "cyclopts", "lmdb", "rich.console", "ssl", "structlog", "trio", "uuid")
+_LIBRARIES = ("anyio", "ctypes", "cyclopts", "lmdb", "rich.console", "ssl", "structlog", "trio", "uuid")
 
 
 def _remove(module: object, *names: str) -> None:
@@ -38,13 +43,33 @@ def _imitate_macos() -> None:
     _remove(socket, "TCP_USER_TIMEOUT")
 
 
+class _ProactorLoop(asyncio.SelectorEventLoop):
+    """asyncio's default loop on Windows cannot wait for a socket to become ready."""
+
+    add_reader = asyncio.AbstractEventLoop.add_reader
+    add_writer = asyncio.AbstractEventLoop.add_writer
+    remove_reader = asyncio.AbstractEventLoop.remove_reader
+    remove_writer = asyncio.AbstractEventLoop.remove_writer
+
+
 def _imitate_windows() -> None:
     modules: dict[str, Any] = sys.modules
     modules.update(dict.fromkeys(("fcntl", "termios", "tty", "resource", "pwd", "grp")))
     _remove(os, "register_at_fork", "pread", "pwrite", "statvfs", "posix_fallocate", "posix_fadvise", "geteuid")
-    _remove(os, "O_DSYNC", "O_DIRECTORY", "O_NOCTTY", "O_NOFOLLOW", "killpg")
-    _remove(signal, "SIGHUP", "SIGKILL", "SIGSTOP", "SIGCONT", "SIGTTIN")
-    _remove(socket, "TCP_USER_TIMEOUT")
+    _remove(os, "O_DSYNC", "O_DIRECTORY", "O_NOCTTY", "O_NOFOLLOW", "O_CLOEXEC", "O_NONBLOCK", "killpg", "memfd_create")
+    _remove(os, "get_blocking", "set_blocking", "fchmod", "getuid", "getpgrp", "tcgetpgrp", "sysconf", "getloadavg")
+    _remove(signal, "SIGHUP", "SIGKILL", "SIGSTOP", "SIGCONT", "SIGTTIN", "SIGPIPE", "pthread_sigmask", "pthread_kill")
+    _remove(select, "PIPE_BUF", "poll")
+    _remove(socket, "TCP_USER_TIMEOUT", "EAI_SYSTEM", "SO_REUSEPORT")
+    vars(selectors).update(DefaultSelector=selectors.SelectSelector)
+    vars(asyncio.events).update(new_event_loop=_ProactorLoop)
+    connect_ex = socket.socket.connect_ex
+
+    def connect_like_winsock(sock: socket.socket, address: Any) -> int:
+        code = connect_ex(sock, address)
+        return errno.EWOULDBLOCK if code == errno.EINPROGRESS else code
+
+    socket.socket.connect_ex = connect_like_winsock
 
 
 if system := os.environ.get("IMITATED_SYSTEM"):

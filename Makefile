@@ -21,10 +21,12 @@ $(STAMP): constraints.txt pyproject.toml
 demo: env  ## load 6,919 real orders into three replicas while the leader is killed
 	$(BIN)/shop demo
 
-lint: env  ## check formatting, lint and types
+lint: env  ## check formatting, lint and types, the types also for macOS and Windows
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 --config-file tests/repository/typing/windows.ini
 
 QUICK := tests/unit/paxos tests/unit/wire tests/unit/apply tests/unit/client tests/verification/scenarios
 quick: env  ## run the protocol, codec, applier and client tests, for the edit loop

@@ -105,7 +105,7 @@ MUTANTS = (
     _mutant(
         "a node abstains after a torn journal record",
         READING,
-        "        if _Sector.OLD in self._kinds(place, blocks_for(length)):\n",
+        "        if _Sector.OLD in self._possible_kinds(place, blocks_for(length)):\n",
         "        if False:\n",
     ),
     _mutant(

@@ -12,6 +12,7 @@ TESTS = (
     "tests/unit/storage/log/test_journal_store.py",
     "tests/unit/storage/log/test_journal_model.py",
     "tests/unit/storage/log/test_journal_reading.py",
+    "tests/unit/storage/log/test_journal_zeros.py",
     "tests/unit/storage/test_old_formats.py",
     "tests/unit/storage/log/test_contract.py",
     "tests/unit/storage/log/test_writer.py",
@@ -19,6 +20,7 @@ TESTS = (
     "tests/system/power_cut/test_journal.py",
 )
 POWER_CUTS = TESTS[-1:]
+ZEROS = ("tests/unit/storage/log/test_journal_zeros.py",)
 LAYOUT, READING, FILE = (
     "storage/log/journal/format.py",
     "storage/log/journal/recovery.py",
@@ -169,14 +171,67 @@ MUTANTS = (
     _mutant(
         "a torn record is treated as corruption",
         READING,
-        "        if _Sector.OLD in self._kinds(place, blocks_for(length)):\n",
+        "        if _Sector.OLD in self._possible_kinds(place, blocks_for(length)):\n",
         "        if False:\n",
     ),
     _mutant(
         "a record whose padding is torn is treated as complete",
         READING,
-        "        if _Sector.OLD in self._kinds(place, blocks):\n",
+        "        if _Sector.OLD in self._possible_kinds(place, blocks):\n",
         "        if False:\n",
+    ),
+    _mutant(
+        "zeros are always taken for a torn write",
+        READING,
+        " and sector // SECTORS_A_BLOCK >= self._stamped_blocks",
+        "",
+        ZEROS,
+    ),
+    _mutant(
+        "zeros are corruption in a journal of an earlier release",
+        READING,
+        "    if ring.is_stamped:\n",
+        "    if True:\n",
+        ZEROS,
+    ),
+    _mutant(
+        "zeros in a record's padding lose the record",
+        READING,
+        "if _Sector.OLD in self._possible_kinds(place, blocks):",
+        "if {_Sector.OLD, _Sector.ZEROS} & set(self._kinds(place, blocks)):",
+        ZEROS,
+    ),
+    _mutant(
+        "a record with zeros in its padding becomes the anchor",
+        READING,
+        "if _Sector.ZEROS in self._kinds(place, blocks):",
+        "if False:",
+        ZEROS,
+    ),
+    _mutant(
+        "zeros in an unused first sector are corruption",
+        READING,
+        " or (first is _Sector.ZEROS and _Sector.OLD in others)",
+        "",
+        ZEROS,
+    ),
+    _mutant(
+        "the rest of a torn record proves that the zeros before it are corrupt",
+        READING,
+        " + 1 - ring.record_blocks_max",
+        " + 2 - ring.record_blocks_max",
+        ZEROS,
+    ),
+    _mutant(
+        "a blank stamp proves that the zeros before it are corrupt",
+        READING,
+        "if sequence and crc ==",
+        "if crc ==",
+        ZEROS,
+    ),
+    _mutant("unused journal sectors are not stamped", FILE, "        stamp_unused_sectors(self.path)\n", "", ZEROS),
+    _mutant(
+        "the journal is marked as stamped before the stamps are durable", FILE, "fsync(descriptor, path)  #", "#", ZEROS
     ),
     _mutant(
         "journal corruption does not mark the log as untrusted",

@@ -29,6 +29,7 @@ from . import format
 from .format import (
     BLOCK_BYTES,
     FIRST_BLOCK,
+    STAMPED_MARK_OFFSET,
     Ring,
     decode_header,
     encode_header,
@@ -40,6 +41,8 @@ CHECKPOINT_BYTES: Final = 2**20
 """A checkpoint is due when about this many journaled bytes are not yet in LMDB (scaled by ``Journal.spread``)."""
 PENDING_BYTES_MAX: Final = 2 * 2**20
 """When this many journaled bytes are not yet in LMDB, the next write waits for a checkpoint (backpressure)."""
+_STAMPING_BYTES: Final = 2**18
+"""The size of the writes that stamp unused sectors."""
 _UNREADABLE: Final = b"\xff" * BLOCK_BYTES
 """The substitute for a block that the disk cannot read. None of its sectors has a valid stamp."""
 
@@ -69,6 +72,36 @@ def create_journal(path: Path, owner: Identity, size_bytes: int) -> Ring | None:
             f"{path} can't be made: {error}; check the disk (dmesg)."
         ) from error
     return ring
+
+
+def stamp_unused_sectors(path: Path) -> None:
+    """Give each unused sector a blank stamp and then mark the header, unless it is marked already (J21).
+
+    All records must be checkpointed. Without space for the writes, as on a file system that copies on write, the
+    journal stays usable as it is. Raises ``StorageError``.
+    """
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        try:
+            ring = decode_header(_read(descriptor, 0, BLOCK_BYTES), None)
+            if ring.is_stamped:
+                return
+            end = ring.blocks * BLOCK_BYTES
+            for offset in range(FIRST_BLOCK * BLOCK_BYTES, end, _STAMPING_BYTES):
+                sectors = _read(descriptor, offset, min(_STAMPING_BYTES, end - offset))
+                stamped = ring.with_blank_stamps(sectors)
+                if stamped != sectors and os.pwrite(descriptor, stamped, offset) < len(stamped):
+                    return  # a short write precedes ENOSPC
+            fsync(descriptor, path)  # in a marked journal, a missing stamp is corruption
+            _write_whole(descriptor, ring.blank_stamp, STAMPED_MARK_OFFSET)
+            fsync(descriptor, path)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        if error.errno not in NO_SPACE:
+            raise lacking(f"{path} can't be written", error) or StorageError(
+                f"{path} can't be written: {error}; check the disk (dmesg)."
+            ) from error
 
 
 def read_journal(path: Path, owner: Identity | None) -> tuple[Ring, bytes]:
@@ -135,7 +168,8 @@ class DiskJournalFile:
         return create_journal(self.path, owner, format.JOURNAL_BYTES)
 
     def begin(self) -> None:
-        """Open the file with ``O_DSYNC``, so that each write is durable when it returns."""
+        """Stamp the unused sectors, and open the file with ``O_DSYNC``, so that a write is durable when it returns."""
+        stamp_unused_sectors(self.path)
         self._descriptor = os.open(self.path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
 
     def write(self, data: bytes, offset: int) -> None:

@@ -5,6 +5,9 @@ record. Every sector starts with a stamp: the record's sequence number and a che
 ``recovery`` uses the stamps to classify each sector as current, older, later or corrupt. A record's position follows
 from the end of the previous record. Sequence numbers ascend and are never reused.
 
+An unused sector has the *blank stamp*, with the number 0, so a sector of zeros is corrupt and not the rest of a torn
+write. Earlier releases left unused sectors as zeros. They read a blank stamp as that of an older record.
+
 ``docs/internals/log-storage.md`` has a diagram. This module does no I/O.
 """
 
@@ -39,6 +42,8 @@ _VERSION: Final = 1
 _HEADER = struct.Struct(">8sIQ16s16sI16s")
 _CRC = struct.Struct(">I")
 STAMP: Final = struct.Struct(">QI")
+STAMPED_MARK_OFFSET: Final = _HEADER.size + _CRC.size
+"""Where the header block has a blank stamp if every sector of the ring is stamped. Earlier releases ignore it."""
 SEQUENCE: Final = struct.Struct(">Q")
 HEAD: Final = struct.Struct(">III")
 """A record's header: body length, body checksum, and a checksum of those two and the sequence number."""
@@ -57,6 +62,7 @@ class Ring:
         id: 16 random bytes, generated with the file. They seed the checksums, so sectors of another journal are
             invalid.
         size_bytes: The size of the ring, excluding the header block.
+        is_stamped: Whether every sector has been given a stamp. Otherwise a sector of zeros may be unused.
         blocks: The number of blocks in the file, including the header block.
         record_blocks_max: The size limit of a journal record in blocks, at most an eighth of the ring buffer. Larger
             batches of writes go directly to LMDB.
@@ -64,6 +70,7 @@ class Ring:
 
     id: bytes
     size_bytes: int
+    is_stamped: bool = False
     blocks: int = attrs.field(init=False)
     record_blocks_max: int = attrs.field(init=False)
     _id_crc: int = attrs.field(init=False)
@@ -93,6 +100,20 @@ class Ring:
         padded = payload + _ZEROS[: -len(payload) % BLOCK_PAYLOAD_BYTES]
         stamp = STAMP.pack(sequence, self.stamp_crc(sequence))
         return stamp.join(_sectors(len(padded)).unpack(padded))
+
+    @property
+    def blank_stamp(self) -> bytes:
+        """The stamp of a sector that no record has used."""
+        return STAMP.pack(0, self.stamp_crc(0))
+
+    def with_blank_stamps(self, sectors: bytes) -> bytes:
+        """Return whole ``sectors`` with a blank stamp in each one that has none."""
+        stamp, zeros = self.blank_stamp, bytes(STAMP.size)
+        stamped = bytearray(sectors)
+        for offset in range(0, len(sectors), SECTOR_BYTES):
+            if sectors.startswith(zeros, offset):
+                stamped[offset : offset + STAMP.size] = stamp
+        return bytes(stamped)
 
     def stamp_crc(self, sequence: int) -> int:
         """Return the checksum that follows the sequence number at the start of each sector of record ``sequence``."""
@@ -189,7 +210,8 @@ def decode_body(body: bytes) -> list[LogWrite]:
 def encode_header(ring: Ring, owner: Identity) -> bytes:
     """Encode the journal's header block, which holds the ring's size and id and the owner's identity."""
     fields = _HEADER.pack(_MAGIC, _VERSION, ring.size_bytes, ring.id, *_names_of(owner))
-    return (fields + _CRC.pack(crc32c(fields))).ljust(BLOCK_BYTES, b"\0")
+    stamped_mark = ring.blank_stamp if ring.is_stamped else b""
+    return (fields + _CRC.pack(crc32c(fields)) + stamped_mark).ljust(BLOCK_BYTES, b"\0")
 
 
 def decode_header(block: bytes, owner: Identity | None) -> Ring:
@@ -209,7 +231,8 @@ def decode_header(block: bytes, owner: Identity | None) -> Ring:
         raise StorageError(f"the journal has version {version}, but this program reads version {_VERSION} only")
     if owner is not None and (cluster, node, incarnation) != _names_of(owner):
         raise StorageError("the journal belongs to another directory: its cluster, node or data directory id differs")
-    return Ring(id_, size_bytes)
+    ring = Ring(id_, size_bytes)
+    return attrs.evolve(ring, is_stamped=block.startswith(ring.blank_stamp, STAMPED_MARK_OFFSET))
 
 
 def _names_of(owner: Identity) -> tuple[bytes, int, bytes]:

@@ -8,6 +8,9 @@ Only one write is in flight at a time, so only the newest record can be torn, an
 invalid record is corrupt and may have held a vote, so the node must stop voting (P10). The sequence number in each
 sector tells the two apart: a torn record still has sectors of an older record, whereas a corrupt one has none or is
 followed by a later record.
+
+A sector that a torn write missed keeps its old content, so zeros are corruption wherever a stamp is known to have been.
+That is everywhere in a stamped ring. In an earlier release's journal, it is only where records have been.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from .format import (
     HEAD,
     SECTOR_BYTES,
     SECTOR_PAYLOAD_BYTES,
+    SECTORS_A_BLOCK,
     STAMP,
     Ring,
     blocks_for,
@@ -48,7 +52,7 @@ class JournalContents:
     """The records that a journal holds after the last checkpoint.
 
     Attributes:
-        bodies: The bodies of the complete records, in order.
+        bodies: The bodies of the records whose checksums match, in order.
         last: The sequence number of the last complete or checkpointed record; 0 if there is none.
         end: The first block after that record.
         used_through: New records must have a higher sequence number than this (J6).
@@ -78,6 +82,7 @@ class _Sector(enum.Enum):
     OLD = enum.auto()
     LATER = enum.auto()
     BAD = enum.auto()
+    ZEROS = enum.auto()
 
 
 def read_records(ring: Ring, data: bytes, mark: JournalMark) -> JournalContents:
@@ -95,7 +100,7 @@ def check_anchor(ring: Ring, data: bytes, mark: JournalMark) -> Anchor:
     if not mark.last:
         return Anchor.SOUND
     match _kind(ring, STAMP.unpack_from(data, mark.end * BLOCK_BYTES - SECTOR_BYTES), mark.last):
-        case _Sector.OLD:
+        case _Sector.OLD | _Sector.ZEROS:
             return Anchor.OLDER
         case _Sector.LATER:
             return Anchor.LATER
@@ -113,12 +118,28 @@ def highest_stamp(ring: Ring, data: bytes, above: int) -> int:
 def _kind(ring: Ring, stamp: tuple[int, ...], sequence: int) -> _Sector:
     found, crc = stamp
     if found == crc == 0:
-        return _Sector.OLD  # never written
+        return _Sector.ZEROS
     if crc != ring.stamp_crc(found):
         return _Sector.BAD
     if found == sequence:
         return _Sector.NEW
     return _Sector.OLD if found < sequence else _Sector.LATER
+
+
+def _stamped_blocks(ring: Ring, data: bytes) -> int:
+    """Return the number of blocks at the start of the file in which every sector is known to have had a stamp.
+
+    Records fill the ring without gaps, and each starts after a complete one. So a record's sector proves that the
+    blocks before the earliest possible start of that record were written. A blank stamp proves nothing, because a crash
+    may have interrupted the stamping.
+    """
+    if ring.is_stamped:
+        return ring.blocks
+    for sector in reversed(range(FIRST_BLOCK * SECTORS_A_BLOCK, ring.blocks * SECTORS_A_BLOCK)):
+        sequence, crc = STAMP.unpack_from(data, sector * SECTOR_BYTES)
+        if sequence and crc == ring.stamp_crc(sequence):
+            return sector // SECTORS_A_BLOCK + 1 - ring.record_blocks_max
+    return 0
 
 
 class _JournalScan:
@@ -128,45 +149,54 @@ class _JournalScan:
         self._ring = ring
         self._data = data
         self._highest = highest_stamp(ring, data, mark.covered)
+        self._stamped_blocks = _stamped_blocks(ring, data)
         self._sequence = mark.covered + 1
         self._last, self._end = mark.last, mark.end
 
     def run(self) -> JournalContents:
         bodies: list[bytes] = []
-        while (body := self._whole_record()) is not None:
+        while (body := self._body_at(place := self._ring.place_after(self._end))) is not None:
             bodies.append(body)
+            blocks = blocks_for(len(body))
+            if _Sector.ZEROS in self._kinds(place, blocks):
+                break  # the next record overwrites this one, because J15 needs the stamps of the last record
+            self._last, self._end = self._sequence, place + blocks
+            self._sequence += 1
         used_through = max(self._sequence, self._highest)
-        return JournalContents(bodies, self._last, self._end, used_through, self._damage())
+        damage = self._damage(is_readable=body is not None)
+        return JournalContents(bodies, self._last, self._end, used_through, damage)
 
-    def _whole_record(self) -> bytes | None:
-        """Return the body of the next record and advance past it. Return None if that record is incomplete."""
-        place = self._ring.place_after(self._end)
+    def _body_at(self, place: int) -> bytes | None:
+        """Return the body of the next record, or None if the record is unwritten, torn or corrupt.
+
+        Padding that corruption has zeroed is ignored, because the record may have been acknowledged.
+        """
         length = self._head_at(place)
         if length is None:
             return None
         blocks = blocks_for(length)
-        if _Sector.OLD in self._kinds(place, blocks):
+        if _Sector.OLD in self._possible_kinds(place, blocks):
             return None
         start = place * BLOCK_BYTES
         body, crc = unframe(self._data[start : start + blocks * BLOCK_BYTES])
         if self._ring.body_crc(self._sequence, body) != crc:
             return None
-        self._last, self._end = self._sequence, place + blocks
-        self._sequence += 1
         return body
 
-    def _damage(self) -> str:
-        """Describe the corruption of the next record. Return ``""`` if the record is merely unwritten or torn."""
+    def _damage(self, *, is_readable: bool) -> str:
+        """Describe the corruption of the record that ended the scan. Return ``""`` if nothing acknowledged is lost."""
         place, name = self._ring.place_after(self._end), f"record {self._sequence} of the journal"
         if self._highest > self._sequence:
             return f"{name} is corrupt, and record {self._highest} follows it"
-        (kind, *_others) = self._kinds(place, 1)
-        if kind is _Sector.OLD:
+        if is_readable:
+            return ""
+        first, *others = self._possible_kinds(place, 1)
+        if first is _Sector.OLD or (first is _Sector.ZEROS and _Sector.OLD in others):
             return ""
         length = self._head_at(place)
         if length is None:
             return f"the head of {name} is corrupt"
-        if _Sector.OLD in self._kinds(place, blocks_for(length)):
+        if _Sector.OLD in self._possible_kinds(place, blocks_for(length)):
             return ""
         return f"{name} is corrupt"
 
@@ -187,6 +217,13 @@ class _JournalScan:
         start = place * BLOCK_BYTES
         stamps = _STAMPED.iter_unpack(self._data[start : start + blocks * BLOCK_BYTES])
         return [_kind(self._ring, stamp, self._sequence) for stamp in stamps]
+
+    def _possible_kinds(self, place: int, blocks: int) -> list[_Sector]:
+        """Classify sectors like ``_kinds``, but count zeros as old where a torn write could have left them."""
+        return [
+            _Sector.OLD if kind is _Sector.ZEROS and sector // SECTORS_A_BLOCK >= self._stamped_blocks else kind
+            for sector, kind in enumerate(self._kinds(place, blocks), place * SECTORS_A_BLOCK)
+        ]
 
 
 _LOST_JOURNAL_ADVICE: Final = (

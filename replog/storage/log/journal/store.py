@@ -6,7 +6,7 @@ pages above each record. So a group of writes first becomes durable in the journ
 transaction. Space for the checkpoint is reserved before the journal write, so a full disk is detected while nothing has
 been written. The simulator runs the same code on memory.
 
-Rules J1 to J20 of ``docs/internals/log-storage.md`` depend on this ordering:
+Rules J1 to J21 of ``docs/internals/log-storage.md`` depend on this ordering:
 
 - LMDB's position never covers data that is not in LMDB.
 - Journal blocks and the in-memory ``Overlay`` are released only after the checkpoint is durable.

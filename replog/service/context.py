@@ -34,6 +34,16 @@ class Frame(msgspec.Struct, gc=False):
 running: Final[ContextVar[Frame]] = ContextVar("replog.service")
 
 
+def has_cluster_version(version: int) -> bool:
+    """Return whether the running command, query or migration step has at least this cluster version in force.
+
+    Code in ``replog.service`` and ``replog.recipes`` must keep its old results until this is true for the version that
+    changes them, or replicas diverge during a rolling upgrade. It is false in a client, where nothing is running.
+    """
+    frame = running.get(None)
+    return frame is not None and frame.state.versions.cluster >= version
+
+
 def current_frame(what: str) -> Frame:
     """Return the context of the command or query that is running, or raise ``RuntimeError`` if none is.
 

@@ -26,6 +26,11 @@ import cattrs
 import msgspec
 from cattrs.gen import make_dict_structure_fn_from_attrs, make_dict_unstructure_fn_from_attrs, override
 
+from replog.apply.versions import CLUSTER_VERSION_11
+
+from .context import has_cluster_version
+from .ordered_sets import BUILT_IN, ORDERED
+
 unpack: Final = msgspec.msgpack.Decoder().decode
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
 _CONVERTER: Final = cattrs.Converter(detailed_validation=False)
@@ -265,7 +270,10 @@ class Items(Shape):
         return plain
 
     def structure(self, plain: Any, _type: object = None) -> Any:
-        return self.classes[0](map(self.parts[0].structure, _as_list(plain, self.name)))
+        cls = self.classes[0]
+        if cls in ORDERED and has_cluster_version(CLUSTER_VERSION_11):
+            cls = ORDERED[cls]
+        return cls(map(self.parts[0].structure, _as_list(plain, self.name)))
 
 
 class Fixed(Shape):
@@ -341,7 +349,8 @@ class Union(Shape):
         self._by_name = {member.name: member for member in self.parts}
 
     def unstructure(self, value: Any) -> Any:
-        exact = [member for member in self.parts if type(value) in member.classes]
+        cls = BUILT_IN.get(type(value), type(value))
+        exact = [member for member in self.parts if cls in member.classes]
         failures = []
         for member in (*exact, *(member for member in self.parts if member not in exact)):
             try:
@@ -374,6 +383,10 @@ class Field(NamedTuple):
     is_default_mutable: bool = False
 
 
+def _has_sets(shape: Shape) -> bool:
+    return any(part is ANY or frozenset in part.classes or set in part.classes for part in shape.walk())
+
+
 class Record(Shape):
     """An attrs class, dataclass, msgspec struct or named tuple, stored as a map. cattrs generates the conversions.
 
@@ -397,6 +410,8 @@ class Record(Shape):
         self._defaults = [(field.name, unpack(field.default), field.default) for field in fields if field.default]
         self._containers = {one.name: unpack(one.default) for one in fields if one.default and one.is_default_mutable}
         """The defaults that are decoded again for each value, so that no two values share a mutable object."""
+        self._frozen_sets = {one.name: unpack(one.default) for one in fields if one.default and _has_sets(one.shape)}
+        """The defaults that are decoded again because the class's own would iterate in the order of hashes."""
         self._required = {field.name for field in fields if field.is_required}
         self._allowed = {field.name for field in fields} if is_strict else None
         self._generate(sorted(fields, key=itemgetter(0)))
@@ -457,7 +472,10 @@ class Record(Shape):
         return ""
 
     def structure(self, plain: Any, _type: object = None) -> Any:
-        return self._from_dict(self._containers | self._checked(plain) if self._containers else self._checked(plain))
+        given = self._checked(plain)
+        if self._frozen_sets and has_cluster_version(CLUSTER_VERSION_11):
+            given = self._frozen_sets | given
+        return self._from_dict(self._containers | given if self._containers else given)
 
     def _checked(self, plain: Any) -> dict[str, Any]:
         if type(plain) is not dict:

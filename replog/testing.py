@@ -148,7 +148,7 @@ class Sandbox(BlockingCalls):
 
     @property
     def digest(self) -> bytes:
-        """A hash of all writes and replies so far. Replicas that ran the same commands must have the same digest."""
+        """A hash of all writes and results so far. Replicas that ran the same commands must have the same digest."""
         return self._applier.digest
 
     def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:

@@ -14,7 +14,8 @@ which holds the slot's writes in order and its outcomes in these forms:
     [4]                           the slot had no capacity to open a session
     [5, tag, value, ...]          the effect of a control entry with this tag
 
-This layout must stay independent of the wire format and of error texts.
+This layout must stay independent of the wire format and of error texts. From cluster version 11 on, a rejected command
+is listed as failed.
 
 Small commands can write a lot. To bound memory, after ``FOLDED_WRITES`` writes or ``FOLDED_BYTES`` of large values the
 writes so far are *folded* and released: the digest becomes the xxh3_128 of itself followed by [version, [[key, value or

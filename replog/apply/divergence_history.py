@@ -29,6 +29,7 @@ class _SlotRecord(NamedTuple):
     writes: dict[int, Writes]
     """The write set of each command that wrote, by offset."""
     outcomes: Sequence[Outcome]
+    rejected_offsets: Sequence[int]
     size_bytes: int
 
 
@@ -46,9 +47,9 @@ class CommandHistory:
         """
         if not (run.offset or writes):
             return
-        values_bytes = run.replies_bytes + run.written_bytes + run.digest.large_bytes
+        values_bytes = run.replies_bytes + run.uncounted_bytes + run.written_bytes + run.digest.large_bytes
         size_bytes = _SLOT_BYTES + _ITEM_BYTES * (run.offset + len(run.digest.writes)) + values_bytes
-        self._slots[run.slot] = _SlotRecord(writes, run.outcomes, size_bytes)
+        self._slots[run.slot] = _SlotRecord(writes, run.outcomes, run.rejected_offsets, size_bytes)
         self._size_bytes += size_bytes
         while self._size_bytes > HISTORY_BYTES_MAX:
             self._size_bytes -= self._slots.pop(next(iter(self._slots))).size_bytes
@@ -82,9 +83,9 @@ class CommandHistory:
         return _summary(slot, offset, *results[offset]) if offset < len(results) else None
 
     def _results(self, slot: Slot) -> list[tuple[bytes | None, Writes]]:
-        """Return the reply and the writes at each offset of ``slot``. The reply of a failed command is None."""
+        """Return the reply and the writes at each offset of ``slot``. A failure or rejection has the reply None."""
         record = self._slots[slot]
-        replies = dict(_replies(slot, record.outcomes))
+        replies = dict(_replies(slot, record.outcomes)) | dict.fromkeys(record.rejected_offsets)
         count = max((*replies, *record.writes), default=-1) + 1
         return [(replies.get(offset, b""), record.writes.get(offset, {})) for offset in range(count)]
 
@@ -110,7 +111,8 @@ def _summary(slot: Slot, offset: int, reply: bytes | None, writes: Writes) -> Co
 def describe_difference(own: CommandResult, theirs: CommandResult) -> str:
     """Say how two results of one command differ. Keys are named; replies and values are not, as they may be secret."""
     if not own.reply or not theirs.reply:
-        return "it failed here and succeeded there" if theirs.reply else "it succeeded here and failed there"
+        failed = "failed or was rejected"
+        return f"it {failed} here and succeeded there" if theirs.reply else f"it succeeded here and {failed} there"
     found = ["the reply differs"] if own.reply != theirs.reply else []
     keys = [key for key in {**own.writes, **theirs.writes} if own.writes.get(key) != theirs.writes.get(key)]
     if keys:

@@ -9,17 +9,21 @@ fresh context. The result therefore never depends on how many commands run per c
 
 The loop also stops after a command that fails. The exception's traceback is released first, because its frames hold
 memory, and objects whose finalizers could still write to the state.
+
+A rejected command (``StagedState.reject``) returns a reply that may differ between replicas, as an error text may. It
+therefore enters the digest and counts towards the limits exactly as a failed command does. See ``rejection_limits``.
 """
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextvars import Context
 from sys import getrefcount
 from typing import Final, NoReturn
 
 import xxhash
+from msgspec.structs import replace
 
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
@@ -38,6 +42,7 @@ from .limits import (
     SLOT_WRITES_BYTES_MAX,
 )
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from .rejection_limits import SLOT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
 from .sessions import CachedReplies, Session, Sessions
 from .state_access import StagedState
 from .timers import WRITTEN_TAG
@@ -64,10 +69,13 @@ class SlotRun:
         "offset",
         "outcomes",
         "recorded_writes",
+        "rejected",
+        "rejected_offsets",
         "replies",
         "replies_bytes",
         "slot",
         "timer",
+        "uncounted_bytes",
         "weight",
         "written_bytes",
     )
@@ -82,7 +90,13 @@ class SlotRun:
         self.replies: list[bytes] = []
         """The current session's pending replies. ``failed`` has the positions of errors, and ``weight`` their size."""
         self.failed: list[int] = []
+        self.rejected: list[int] = []
+        """The positions of the rejections in ``replies``."""
         self.weight = 0
+        self.rejected_offsets: list[int] = []
+        """The offsets of all rejected commands of the slot."""
+        self.uncounted_bytes = 0
+        """The size of the slot's rejections beyond what ``replies_bytes`` counts. It may differ between replicas."""
         self.digest = digest
         self.timer = b""
         """The name of the timer that is running; empty for any other command."""
@@ -96,13 +110,33 @@ class SlotRun:
         """How many more commands this slot may run. Opening a session counts as one."""
         return 0 if self.is_full else SLOT_COMMANDS_MAX - self.offset
 
-    def tell(self, key: bytes, message: Told, weight: int = 0) -> None:
-        """Add a client's message to the outcomes and the digest, and count ``weight`` bytes of replies."""
-        self.outcomes.append((key, message, weight))
-        self.digest.tell(key, message)
+    def tell(self, key: bytes, message: Told, weight: int = 0, rejected: Sequence[int] = ()) -> None:
+        """Add a client's message to the outcomes and the digest, and count ``weight`` bytes of replies.
+
+        ``rejected`` has the positions of the rejections among the message's replies.
+        """
+        size = weight
+        compared = message
+        if rejected:
+            assert isinstance(message, Replies), message
+            size += sum(uncounted_bytes(message.replies[position]) for position in rejected)
+            compared = replace(message, failed=sorted({*message.failed, *rejected}))
+        self.outcomes.append((key, message, size))
+        self.digest.tell(key, compared)
         self.replies_bytes += weight
         if self.replies_bytes >= SLOT_REPLIES_BYTES_MAX:
             self.is_full = True
+
+    def admit_rejection(self, reply: bytes) -> bytes:
+        """Mark the next pending reply as a rejection. Return ``reply``, or an error text if the slot has no room."""
+        position, size = len(self.replies), uncounted_bytes(reply)
+        self.rejected.append(position)
+        self.rejected_offsets.append(self.offset + position)
+        if self.uncounted_bytes + size > SLOT_UNCOUNTED_BYTES_MAX:
+            self.failed.append(position)
+            return dropped_text(reply)
+        self.uncounted_bytes += size
+        return reply
 
     def fold_writes(self) -> int:
         """Hash the slot's writes into the digest and count them against the slot's limit. Return the byte count."""
@@ -150,8 +184,6 @@ class CommandLoop:
         self._machine = machine
         self._function: Callable[[State, Command], bytes] | None = None
         """Replaces the state machine's ``apply`` during ``run_without_session``."""
-        self.machine_version = 1
-        """The state machine version in force, which each command receives."""
         self._store = store
         self.state = state
         """The state object passed to every command. It is replaced if a command keeps a reference to it."""
@@ -189,7 +221,7 @@ class CommandLoop:
         Returns the number of commands run. The loop stops early at a limit, after a failure, or if ``needs_cleanup``.
         """
         apply, state, staged = self._function or self._machine.apply, self.state, self.state.staged
-        version = self.machine_version
+        version = state.versions.machine
         store, digest, writes = self._store, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
         replies, weight, recorded = run.replies, run.weight, run.recorded_writes
@@ -220,6 +252,8 @@ class CommandLoop:
                 if len(writes) >= FOLDED_WRITES:
                     self.unflushed_bytes += run.fold_writes()
             if state.needs_cleanup:
+                if state.is_rejected:
+                    reply, size = run.admit_rejection(reply), FAILURE_BYTES_MAX
                 if state.timer_writes:
                     self._store_timers(run)
                 digest.large_bytes += state.large_bytes
@@ -272,7 +306,7 @@ class CommandLoop:
             assert isinstance(message, Replies), message
             return message.replies[0], bool(message.failed)
         result = run.replies[0], bool(run.failed)
-        run.replies, run.failed, run.weight = [], [], 0
+        run.replies, run.failed, run.rejected, run.weight = [], [], [], 0
         run.offset += 1
         return result
 
@@ -332,13 +366,15 @@ class CommandLoop:
 
     def finish(self, session: Session, run: SlotRun) -> None:
         """Cache the pending replies in the session, and add them to the slot's outcomes and digest."""
-        replies, failed, weight = run.replies, run.failed, run.weight
+        replies, failed, rejected, weight = run.replies, run.failed, run.rejected, run.weight
         if not replies:
             return
-        run.replies, run.failed, run.weight = [], [], 0
+        run.replies, run.failed, run.rejected, run.weight = [], [], [], 0
         slot, offset, first_sequence, count = run.slot, run.offset, session.last_sequence + 1, len(replies)
-        session.keep(CachedReplies(first_sequence, slot, offset, replies, failed, weight))
-        run.tell(session.key, Replies(session.number, first_sequence, slot, offset, replies, failed), weight)
+        session.keep(kept := CachedReplies(first_sequence, slot, offset, replies, failed, weight, rejected))
+        run.tell(session.key, Replies(session.number, first_sequence, slot, offset, replies, failed), weight, rejected)
+        if rejected and session.number:
+            self._sessions.limit_rejections(session, kept)
         run.offset = offset + count
         self.commands_applied += count
         if failed:

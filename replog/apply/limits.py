@@ -28,7 +28,8 @@ REPLY_BYTES_MAX: Final = 8 * 2**20
 
 FAILURE_BYTES_MAX: Final = 1024
 """The length to which an error text is truncated. Every failed reply counts as this size, because the actual text may
-differ between replicas (memory addresses, library versions) and must not affect any limit.
+differ between replicas (memory addresses, library versions) and must not affect any limit. From cluster version 11 on,
+so does every rejection.
 """
 
 REPLIES_PIECE_BYTES: Final = 2**20

@@ -106,9 +106,9 @@ class SessionHandler:
         repeated = min(session.last_sequence + 1 - first, len(submission.payloads))
         if repeated > 0:
             self.commands_repeated += repeated
-            for replies, weight in session.replies(first, first + repeated - 1):
+            for replies, weight, rejected in session.replies(first, first + repeated - 1):
                 yield
-                run.tell(session.key, replies, weight)
+                run.tell(session.key, replies, weight, rejected)
 
     def new_payloads(self, submission: Commands, session: Session, run: SlotRun) -> list[bytes] | None:
         """Return the submission's commands that have not run yet, as many as the session's reply cache has room for.

@@ -9,26 +9,29 @@ secret for its key (``submission_format``).
 
 A single reply is never evicted. A session with too many cached replies runs no more commands until the client
 acknowledges some. If all sessions together cache too much, the largest ones are evicted whole. The table changes only
-in log order and uses log time, never a clock, so it is the same on every replica. The ids and the expiry differ from
-Ongaro's design.
+in log order and uses log time, never a clock, so it is the same on every replica, apart from the content of errors and
+rejections. The ids and the expiry differ from Ongaro's design.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
+from typing import Any
 
 import attrs
 import msgspec
 from attrs.validators import ge
+from msgspec.structs import astuple
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.option_validation import with_type_checks
 
 from .limits import ALL_REPLIES_KEPT_BYTES_MAX, OFFSET_BITS, REPLIES_KEPT_BYTES_MAX
 from .outcomes import Replies
+from .rejection_limits import KEPT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
 
 
 @attrs.frozen(kw_only=True, field_transformer=with_type_checks)
@@ -46,7 +49,7 @@ class SessionOptions:
 
 
 class CachedReplies(msgspec.Struct, array_like=True, gc=False):
-    """Consecutive unacknowledged replies from one slot. They are equal on all replicas, except for error texts."""
+    """Consecutive unacknowledged replies from one slot. Only errors and rejections may differ between replicas."""
 
     first_sequence: int
     slot: Slot
@@ -54,7 +57,9 @@ class CachedReplies(msgspec.Struct, array_like=True, gc=False):
     replies: list[bytes]
     failed: list[int]
     weight_bytes: int
-    """The total size of the replies. A failed one counts as ``FAILURE_BYTES_MAX``."""
+    """The total size of the replies. A failed or rejected one counts as ``FAILURE_BYTES_MAX``."""
+    rejected: list[int] = []
+    """The positions of the rejections. Empty below cluster version 11, and not stored if empty."""
 
     @property
     def last_sequence(self) -> int:
@@ -65,7 +70,7 @@ _FIRST_SEQUENCE, _LAST_SEQUENCE = attrgetter("first_sequence"), attrgetter("last
 
 
 class _Record(msgspec.Struct, array_like=True):
-    """The stored form of a session."""
+    """The stored form of a session, as it is decoded."""
 
     key: bytes
     last_sequence: int
@@ -133,8 +138,8 @@ class Session:
         if gone:
             del self.kept[:gone]
 
-    def replies(self, first_sequence: int, last_sequence: int) -> Iterator[tuple[Replies, int]]:
-        """Yield the cached replies for a range of sequence numbers, as messages with an upper bound on each one's size.
+    def replies(self, first_sequence: int, last_sequence: int) -> Iterator[tuple[Replies, int, list[int]]]:
+        """Yield the cached replies for a range of sequence numbers, as arguments for ``SlotRun.tell``.
 
         This uses binary search, because a client may request one reply thousands of times in a slot.
         """
@@ -142,21 +147,27 @@ class Session:
         stop = bisect_right(self.kept, last_sequence, key=_FIRST_SEQUENCE)
         for kept in self.kept[start:stop]:
             first = max(kept.first_sequence, first_sequence)
-            yield _part(kept, self.number, first, min(kept.last_sequence, last_sequence)), kept.weight_bytes
+            yield _part(kept, self.number, first, min(kept.last_sequence, last_sequence))
 
 
-def _part(kept: CachedReplies, session: int, first: int, last: int) -> Replies:
-    """Return the cached replies from sequence number ``first`` to ``last`` as a message."""
+def _part(kept: CachedReplies, session: int, first: int, last: int) -> tuple[Replies, int, list[int]]:
+    """Return a message with the replies from sequence number ``first`` to ``last``, its weight and its rejections."""
     start, stop = first - kept.first_sequence, last - kept.first_sequence + 1
-    failed = kept.failed[bisect_left(kept.failed, start) : bisect_left(kept.failed, stop)]
-    return Replies(
-        session,
-        first,
-        kept.slot,
-        kept.first_offset + start,
-        kept.replies[start:stop],
-        [position - start for position in failed],
-    )
+    failed = _positions_within(kept.failed, start, stop)
+    message = Replies(session, first, kept.slot, kept.first_offset + start, kept.replies[start:stop], failed)
+    return message, kept.weight_bytes, _positions_within(kept.rejected, start, stop)
+
+
+def _positions_within(positions: list[int], start: int, stop: int) -> list[int]:
+    """Return the sorted ``positions`` that lie in a slice, counted from its start."""
+    return [position - start for position in positions[bisect_left(positions, start) : bisect_left(positions, stop)]]
+
+
+def _drop_large_rejections(kept: CachedReplies) -> None:
+    """Replace the large rejections with error texts. This makes new lists, as messages and flushes share them."""
+    large = {position for position in kept.rejected if uncounted_bytes(kept.replies[position])}
+    kept.replies = [dropped_text(reply) if position in large else reply for position, reply in enumerate(kept.replies)]
+    kept.failed = sorted({*kept.failed, *large})
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -181,9 +192,14 @@ class Sessions:
         self._unused = OrderedDict((session.number, None) for session in sessions if not session.last_sequence)
         """The sessions that never ran a command, in the same order. They are cheap to reopen and are evicted first."""
         self._kept_bytes = 0
+        self._changed: set[int] = set()
+        self._large: deque[tuple[int, CachedReplies, int]] = deque()
+        """The newest replies with large rejections, acknowledged or not: session id, replies and uncounted bytes."""
+        self._uncounted_bytes = 0
         for session in sessions:
             self._count(session)
-        self._changed: set[int] = set()
+            for kept in session.kept:
+                self.limit_rejections(session, kept)
         self._last_slot = BEFORE_LOG
         self._last_rank = 0
         self.expired = 0
@@ -248,6 +264,17 @@ class Sessions:
         self._kept_bytes += session.kept_bytes - session.counted_bytes
         session.counted_bytes = session.kept_bytes
 
+    def limit_rejections(self, session: Session, kept: CachedReplies) -> None:
+        """Count the large rejections among newly cached replies, and drop the oldest ones beyond this node's limit."""
+        if size := sum(uncounted_bytes(kept.replies[position]) for position in kept.rejected):
+            self._large.append((session.number, kept, size))
+            self._uncounted_bytes += size
+        while self._uncounted_bytes > KEPT_UNCOUNTED_BYTES_MAX:
+            number, oldest, size = self._large.popleft()
+            _drop_large_rejections(oldest)
+            self._uncounted_bytes -= size
+            self._changed.add(number)
+
     def _evict_largest(self) -> None:
         """Free an eighth of the reply cache's byte limit by closing the sessions with the largest cached replies.
 
@@ -294,15 +321,15 @@ class Sessions:
         return ((number, None if record is None else _encoder.encode(record)) for number, record in records)
 
 
-def _record(session: Session) -> _Record:
-    """Copy a session for storage. A shallow copy is enough, because cached replies are never modified."""
-    return _Record(
+def _record(session: Session) -> tuple[Any, ...]:
+    """Copy a session for storage, in the layout of ``_Record``. The lists of cached replies are never modified."""
+    return (
         session.key,
         session.last_sequence,
         session.last_slot,
         session.last_rank,
         session.last_time_ms,
-        list(session.kept),
+        [astuple(kept) if kept.rejected else astuple(kept)[:-1] for kept in session.kept],
     )
 
 

@@ -34,7 +34,7 @@ from replog.storage.state.write_buffer import Generation, Window, merge_buffered
 from .fixed_stack import get_limit, set_limit
 from .limits import NUMBER_MAX
 from .timers import Timer, Timers
-from .versions import Versions, read_versions
+from .versions import CLUSTER_VERSION_11, Versions, read_versions
 
 Rows = Iterator[tuple[bytes, bytes]]
 _Window = Callable[[bytes, bytes | None, int, bool], Window]
@@ -66,10 +66,11 @@ _CLOSED_STORE: Final[Any] = _ClosedStore()
 class Reader:
     """A read-only ``StateView`` of a store, valid until it is closed."""
 
-    __slots__ = ("_scans", "_store", "failure", "misuse")
+    __slots__ = ("_scans", "_store", "_versions", "failure", "misuse")
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
+        self._versions: Versions | None = None
         self._scans: set[ref[Rows]] = set()
         """Weak references to the open scans, so that an abandoned scan frees its rows."""
         self.failure: StorageError | None = None
@@ -79,12 +80,14 @@ class Reader:
 
     @property
     def versions(self) -> Versions:
-        """The versions in force, which a query cannot learn from a ``Command``."""
-        try:
-            return read_versions(self._store)
-        except StorageError as error:
-            self._remember(error)
-            raise
+        """The versions in force. Library code that changes a result compares ``versions.cluster`` first."""
+        if self._versions is None:
+            try:
+                self._versions = read_versions(self._store)
+            except StorageError as error:
+                self._remember(error)
+                raise
+        return self._versions
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...
@@ -195,7 +198,16 @@ class StagedState(Reader):
         timers: The pending timers. Without them, ``schedule`` raises.
     """
 
-    __slots__ = ("_own", "_usual_writes", "large_bytes", "needs_cleanup", "staged", "timer_writes", "timers")
+    __slots__ = (
+        "_own",
+        "_usual_writes",
+        "is_rejected",
+        "large_bytes",
+        "needs_cleanup",
+        "staged",
+        "timer_writes",
+        "timers",
+    )
 
     def __init__(self, store: StateStore, timers: Timers | None = None) -> None:
         super().__init__(store)
@@ -203,6 +215,8 @@ class StagedState(Reader):
         self.timer_writes: dict[bytes, Timer | None] = {}
         self.staged: dict[bytes, bytes | None] = _CLOSED
         self.needs_cleanup = False
+        self.is_rejected = False
+        """Whether the running command's reply is a rejection, which replicas do not compare."""
         self.large_bytes = 0
         self._own: Generation | None = None
         """The scans' view of the staged writes. The first scan over them creates it, and later writes go through it."""
@@ -218,10 +232,14 @@ class StagedState(Reader):
         """Reject all reads and writes until the next ``begin``."""
         self.staged = _CLOSED
 
+    def follow(self, versions: Versions) -> None:
+        """Set the versions that the next commands see."""
+        self._versions = versions
+
     def successor(self) -> StagedState:
         """Invalidate this object, which a command has kept a reference to, and return its replacement."""
         successor = StagedState(self._store, self.timers)
-        successor.failure, successor.misuse = self.failure, self.misuse
+        successor.failure, successor.misuse, successor._versions = self.failure, self.misuse, self._versions
         successor.staged, self.staged = self.staged, _CLOSED
         return successor
 
@@ -231,13 +249,21 @@ class StagedState(Reader):
         self.timer_writes.clear()
         self._own, self._usual_writes = None, WRITES_MAX
         self.large_bytes = 0
-        self.needs_cleanup = False
+        self.needs_cleanup = self.is_rejected = False
 
     def discard_writes(self) -> None:
         """Undo the running command's writes and timers so far, and close its scans. The command continues."""
         if len(self.staged):
             self.staged.clear()
         self.forget()
+
+    def reject(self) -> None:
+        """Undo the running command's writes, and mark the reply that it is about to return as a rejection.
+
+        Below cluster version 11, a rejection is compared and counted like any other reply.
+        """
+        self.discard_writes()
+        self.needs_cleanup = self.is_rejected = self.versions.cluster >= CLUSTER_VERSION_11
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...

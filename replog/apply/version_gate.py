@@ -63,7 +63,7 @@ class VersionGate:
     """Applies the log entries that change a version, and refuses to go on with code that lacks the version in force.
 
     Args:
-        loop: Runs migration steps, and passes the machine version to commands.
+        loop: Runs migration steps, and passes the versions in force to commands.
         stored_version: The cluster version that the state's last flush recorded.
         founding_version: See ``LocalVersions.founding``.
     """
@@ -76,7 +76,7 @@ class VersionGate:
         self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, stored_version)
         self.versions = read_versions(store)
         self._flushing_version = stored_version
-        loop.machine_version = self.versions.machine
+        loop.state.follow(self.versions)
 
     def check(self, slot: Slot, versions: Versions) -> None:
         """Raise ``UnsupportedVersion`` if ``versions``, in force at ``slot``, are newer than this node's code."""
@@ -183,7 +183,7 @@ class VersionGate:
 
     def _set(self, versions: Versions) -> None:
         self.versions = versions
-        self._loop.machine_version = versions.machine
+        self._loop.state.follow(versions)
         self._store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
         self._prepare(versions.cluster)
 

@@ -45,6 +45,8 @@ class CommandTrace(msgspec.Struct, array_like=True, frozen=True):
     reply: bytes | None
     has_failed: bool
     writes: list[tuple[bytes, bytes | None]]
+    is_rejected: bool = False
+    """Whether ``reply`` is a rejection, which replicas compare as they do a failure."""
 
 
 class SlotTrace(msgspec.Struct, array_like=True, frozen=True):
@@ -95,8 +97,9 @@ class _TracedMachine:
             self.commands.append(CommandTrace(offset, payload, is_step, error_text(error), True, []))
             raise
         if type(reply) is bytes or (is_step and reply is None):
-            writes = list(cast(StagedState, state).staged.items())
-            self.commands.append(CommandTrace(offset, payload, is_step, cast(bytes | None, reply), False, writes))
+            staged, result = cast(StagedState, state), cast(bytes | None, reply)
+            writes = list(staged.staged.items())
+            self.commands.append(CommandTrace(offset, payload, is_step, result, False, writes, staged.is_rejected))
         else:
             text = f"TypeError: it returned {type(reply).__name__}, not bytes".encode()
             self.commands.append(CommandTrace(offset, payload, is_step, text, True, []))

@@ -183,11 +183,12 @@ def _check_old_code(trace: SlotTrace, recorded: dict[Slot, str]) -> None:
 
 
 def _first_difference(slot: Slot, olds: Sequence[CommandTrace], news: Sequence[CommandTrace]) -> Difference:
-    """Return the first command of a slot whose reply or writes differ. Error texts are not compared."""
+    """Return the first command of a slot whose reply or writes differ. Errors and rejections are not compared."""
     for old, new in zip_longest(olds, news):
         if old is None or new is None:
             break
-        is_same_reply = old.has_failed == new.has_failed and (old.has_failed or old.reply == new.reply)
+        is_old_undone, is_new_undone = (one.has_failed or one.is_rejected for one in (old, new))
+        is_same_reply = is_old_undone == is_new_undone and (is_old_undone or old.reply == new.reply)
         if not is_same_reply or old.writes != new.writes:
             return Difference(
                 first_slot=slot,

@@ -1,7 +1,8 @@
 """Encodes a ``Rejected`` exception as a reply, and recreates it at the caller.
 
-The reply is part of the digest, so it names classes without their modules: one replica may run the code as
-``__main__``, and the next release may move it. The caller looks names up among classes that it has already imported.
+The reply names classes without their modules: one replica may run the code as ``__main__``, and the next release may
+move it. The caller looks names up among classes that it has already imported. Below cluster version 11 the reply is
+part of the digest, so its encoding must not change.
 """
 
 from __future__ import annotations

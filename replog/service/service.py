@@ -242,9 +242,10 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
         service = _instance(service, layout)
     if request.version != version and request.version:
         caller_version_check.check_caller(layout, request, version)
+    is_logged = time_ms is not None  # a query that was submitted as a command is in the log too
     if not method.is_command:
         time_ms = None
-    elif time_ms is None:
+    elif not is_logged:
         raise TypeError(f"{method.name} is a command, and cannot run as a query")
     token = running.set(frame := Frame(layout, state, version, time_ms))
     try:
@@ -253,8 +254,8 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
             check_loans(frame)
         return reply
     except Rejected as rejection:
-        if method.is_command:
-            state.discard_writes()
+        if is_logged:
+            state.reject()
         return encode_rejection(rejection, version)
     finally:
         running.reset(token)

@@ -16,6 +16,7 @@ from replog.apply.limits import (
     REPLY_BYTES_MAX,
     TIMERS_PER_SLOT_MAX,
 )
+from replog.apply.rejection_limits import KEPT_UNCOUNTED_BYTES_MAX, SLOT_UNCOUNTED_BYTES_MAX
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
 from replog.node.clients.queries import ANSWER_BYTES_MAX
 from replog.node.clients.watchers import WATCH_SNAPSHOTS_MAX
@@ -56,6 +57,8 @@ def limit_of(what: str) -> str:
         ("Keys that one command puts or deletes", f"{WRITES_MAX:,}"),
         ("Values above 1 KiB that one command puts", f"{WRITES_BYTES_MAX:,} bytes"),
         ("A command's reply", f"{REPLY_BYTES_MAX:,} bytes"),
+        ("Rejections in one slot, beyond 1 KiB each", f"{SLOT_UNCOUNTED_BYTES_MAX:,} bytes"),
+        ("Rejections that a node keeps for retries, beyond 1 KiB each", f"{KEPT_UNCOUNTED_BYTES_MAX:,} bytes"),
         ("Memory that one command uses", f"{COMMAND_MEMORY_BYTES:,} bytes"),
         ("A query's reply", f"{ANSWER_BYTES_MAX:,} bytes"),
         ("A command or a query's request", f"`[node] command_bytes_max`, {CONFIG.node.command_bytes_max:,} bytes"),

@@ -179,7 +179,7 @@ def test_a_cached_reply_is_found_without_a_linear_scan() -> None:
     for number in range(1, 10_001, 2):
         session.keep(CachedReplies(number, Slot(number), 0, [b"%d" % number, b"%d" % (number + 1)], [1], 5))
     session.kept = kept = Watched(session.kept)
-    ((first, _), (second, _)) = session.replies(5_000, 5_001)
+    ((first, *_), (second, *_)) = session.replies(5_000, 5_001)
     assert (first.replies, first.first_offset, first.failed) == ([b"5000"], 1, [0])
     assert (second.replies, second.first_offset, second.failed) == ([b"5001"], 0, [])
     assert kept.looked_at < 50

@@ -205,7 +205,7 @@ def test_memory_is_bounded_when_no_certificate_comes(monkeypatch: pytest.MonkeyP
         (b"value", "key b'last' has another value"),
         (b"key", "key b'extra' is written here and not written there"),
         (b"delete", "key b'last' is deleted here and written there"),
-        (b"fail", "it failed here and succeeded there"),
+        (b"fail", "it failed or was rejected here and succeeded there"),
     ],
 )
 def test_the_first_command_that_differs_is_found(command: bytes, description: str) -> None:

@@ -173,24 +173,6 @@ def test_a_rejection_keeps_its_attributes() -> None:
     assert (short.value.missing, declined.value.reason) == (Decimal("1.50"), Reason.CLOSED)
 
 
-def test_the_arguments_of_a_rejection_count_in_the_digest() -> None:
-    class Refusing(replog.Service):
-        reason = "one"
-
-        @replog.command
-        def run(self) -> None:
-            raise Conflict(self.reason)
-
-    class Other(Refusing):
-        reason = "other"
-
-    sandboxes = [Sandbox(Refusing()), Sandbox(Refusing()), Sandbox(Other())]
-    for sandbox in sandboxes:
-        with pytest.raises(Conflict):
-            sandbox.call(Refusing.run)
-    assert sandboxes[0].digest == sandboxes[1].digest != sandboxes[2].digest
-
-
 def test_a_rejection_decodes_to_the_methods_class_or_the_base_class() -> None:
     homonym = type("Conflict", (replog.Rejected,), {"__module__": "elsewhere"})
     codec = vars(Flags.set)["_replog_method"]

@@ -421,7 +421,7 @@ MUTANTS = (
         (
             Change(
                 "apply/session_handler.py",
-                "                run.tell(session.key, replies, weight)\n",
+                "                run.tell(session.key, replies, weight, rejected)\n",
                 "                pass\n",
             ),
         ),
@@ -1403,7 +1403,7 @@ MUTANTS = (
     Mutant(
         "a cached reply to a retry marks the wrong commands as failed",
         0,
-        (Change(SESSIONS, "[position - start for position in failed]", "[position for position in failed]"),),
+        (Change(SESSIONS, "[position - start for position in positions", "[position for position in positions"),),
     ),
     Mutant(
         "reopening an unused session does not refresh its place in the eviction order",

@@ -265,7 +265,7 @@ MUTANTS = (
         KEPT,
         "a restarted replica does not count its stored replies towards the cache's limit",
         "        for session in sessions:\n            self._count(session)\n",
-        "",
+        "        for session in sessions:\n",
     ),
     _mutant(
         PRINTING,

@@ -79,8 +79,8 @@ MUTANTS = (
     _mutant(
         "a restart forgets the machine version",
         GATE,
-        "        loop.machine_version = self.versions.machine\n",
-        "",
+        "        loop.state.follow(self.versions)\n",
+        "        loop.state.follow(replace(self.versions, machine=1))\n",
         APPLIER_TESTS,
     ),
     _mutant(

@@ -1,0 +1,107 @@
+"""Mutants of typed services: what replicas compare of a rejection, and the order of decoded sets."""
+
+from __future__ import annotations
+
+from .mutation import Change, Mutant
+
+REJECTIONS = ("tests/unit/service/test_rejections.py",)
+SETS = ("tests/unit/service/test_ordered_sets.py",)
+EXECUTOR, SESSIONS, STATE = "apply/executor.py", "apply/sessions.py", "apply/state_access.py"
+CODECS, ORDERED = "service/value_codecs.py", "service/ordered_sets.py"
+
+
+def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = REJECTIONS) -> Mutant:
+    return Mutant(name, 24, (Change(path, old, new),), tests=tests)
+
+
+MUTANTS = (
+    _mutant(
+        "the digest includes rejections", EXECUTOR, "self.digest.tell(key, compared)", "self.digest.tell(key, message)"
+    ),
+    _mutant(
+        "the size of a rejection counts towards the limits on replies",
+        EXECUTOR,
+        "run.admit_rejection(reply), FAILURE_BYTES_MAX",
+        "run.admit_rejection(reply), size",
+    ),
+    _mutant(
+        "the rejection of a query that is submitted as a command is compared",
+        "service/service.py",
+        "        if is_logged:\n",
+        "        if method.is_command:\n",
+    ),
+    _mutant(
+        "the digest includes a rejection that answers a retry",
+        "apply/session_handler.py",
+        "replies, weight, rejected)",
+        "replies, weight)",
+    ),
+    _mutant(
+        "a restart forgets which cached replies are rejections", SESSIONS, "astuple(kept) if kept.rejected else ", ""
+    ),
+    _mutant(
+        "the stored sessions change below cluster version 11", SESSIONS, " if kept.rejected else astuple(kept)[:-1]", ""
+    ),
+    _mutant(
+        "rejections leave the digest below cluster version 11",
+        STATE,
+        "self.versions.cluster >= CLUSTER_VERSION_11",
+        "True",
+    ),
+    _mutant(
+        "the result after a rejection is not compared",
+        STATE,
+        "self.needs_cleanup = self.is_rejected = False",
+        "self.needs_cleanup = self.is_rejected",
+    ),
+    _mutant(
+        "commands do not see an activated version",
+        "apply/version_gate.py",
+        "        self._loop.state.follow(versions)\n",
+        "",
+    ),
+    _mutant("the rejections of a slot have no size limit", EXECUTOR, "        self.uncounted_bytes += size\n", ""),
+    _mutant("cached rejections have no size limit", SESSIONS, "            _drop_large_rejections(oldest)\n", ""),
+    _mutant(
+        "a reworded rejection is reported as the first differing command",
+        "apply/divergence_history.py",
+        " | dict.fromkeys(record.rejected_offsets)",
+        "",
+    ),
+    _mutant(
+        "decoded sets iterate in the order of hashes",
+        CODECS,
+        "            cls = ORDERED[cls]\n",
+        "            pass\n",
+        SETS,
+    ),
+    _mutant(
+        "decoded sets are ordered below cluster version 11",
+        "service/context.py",
+        " and frame.state.versions.cluster >= version",
+        "",
+        SETS,
+    ),
+    _mutant(
+        "a field's default set iterates in the order of hashes",
+        CODECS,
+        "given = self._frozen_sets | given",
+        "pass",
+        SETS,
+    ),
+    _mutant(
+        "an ordered set is stored as another member of a union",
+        CODECS,
+        "BUILT_IN.get(type(value), type(value))",
+        "type(value)",
+        SETS,
+    ),
+    _mutant(
+        "a set's operators lose its order",
+        ORDERED,
+        "result if result is NotImplemented else ordered(result)",
+        "result",
+        SETS,
+    ),
+    _mutant("the records in a set iterate in the order of hashes", ORDERED, ", _rank(_content(value))", "", SETS),
+)

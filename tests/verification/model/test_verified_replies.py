@@ -7,8 +7,9 @@ import pytest
 from .verified_replies import FAULTY, SMALL, Instance, search
 
 
-def test_the_model_has_no_counterexample() -> None:
-    verdict = search(SMALL)
+@pytest.mark.parametrize("instance", SMALL, ids=str)
+def test_the_model_has_no_counterexample(instance: Instance) -> None:
+    verdict = search(instance)
     assert verdict.counterexample == []
     assert verdict.states > 10_000
 

@@ -1,15 +1,16 @@
 """An exhaustive model of verified replies (docs/internals/verified-replies.md).
 
 The model trusts Paxos, so the log is one shared list. The result of a command is the letter of the code that ran it, so
-any difference of code shows, and a node's history doubles as its digest. Nodes apply, flush, restart with any code and
-install snapshots in any order. They learn certificates late, and a proposed certificate is chosen late or never.
+any difference of code shows, and a node's history doubles as its digest. Nodes join, apply, flush, install snapshots,
+and restart with any code after a clean stop, a kill or a power loss, in any order. They learn certificates late, and a
+proposed certificate is chosen late or never.
 
 The model allows more than the product does, so it covers every policy of the leader: any single trusted node may
-propose a certificate, and the guard and the code in force may change at any time. Quorums, ties, witnesses and
-membership changes therefore need no steps of their own. It leaves out the certificate for unverifiable slots (V8),
-which is the documented limit of the promise.
+propose a certificate, and the guard and the code in force may change at any time. Quorums, ties and witnesses therefore
+need no steps of their own. A member that is absent or removed is one that takes no more steps.
 
-It checks that all revealed results, all certificates and all flushed states lie on one history.
+It checks that all revealed results, all certificates and all flushed states lie on one history. A run ends unchecked at
+the documented limits: a certificate that raises the alert, and a power loss that erases the hold on unflushed slots.
 """
 
 from __future__ import annotations
@@ -31,23 +32,36 @@ class Rule(enum.Enum):
     TRUSTED_SUPPORTS = "V4: a certificate needs a node that ran no unguarded slot with other code"
     FLUSH_VERIFIED = "V5: only verified state is flushed"
     REFUTED_IS_SILENT = "V6: a state that contradicts a certificate reveals nothing"
+    ASKS_EVERY_MEMBER = "V8: a certificate without a trusted node needs the report of every member"
+    REPRODUCES = "V8: such a certificate agrees with every reported result"
+    RECORDS_FIRST = "V10: a node records a result before it reveals it"
+    LOST_RECORD_IS_UNKNOWN = "V10: after a power loss, a node does not claim to know what it revealed"
+    REPORT_HOLDS = "V11: after its report, a node reveals no new uncertified result of those slots"
+    HOLD_SURVIVES = "V11: the hold survives the process"
+    JOINER_HOLDS = "V11: a new member reveals no uncertified result from before it joined"
 
 
 class Instance(NamedTuple):
-    """The size of a search, and the rule that it leaves out."""
+    """The size of a search, and the rule that it leaves out.
+
+    Without ``has_records``, a certificate always needs a trusted node, and the search is far smaller.
+    """
 
     nodes: int
     commands: int
     without: Rule | None = None
+    has_records: bool = True
 
     def __str__(self) -> str:
         rules = "all rules" if self.without is None else f"without {self.without.value}"
+        rules = rules if self.has_records else f"{rules} but V8, V10 and V11"
         return f"verified replies, {self.nodes} nodes, {self.commands} commands, {rules}"
 
 
-SMALL = Instance(2, 2)
-LARGE = (Instance(3, 2), Instance(2, 3))
-FAULTY = tuple(Instance(2, 2, rule) for rule in Rule)
+_RECORD_RULES = tuple(rule for rule in Rule if rule.value.startswith(("V8", "V10", "V11")))
+SMALL = (Instance(2, 2, has_records=False), Instance(2, 1), Instance(1, 2))
+LARGE = (Instance(3, 2, has_records=False), Instance(2, 3, has_records=False), Instance(3, 1), Instance(2, 2))
+FAULTY = tuple(Instance(2, 1, rule) if rule in _RECORD_RULES else Instance(2, 2, rule, False) for rule in Rule)
 CODES = "AB"
 
 
@@ -58,13 +72,30 @@ class Command(NamedTuple):
     certified: int
 
 
+class Record(NamedTuple):
+    """The history that a node has revealed, and two counts of commands.
+
+    The node may have revealed the first ``unknown`` commands without a trace. It reveals no new result of the first
+    ``held`` commands without a certificate.
+    """
+
+    revealed: str = ""
+    unknown: int = 0
+    held: int = 0
+
+
 class Node(NamedTuple):
-    """A node's code, its results in memory and on disk, and how many commands it knows to be certified."""
+    """A node's code, its results in memory and on disk, and how many commands it knows to be certified.
+
+    ``reported`` is the leader's copy of ``record``, which can be out of date.
+    """
 
     code: str
     applied: str = ""
     flushed: str = ""
     certified: int = 0
+    record: Record = Record()
+    reported: Record = Record()
 
 
 class World(NamedTuple):
@@ -98,7 +129,7 @@ class Model:
     """The steps that the rules allow."""
 
     def __init__(self, instance: Instance) -> None:
-        self._commands = instance.commands
+        self._nodes, self._commands, self._has_records = instance.nodes, instance.commands, instance.has_records
         self._rules = frozenset(Rule) - {instance.without}
 
     def steps(self, world: World) -> Iterator[Step]:
@@ -111,15 +142,60 @@ class Model:
             is_void = base != world.certificate and Rule.LOG_EXTENDS in self._rules
             if not is_void and len(history) > len(world.certificate):
                 yield f"certify {history}", _fix(world._replace(certificate=history, proposed=None), history)
+        if len(world.nodes) < self._nodes:
+            record = Record(held=len(world.log) if Rule.JOINER_HOLDS in self._rules else 0)
+            for code in CODES:
+                nodes = tuple(sorted((*world.nodes, Node(code, record=record))))
+                yield f"join with {code}", world._replace(nodes=nodes)
         for node in dict.fromkeys(world.nodes):
+            yield from self._restarts(world, node)
             yield from self._node_steps(world, node)
+            if self._has_records:
+                yield from self._steps_without_trust(world, node)
+
+    def _restarts(self, world: World, node: Node) -> Iterator[Step]:
+        """Yield the ways in which a node can start again with any code. A clean stop is a flush followed by a kill."""
+        record = node.record
+        records = {"kill": record if Rule.HOLD_SURVIVES in self._rules else record._replace(held=0)}
+        if self._has_records and record.held <= len(node.flushed):
+            unknown = len(world.log) if Rule.LOST_RECORD_IS_UNKNOWN in self._rules else 0
+            records["power loss"] = Record(node.flushed, unknown)
+        for end, kept in records.items():
+            for code in CODES:
+                after = Node(code, node.flushed, node.flushed, 0, kept, node.reported)
+                yield f"{end}, restart with {code}", _put(world, node, after)
+
+    def _steps_without_trust(self, world: World, node: Node) -> Iterator[Step]:
+        """Yield the node's reports to the leader, and the certificates that it proposes although it is not trusted."""
+        base = world.certificate
+        for count in range(len(base) + 1, len(world.log) + 1):
+            reported = node.record._replace(held=max(node.record.held, count))
+            record = reported if Rule.REPORT_HOLDS in self._rules else node.record
+            yield f"report {record.revealed!r}", _put(world, node, node._replace(record=record, reported=reported))
+            history = node.applied[:count]
+            if len(history) == count and history.startswith(base) and self._is_unrevealed(world, history):
+                yield f"propose {history} untrusted", world._replace(proposed=(base, history))
+
+    def _is_unrevealed(self, world: World, history: str) -> bool:
+        """Return whether the reports show that no member has revealed, or will reveal, anything against ``history``."""
+        reports = [node.reported for node in world.nodes if node.reported.held >= len(history)]
+        if len(reports) < len(world.nodes) and Rule.ASKS_EVERY_MEMBER in self._rules:
+            return False
+        if not all(history.startswith(one.revealed) for one in reports) and Rule.REPRODUCES in self._rules:
+            return False
+        return all(one.unknown <= len(world.certificate) for one in reports)
+
+    def _recording(self, node: Node, history: str) -> Node:
+        """Return ``node`` after it has recorded that ``history`` is about to leave it."""
+        if not self._has_records or Rule.RECORDS_FIRST not in self._rules or len(history) < len(node.record.revealed):
+            return node
+        return node._replace(record=node.record._replace(revealed=history))
 
     def _node_steps(self, world: World, node: Node) -> Iterator[Step]:
-        for code in CODES:
-            yield f"restart with {code}", _put(world, node, Node(code, node.flushed, node.flushed))
         for other in world.nodes:
             if len(other.flushed) >= len(node.applied):
-                yield f"install {other.flushed}", _put(world, node, Node(node.code, other.flushed, other.flushed))
+                after = node._replace(applied=other.flushed, flushed=other.flushed, certified=0)
+                yield f"install {other.flushed}", _put(world, node, self._recording(after, other.flushed))
         known = world.certificate[: node.certified]
         if not node.applied.startswith(known) and Rule.REFUTED_IS_SILENT in self._rules:
             return
@@ -131,11 +207,11 @@ class Model:
             yield "learn the certificate", _put(world, node, node._replace(certified=len(world.certificate)))
         for count in range(len(node.flushed) + 1, len(node.applied) + 1):
             history = node.applied[:count]
-            is_verified = self._is_verified(world, node, count)
+            is_verified, after = self._is_verified(world, node, count), self._recording(node, history)
             if is_verified:
-                yield f"reveal {history}", _fix(world, history)
+                yield f"reveal {history}", _fix(_put(world, node, after), history)
             if is_verified or Rule.FLUSH_VERIFIED not in self._rules:
-                yield f"flush {history}", _fix(_put(world, node, node._replace(flushed=history)), history)
+                yield f"flush {history}", _fix(_put(world, node, after._replace(flushed=history)), history)
         for count in range(len(world.certificate) + 1, len(node.applied) + 1):
             if self._may_support(world, node, count):
                 history = node.applied[:count]
@@ -143,7 +219,9 @@ class Model:
                 yield f"propose and certify {history}", _fix(world._replace(certificate=history), history)
 
     def _is_verified(self, world: World, node: Node, count: int) -> bool:
-        first = max(len(node.flushed), node.certified)
+        first = _settled(node)
+        if first < count and first < node.record.held:
+            return False
         if Rule.IN_ORDER not in self._rules:
             first = max(first, count - 1)
         return all(self._needs_no_certificate(world.log[index], node.applied[index]) for index in range(first, count))
@@ -155,9 +233,15 @@ class Model:
 
     def _may_support(self, world: World, node: Node, count: int) -> bool:
         extends = node.applied.startswith(world.certificate) or Rule.PROPOSER_EXTENDS not in self._rules
-        uncertified = range(max(len(node.flushed), node.certified), count)
+        uncertified = range(_settled(node), count)
         is_trusted = all(world.log[index].code in ("", node.applied[index]) for index in uncertified)
         return extends and (is_trusted or Rule.TRUSTED_SUPPORTS not in self._rules)
+
+
+def _settled(node: Node) -> int:
+    """Return how many of the node's results are flushed, certified, or equal to those that it revealed before."""
+    revealed = node.record.revealed
+    return max(len(node.flushed), node.certified, len(revealed) if node.applied.startswith(revealed) else 0)
 
 
 def _put(world: World, old: Node, new: Node) -> World:
@@ -176,7 +260,7 @@ def _fix(world: World, history: str) -> World | Contradiction:
 
 def search(instance: Instance) -> Verdict:
     """Visit every reachable state, breadth first, and stop at the first contradiction."""
-    model, start = Model(instance), World((Node(CODES[0]),) * instance.nodes)
+    model, start = Model(instance), World((Node(CODES[0]),) * (1 if instance.has_records else instance.nodes))
     reached_by: dict[World, tuple[World, str] | None] = {start: None}
     waiting = deque([start])
     while waiting:

@@ -216,6 +216,21 @@ groups:
           summary: "{{ $labels.instance }}: replicas have different states, and no majority agrees"
           next: "Pause the clients, keep every data directory, and start any voter that is down. See docs/operate/disaster-recovery.md."
 
+      - alert: ReplogDeployHalted
+        expr: replog_deploy_halted == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the cluster answers nothing after a deploy"
+          next: "Run replog status, which names the member or the code to start. See docs/operate/upgrade.md."
+
+      - alert: ReplogSlotsUnverified
+        expr: time() - (replog_slots_unverified_timestamp_seconds > 0) < 3600
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the last replies before a deploy may have been taken back"
+          next: "Check the commands in the slots that the log event slots_unverified names. See docs/operate/upgrade.md."
+
       - alert: ReplogCodeOutvoted
         expr: replog_code_outvoted == 1
         for: 1m

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
-from replog.paxos.messages import CommandResult, DigestChain
+from replog.paxos.messages import CommandResult, DigestChain, Revealed
 from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
 from replog.process.logger import Logger
 from replog.state_machine import Command, StateMachine
@@ -49,6 +49,7 @@ from .metadata import (
     write_meta,
     write_safe,
 )
+from .revealed_record import RevealedRecord
 from .session_handler import SessionHandler
 from .sessions import SessionOptions, Sessions
 from .space_estimate import SpaceEstimate, estimate_space
@@ -71,7 +72,14 @@ from .timers import Timers
 from .tracebacks import TracebackLog
 from .verified_results import CodeState, Ledger, Refutation
 from .version_gate import VersionGate
-from .versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, LocalVersions, Versions, unsupported_machine
+from .versions import (
+    BASE_CLUSTER_VERSION,
+    CLUSTER_VERSION_10,
+    CLUSTER_VERSION_11,
+    LocalVersions,
+    Versions,
+    unsupported_machine,
+)
 
 _A = TypeVar("_A")
 _T = TypeVar("_T")
@@ -114,6 +122,7 @@ class Applier:
     Args:
         founding_version: The cluster version at which this node founds a cluster whose log is empty.
         code: The fingerprint of the machine's code. Without one, every result counts as verified.
+        record: What this node has revealed, also in earlier runs.
 
     Raises:
         UnsupportedVersion: The state machine lacks the version that is in force in the stored state.
@@ -129,6 +138,7 @@ class Applier:
         tracebacks: TracebackLog | None = None,
         founding_version: int = BASE_CLUSTER_VERSION,
         code: str = "",
+        record: RevealedRecord | None = None,
     ) -> None:
         self._machine, self._store, self._log = machine, store, node_log
         self._tracebacks = tracebacks
@@ -165,7 +175,7 @@ class Applier:
         self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._pace)
         self._outcomes: list[Outcome] = []
         self.code = code
-        self._ledger, self._history = Ledger(store, code), CommandHistory()
+        self._ledger, self._history = Ledger(store, code, record), CommandHistory()
         self.verified_through = self.applied_through
         """The last slot whose results may leave this node, unless the state is refuted (``verified_results``)."""
         self.code_state: CodeState | None = self._ledger.state
@@ -205,6 +215,7 @@ class Applier:
         """Copy the current cluster and state machine versions into attributes, which every driver iteration reads."""
         self.versions, self.local_versions = self._gate.versions, self._gate.local
         self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
+        self._ledger.is_record_binding = self.versions.cluster >= CLUSTER_VERSION_11
 
     @property
     def failure(self) -> StorageError | None:
@@ -350,7 +361,9 @@ class Applier:
             if self._timers.count or self.next_timer_ms is not None:
                 self.next_timer_ms = self._timers.next_ms
         elif isinstance(decoded, Membership):
-            self.membership = follow(self._store, self.membership, decoded)
+            before, self.membership = self.membership, follow(self._store, self.membership, decoded)
+            if self.membership is decoded:
+                self._ledger.on_membership(slot, before, decoded)
         if run.recorded_writes is not None:
             self._history.add(run, run.recorded_writes)
         digest = self._digest.close(slot)
@@ -553,6 +566,13 @@ class Applier:
         The result includes the digest after each of ``slots``, if it is known.
         """
         return self._ledger.chain(slots)
+
+    def hold_results(self, through: Slot, chosen_through: Slot) -> Revealed:
+        """Reveal no new result up to slot ``through`` without a certificate, and return what was revealed (V11).
+
+        ``chosen_through`` is the leader's commit position.
+        """
+        return self._ledger.record.hold(through, chosen_through)
 
     def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
         """Return a hash of each command's reply and writes, for the recorded slots of a range."""

@@ -180,7 +180,7 @@ class Certificate(ControlEntry, frozen=True, tag=14):
     slot: Number
     digest: Annotated[bytes, Meta(min_length=1, max_length=64)]
     code: Code
-    basis: Annotated[int, Meta(ge=0, le=2)]
+    basis: Annotated[int, Meta(ge=0, le=3)]
 
 
 class Tick(ControlEntry, frozen=True, tag=20):

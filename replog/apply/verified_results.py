@@ -2,14 +2,14 @@
 
 A result is *verified* if it is certain to stay true, whatever code the other nodes run. That is the case if the code in
 force computed it in an unguarded slot, or if a certificate covers it. docs/internals/verified-replies.md has the rules
-(V1 to V9) and their reasons.
+(V1 to V11) and their reasons.
 
 Only *effective* slots matter: those that write or answer something. A slot that holds only a certificate needs no
 certificate itself, so an idle log stays idle. Two equal states agree on whether their next slot is effective, because
 every call of the user's code leaves a write or an outcome.
 
 The node flushes only verified state (V5). The ledger therefore needs to store just one digest, and a restarted node or
-the receiver of a snapshot starts verified.
+the receiver of a snapshot starts verified. Its ``RevealedRecord`` has what it revealed after that flush (V10).
 """
 
 from __future__ import annotations
@@ -17,16 +17,18 @@ from __future__ import annotations
 import enum
 from collections import deque
 from collections.abc import Iterable
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from replog.paxos.ballot import BEFORE_LOG, Slot
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
+from replog.paxos.membership import Membership
 from replog.paxos.messages import DigestChain
 from replog.storage.state.interface import StateStore
 
+from .revealed_record import RevealedRecord
 from .submission_format import Certificate, CodeInForce, Guard, VerificationEntry
 from .versions import Records
 
@@ -45,7 +47,14 @@ class Basis(enum.IntEnum):
     FEWER = 1
     """Fewer did, because the others have no state or disagree. One of them was trusted."""
     UNVERIFIED = 2
-    """No trusted node was found, so the leader's digest was taken."""
+    """No trusted node was found, so the leader's digest was taken. It may contradict a revealed result."""
+    UNREVEALED = 3
+    """No trusted node was found, but the members' records show that the leader's digest contradicts no result."""
+
+    @property
+    def is_untrusted(self) -> bool:
+        """Whether no trusted node computed the digest, so that it can differ from what the code in force computes."""
+        return self >= Basis.UNVERIFIED
 
 
 class CodeState(msgspec.Struct, array_like=True, frozen=True):
@@ -70,7 +79,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         first_slot, last_slot: The results first differ in one of these slots.
         digest, certified_digest: This node's digest after ``last_slot``, and the certified one.
-        certified_code: The fingerprint of the nodes that computed the certified digest; empty if they had several.
+        certified_code: The fingerprint of the code that computed the certified digest; empty if there were several.
         is_explained: Whether different code can be the cause. If not, the machine or the hardware is at fault.
         is_outdated: Whether the cause is no certificate, but a machine version that the code has dropped.
     """
@@ -109,11 +118,19 @@ class Ledger:
 
     Args:
         code: This node's code fingerprint. Without one, as in an offline replay, every result counts as verified.
+        record: What this node has revealed, also in earlier runs.
     """
 
-    def __init__(self, records: Records, code: str) -> None:
+    def __init__(self, records: Records, code: str, record: RevealedRecord | None = None) -> None:
         stored = _read(records)
         self._code = code
+        self.record = record = record or RevealedRecord()
+        if stored is not None:
+            record.store(stored.slot, stored.digest)
+        self._replayed_slot = record.slot
+        """The slot of an earlier run's record, at which a replay shows whether it has the same results."""
+        self.is_record_binding = False
+        """Whether the code in force is refuted if it contradicts the record, which needs cluster version 11."""
         self.state = None if stored is None else stored.state
         """None before cluster version 10. The object is replaced when it changes."""
         self.is_checking = self._needs_check()
@@ -129,6 +146,8 @@ class Ledger:
         """The effective slots that need a certificate."""
         self._foreign: deque[tuple[Slot, Slot]] = deque()
         """Those of them that were unguarded and written for other code, each with the effective slot before it."""
+        self._departed: dict[NodeId, Slot] = {}
+        """The members that were removed after such a slot, each with the slot of its removal."""
         self._last_unguarded = self.last_effective = self._known_from
         self._has_unchecked_past = self.state is None or not self.state.certified_slot
         """Whether this node may have applied slots from before cluster version 10, whose code the log does not name."""
@@ -161,10 +180,48 @@ class Ledger:
                 if before.in_force != self._code:
                     self._unverified.append(slot)  # V4
                     self._foreign.append((slot, self.last_effective))
+                elif slot <= self.record.held_through:
+                    self._unverified.append(slot)  # V11
             self.last_effective = slot
             if len(self._digests) > DIGESTS_MAX:
                 self._forget_oldest()
-        return Slot(self._unverified[0] - 1) if self._unverified else slot
+        if slot == self._replayed_slot:
+            self._compare_with_record(slot, digest)
+        if self._unverified:
+            first = self._unverified[0]
+            if before is not self.state and self.refutation is None:
+                self._record(max(takewhile(first.__gt__, self._digests), default=BEFORE_LOG))
+            return Slot(first - 1)
+        if self.last_effective > self.record.slot and self.refutation is None:
+            self.record.store(self.last_effective, self._digests[self.last_effective])  # V10
+        return slot
+
+    def _record(self, slot: Slot) -> None:
+        if slot:
+            self.record.store(slot, self._digests[slot])  # V10
+
+    def _compare_with_record(self, slot: Slot, digest: bytes) -> None:
+        """Trust a replay that has reproduced what an earlier run revealed, whichever code computed it (V10).
+
+        Other code that fails here just stays untrusted. If the code in force fails, something that its fingerprint does
+        not cover has changed, and the state is refuted.
+        """
+        if digest == self.record.digest:
+            self._unverified.clear()
+            self._foreign.clear()
+        elif self.is_record_binding and not self._unverified and self.refutation is None:
+            first = min((known for known in self._digests if known > self._known_from), default=slot)
+            self.refutation = Refutation(first, slot, digest, self.record.digest, self._code, is_explained=True)
+
+    def on_membership(self, slot: Slot, before: Membership | None, after: Membership) -> None:
+        """Remember the members that ``slot`` removes, because nobody can ask them what they have revealed.
+
+        ``before`` is None for the first membership, which the state does not store.
+        """
+        if not self._foreign:
+            return
+        earlier = range(1, after.unused_from) if before is None else set(before.members).difference(before.witnesses)
+        self._departed |= {NodeId(node): slot for node in earlier if node not in after.members}
 
     def _apply_entries(self, slot: Slot) -> None:
         entries, self.entries = self.entries, []
@@ -179,28 +236,30 @@ class Ledger:
                 case Certificate():
                     extends = entry.previous_digest == state.certified_digest  # V2
                     if extends and state.certified_slot < entry.slot < slot:
-                        self._compare(entry, state.certified_slot)
+                        self._compare(entry, state)
                         self.state = CodeState(
                             state.in_force, state.is_guarded, Slot(entry.slot), entry.digest, Basis(entry.basis)
                         )
 
-    def _compare(self, certificate: Certificate, previous_slot: Slot) -> None:
+    def _compare(self, certificate: Certificate, state: CodeState) -> None:
         """Mark the slots that ``certificate`` covers as verified, or record that it refutes this state (V6)."""
         if self.refutation is not None:
             return
-        slot = Slot(certificate.slot)
+        slot, previous_slot = Slot(certificate.slot), state.certified_slot
         own = self._digests.get(slot, b"")
         # Only a certificate that no trusted node supported can contradict verified state.
-        is_forgotten = slot < self._known_from and certificate.basis != Basis.UNVERIFIED
+        is_forgotten = slot < self._known_from and not Basis(certificate.basis).is_untrusted
         if own != certificate.digest and not is_forgotten:
             is_same_code = certificate.code == self._code and not (self._foreign or self._has_unchecked_past)
             first = min((known for known in self._digests if known > previous_slot), default=slot)
+            # The supporter may have run the code in force, and then restarted with the code that the entry names.
+            was_in_force = self._foreign and self._foreign[0][0] <= slot and not Basis(certificate.basis).is_untrusted
             self.refutation = Refutation(
                 min(first, slot) if previous_slot >= self._known_from else Slot(previous_slot + 1),
                 slot,
                 own,
                 certificate.digest,
-                certificate.code,
+                state.in_force if was_in_force else certificate.code,
                 is_explained=not is_same_code or certificate.basis != Basis.QUORUM,
             )
             return
@@ -235,7 +294,8 @@ class Ledger:
             wanted = {*oldest, *newest, *slots, trusted_through, self._last_unguarded}
             digests = {slot: digests[slot] for slot in sorted(wanted) if slot in digests}
         base = b"" if self.state is None else self.state.certified_digest
-        return DigestChain(base, trusted_through, self._last_unguarded, dict(digests))
+        departed = [node for node, slot in self._departed.items() if self._foreign and self._foreign[0][0] < slot]
+        return DigestChain(base, trusted_through, self._last_unguarded, dict(digests), tuple(sorted(departed)))
 
     def write(self, store: StateStore) -> None:
         """Write the verification record to ``store``. It becomes durable with the next flush."""

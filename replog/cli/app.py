@@ -73,6 +73,7 @@ _UPGRADE_COMMANDS = (
     ("status", "cluster.upgrade:status", "Show the versions in force and those of each member."),
     ("finalize", "cluster.upgrade:finalize", "Finish an upgrade of replog, which ends rollback."),
     ("activate", "cluster.upgrade:activate", "Put a version of the state machine in force."),
+    ("proceed", "cluster.upgrade:proceed", "Go on after a deploy without a member that cannot return."),
     ("rehearse", "data.rehearse:rehearse", "Replay real history with new code and compare the results."),
 )
 _BUNDLE = (("bundle", "cluster.debug_bundle:bundle", "Collect diagnostics from all nodes in one file."),)

@@ -15,6 +15,7 @@ import trio
 
 from replog.admin_http.listener import AdminListener
 from replog.admin_http.routes import Routes, Source, is_name_of_this_machine
+from replog.apply.revealed_record import RECORD_BYTES
 from replog.bootstrap.blank_start import BlankStart
 from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
 from replog.bootstrap.second_cluster import refuse_second_cluster, stop_if_second_cluster
@@ -40,6 +41,7 @@ from replog.storage.datadir.cluster_fingerprint_file import copy_genesis_to_stat
 from replog.storage.datadir.create import cluster_bytes
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import Identity, formatting, open_directory
+from replog.storage.datadir.revealed_file import mapped_revealed_file
 from replog.storage.files.file_systems import file_system_warning
 from replog.storage.state.environment import remove_directory
 from replog.wire.addresses import split_address
@@ -240,7 +242,8 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         if config.bootstrap.is_enabled:
             check_identity(config, log_store.identity)
             config = attrs.evolve(config, members=configured_addresses(config, log_store.identity, peers.incarnations))
-        node = Node(config, machine, log_store, state_store, peers, recorder=recorder)
+        revealed = stack.enter_context(mapped_revealed_file(config.data_dir, RECORD_BYTES))
+        node = Node(config, machine, log_store, state_store, peers, revealed, recorder=recorder)
         stack.callback(node.log_port.close)  # Needed if the node fails before it starts running.
         _check_members(node)
         own_address = node.driver.peer_handler.address_book.own_address

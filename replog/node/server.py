@@ -9,6 +9,7 @@ fail-stop: after a failure it sends, applies and writes nothing.
 
 from __future__ import annotations
 
+import mmap
 import random
 import threading
 import time
@@ -20,8 +21,9 @@ from typing import Any, TypeVar
 import trio
 
 from replog.apply.applier import Applier
-from replog.apply.code_fingerprint import fingerprint_of
+from replog.apply.code_fingerprint import fingerprint_doubt, fingerprint_of
 from replog.apply.fixed_stack import share_process
+from replog.apply.revealed_record import RevealedRecord
 from replog.apply.tracebacks import TracebackLog
 from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import leaves
@@ -30,6 +32,7 @@ from replog.net.reactor import trio_reactor
 from replog.net.rpc import Answer, ask
 from replog.paxos.ballot import node_name
 from replog.paxos.replica import Replica
+from replog.process.boot import boot_id
 from replog.process.fork import end_child, own
 from replog.process.logger import Logger
 from replog.state_machine import StateMachine
@@ -49,6 +52,7 @@ from .interface.events import (
     Event,
     HandOver,
     PrepareToStop,
+    StopAccepting,
     StopApplying,
 )
 from .interface.io_ports import Ports
@@ -86,6 +90,7 @@ class Node:
         log_store: The Paxos log. The caller opens and closes it.
         state_store: The state machine's storage. The caller opens and closes it.
         memory: Stores the data directory id with which each peer was accepted.
+        revealed: The memory of the node's ``RevealedRecord``. The caller maps and unmaps it.
         recorder: Records this run for replay. The caller closes it.
     """
 
@@ -96,6 +101,7 @@ class Node:
         log_store: LogStore,
         state_store: StateStore,
         memory: PeerMemory,
+        revealed: mmap.mmap | bytearray,
         *,
         recorder: Recorder | None = None,
     ) -> None:
@@ -146,8 +152,12 @@ class Node:
             member_count=len(config.members),
         )
         self.certificates = CertificateReloader(self.transport, self.log)
+        self.code_doubt = "" if config.code_fingerprint else fingerprint_doubt(machine.__class__)
+        """Why the code fingerprint may not cover the code that runs, which keeps the replies guarded."""
+        if self.code_doubt:
+            self.log.warning("code_fingerprint_unsure", reason=self.code_doubt)
         self.driver: Driver
-        self.driver, self._driver_input = self._create_driver(machine, recorder)
+        self.driver, self._driver_input = self._create_driver(machine, revealed, recorder)
         driver, trust = self.driver, self.transport.trust
         self.sampler = Sampler(driver, self.log_port, log_store, state_store, self.long_turns, config.data_dir)
         self.rollback_check = RollbackCheck(
@@ -160,7 +170,9 @@ class Node:
         )
         own(self)
 
-    def _create_driver(self, machine: StateMachine, recorder: Recorder | None) -> tuple[Driver, Driver | Recorder]:
+    def _create_driver(
+        self, machine: StateMachine, revealed: mmap.mmap | bytearray, recorder: Recorder | None
+    ) -> tuple[Driver, Driver | Recorder]:
         config, log_store, state_store = self.config, self.log_store, self.state_store
         share_process()
         tracebacks = TracebackLog(self.log, time.monotonic, lambda: self.replica.established_at)
@@ -174,8 +186,12 @@ class Node:
             founding_version=self.identity.founding_version or BASE_CLUSTER_VERSION,
             code=config.code_fingerprint or fingerprint_of(machine.__class__, RELEASE),
         )
+        applier = make_applier()
+        recovered = reconcile(log_store, applier.applied_through, state_store.installed_through, applier.membership)
+        owner = b"%s %s %d %s" % (boot_id(), self.identity.cluster, self.node, self.identity.incarnation)
+        self._record = RevealedRecord(revealed, owner, recovered, applier.applied_through)
         dependencies = DriverDependencies(
-            make_applier=make_applier,
+            make_applier=partial(make_applier, record=self._record),
             state_store=state_store,
             ports=Ports(log=self.log_port, state=self.state_port, peers=self.transport, clients=self.link_handler),
             clock=self._clock,
@@ -188,12 +204,7 @@ class Node:
             seeds=config.members,
             paxos=config.paxos,
             options=config.node,
-            recovered=reconcile(
-                log_store,
-                (applier := make_applier()).applied_through,
-                state_store.installed_through,
-                applier.membership,
-            ),
+            recovered=recovered,
             seed=random.SystemRandom().getrandbits(64),
             now_s=self._began_s,
             time_ms=_wall_ms(),
@@ -268,7 +279,7 @@ class Node:
             self.fail(unwrapped(error))
 
     async def _shut_down(self) -> None:
-        """Shut down gracefully: get the last results confirmed, transfer leadership, and flush the state."""
+        """Shut down gracefully: get the last results confirmed, transfer leadership, stop voting, and flush."""
         driver = self.driver
         self.put(PrepareToStop())
         with trio.move_on_after(self.config.node.stop_timeout_s / 4):
@@ -279,6 +290,11 @@ class Node:
             with trio.move_on_after(self.config.node.stop_timeout_s / 4):
                 while driver.replica.leader in (None, self.node) and driver.peer_sender.voters_connected:  # noqa: ASYNC110
                     await trio.sleep(_SHUTDOWN_POLL_S)
+        self.put(StopAccepting())
+        with trio.move_on_after(self.config.node.stop_timeout_s / 4):
+            await trio.sleep(_SHUTDOWN_POLL_S)  # until the driver has handled the event
+            while not driver.verifier.has_applied_its_votes:  # noqa: ASYNC110
+                await trio.sleep(_SHUTDOWN_POLL_S)
         self.put(StopApplying())
         while driver.is_due or not (driver.jobs.is_done_flushing or self.is_full()):  # noqa: ASYNC110
             await trio.sleep(_SHUTDOWN_POLL_S)
@@ -305,6 +321,7 @@ class Node:
         self._failure = RuntimeError("this replica belongs to the parent process and cannot be used after fork()")
         self.is_forked_off = True
         self.log_port.on_forked()
+        self._record.detach()
 
     @trio.lowlevel.enable_ki_protection
     def guarded(self, act: Callable[..., _T], *arguments: Any) -> _T | None:

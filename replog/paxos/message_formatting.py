@@ -87,7 +87,8 @@ def _body(message: Message) -> str:
             return f"request {message.request}: {message.ballot} slot {message.slot}"
         case DigestRequest():
             urgent = ", urgent" if message.is_urgent else ""
-            return f"{message.ballot} number {message.number}, chosen through {message.chosen_through}{urgent}"
+            hold = f", hold through {message.hold_through}" if message.hold_through else ""
+            return f"{message.ballot} number {message.number}, chosen through {message.chosen_through}{urgent}{hold}"
         case DigestReport():
             return _digest_report(message)
         case CompareRequest():
@@ -112,6 +113,8 @@ def _reply(message: HeartbeatReply) -> str:
 def _digest_report(message: DigestReport) -> str:
     chain = message.chain
     text = f"{message.ballot} number {message.request}, code {message.code}, applied through {message.applied_through}"
+    if (revealed := message.revealed) is not None:
+        text += f", revealed through {revealed.slot}, unknown through {revealed.unknown_through}"
     if chain is None:
         return f"{text}, no usable state"
     newest = max(chain.digests, default=None)

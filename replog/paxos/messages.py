@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from .ballot import BALLOT_ZERO, Ballot, Count, NodeId, Slot
+from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Count, NodeId, Slot
 
 Crc = Annotated[int, msgspec.Meta(ge=0, le=2**32 - 1)]
 Name = Annotated[bytes, msgspec.Meta(max_length=64)]
@@ -250,12 +250,29 @@ class DigestChain(msgspec.Struct, array_like=True, frozen=True, gc=False):
         trusted_through: Up to here, the node ran no uncertified, unguarded slot with other code than was in force.
         unguarded_through: The last unguarded slot that had an effect.
         digests: The digest after each of some slots that had an effect.
+        departed: The removed members that may have revealed results after ``trusted_through``.
     """
 
     base: Name
     trusted_through: Slot
     unguarded_through: Slot
     digests: Annotated[dict[Slot, Name], msgspec.Meta(max_length=CHAIN_DIGESTS_MAX)]
+    departed: tuple[NodeId, ...] = ()
+
+
+class Revealed(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What a node has revealed to clients, in this run or an earlier one.
+
+    Attributes:
+        slot, digest: The newest result that may have left the node, as the state digest after a slot.
+        unknown_through: The node has lost a record, and may have revealed any result up to this slot.
+        held_through: Up to this slot, the node will reveal no further result without a certificate.
+    """
+
+    slot: Slot
+    digest: Name
+    unknown_through: Slot
+    held_through: Slot
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=80):
@@ -266,6 +283,8 @@ class DigestRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
         chosen_through: The leader's commit position, valid for this ballot only (P6).
         is_urgent: Whether a reply to a client may be waiting, so that the receiver must not delay applying.
         code_in_force: The fingerprint in force at the leader's applied slot.
+        hold_through: If set, the receiver must hold back its new results up to this slot, and report its record (V11).
+        is_snapshot_futile: Whether the leader's code would refute a snapshot again, so no backoff may end early.
     """
 
     ballot: Ballot
@@ -273,6 +292,8 @@ class DigestRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     chosen_through: Slot
     is_urgent: bool
     code_in_force: Code
+    hold_through: Slot = BEFORE_LOG
+    is_snapshot_futile: bool = False
 
 
 class DigestReport(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=81):
@@ -281,6 +302,8 @@ class DigestReport(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8
     Attributes:
         wants_guard: Whether the member is configured to guard replies permanently.
         chain: None if the member is a witness or its state is refuted.
+        revealed: The member's record, if the request asked for it.
+        fetched_bytes: How much of a snapshot the member has received.
     """
 
     ballot: Ballot
@@ -289,6 +312,8 @@ class DigestReport(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8
     wants_guard: bool
     applied_through: Slot
     chain: DigestChain | None
+    revealed: Revealed | None = None
+    fetched_bytes: Count = 0
 
 
 class CompareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=82):

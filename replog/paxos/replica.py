@@ -154,6 +154,7 @@ class Replica:
         self._now_s, self._time_ms = now_s, time_ms
         self.has_heard_of_watchers = False
         """Whether a peer has reported that it serves watches since the driver last reset this flag."""
+        self._is_accepting = True
         self._is_checked = options.are_invariants_checked
         self._has_input = False
         """Whether an input has arrived since the invariants were last checked."""
@@ -274,7 +275,8 @@ class Replica:
 
     def _on_accept(self, sender: NodeId, message: Accept) -> None:
         promise_before = self._acceptor.promise
-        self._acceptor.on_accept(sender, message)
+        if self._is_accepting or sender == self.node:
+            self._acceptor.on_accept(sender, message)
         if self._acceptor.promise is not promise_before:
             self._leadership.on_promised(promise_before, self._now_s)
         if sender != self.node:
@@ -339,6 +341,10 @@ class Replica:
         """Stop voting until this process exits (P9)."""
         self._local_state.on_abstained(reason)
         self._leadership.step_down(reason)
+
+    def stop_accepting(self) -> None:
+        """Ignore the proposals of other nodes until this process exits, but keep learning which slots are chosen."""
+        self._is_accepting = False
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Resend unacknowledged messages to a member that has connected. Non-members are ignored."""
@@ -578,6 +584,13 @@ class Replica:
     def delay_next_batch(self, until_s: float) -> None:
         """Hold the next batch until ``until_s`` or ``end_batch_delay``, because an entry for it is expected soon."""
         self._waiting.not_before_s = until_s
+
+    def freeze_log_time(self, *, is_frozen: bool) -> None:
+        """Stamp batches with the previous batch's time, so that they fire no timer, or stop doing so.
+
+        The caller must submit no command meanwhile. Time freezes only once the commands in the queue are proposed.
+        """
+        self._log_time.is_frozen = is_frozen and (self._log_time.is_frozen or not self._waiting.queue)
 
     def end_batch_delay(self) -> None:
         """Propose the queued submissions without waiting for more to arrive."""

@@ -25,7 +25,7 @@ from replog.paxos.ballot import Count, NodeId, Slot
 from replog.paxos.membership import Member
 from replog.paxos.messages import Name
 
-from .upgrade_messages import UpgradeAnswer, UpgradeRequest
+from .upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest
 from .watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
 REQUESTS_MAX = 65_536
@@ -201,6 +201,7 @@ ClientMessage = (
     | Ping
     | UpgradeRequest
     | CompactRequest
+    | ProceedRequest
 )
 
 # --- node to client ---------------------------------------------------------------------------------------

@@ -145,6 +145,8 @@ class NodeVersions:
         certified_through: The last slot that a certificate covers.
         code_problem: Where this node's code computed other results than the cluster; empty if it did not.
         is_refuted: Whether the node answers nothing until a snapshot has replaced its state.
+        needed_code: The fingerprint of the code whose revealed results this node's code does not reproduce, if known.
+        awaited_members: The absent members that this leader waits for, because they may have revealed results.
     """
 
     python: str = ""
@@ -167,6 +169,8 @@ class NodeVersions:
     certified_through: int = 0
     code_problem: str = ""
     is_refuted: bool = False
+    needed_code: str = ""
+    awaited_members: tuple[str, ...] = ()
 
 
 @attrs.frozen(kw_only=True)
@@ -246,6 +250,7 @@ class NodeStatus:
         answers_ms: The recent heartbeat round-trip time to each peer.
         slow: The slowest slots that this node proposed in the last minutes, slowest first.
         events: The most recent events of the node's diagnostic log, oldest first.
+        warnings: What else the operator should know, each with what to do.
     """
 
     node: str
@@ -326,6 +331,7 @@ class NodeStatus:
     has_quorum: bool = False
     label: str = ""
     retired: dict[str, str] = attrs.field(factory=dict)
+    warnings: list[str] = attrs.field(factory=list)
 
 
 def format_span(span_ms: float) -> str:

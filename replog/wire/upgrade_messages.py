@@ -1,14 +1,17 @@
-"""The request that finalizes an upgrade or activates a state machine version, and its reply. Both need wire version 3.
+"""The requests of ``replog upgrade``, and their reply. They need wire version 3, and ``ProceedRequest`` needs 4.
 
-The request is idempotent, and the leader keeps no state for it. The client repeats it until the reply is final. Each
-repetition checks the members again, and makes the current leader propose the next log entry if one is due.
+Each request is idempotent. The client repeats it until the reply is final. Each repetition checks the members again,
+and makes the current leader propose the next log entry if one is due.
 """
 
 from __future__ import annotations
 
 import enum
+from typing import Annotated
 
 import msgspec
+
+from replog.paxos.ballot import NodeId
 
 from .version_negotiation import Version
 
@@ -24,6 +27,13 @@ class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     request: int
     machine_version: Version = 0
     resume_after: Version = 0
+
+
+class ProceedRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=73):
+    """Asks the leader to end its wait after a deploy, without the records of the absent members ``without``."""
+
+    request: int
+    without: Annotated[tuple[NodeId, ...], msgspec.Meta(min_length=1, max_length=256)]
 
 
 class UpgradeState(enum.StrEnum):
@@ -44,7 +54,7 @@ class UpgradeState(enum.StrEnum):
 
 
 class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=71):
-    """The leader's reply to ``UpgradeRequest``.
+    """The leader's reply to ``UpgradeRequest`` or ``ProceedRequest``.
 
     Attributes:
         reason: Why the request is not done, and what to do.

@@ -23,7 +23,9 @@ BASE_WIRE_VERSION: Final = 2
 """The messages of release 0.1. It is the oldest wire version that is supported."""
 WIRE_VERSION_3: Final = 3
 """Adds the message kinds of release 0.2."""
-NEWEST_WIRE_VERSION: Final = WIRE_VERSION_3
+WIRE_VERSION_4: Final = 4
+"""Adds the message kinds of release 0.3."""
+NEWEST_WIRE_VERSION: Final = WIRE_VERSION_4
 
 TEXT_CHARACTERS_MAX: Final = 200
 Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]

@@ -6,7 +6,7 @@ const EVERY_MS = 2_000;
 const STALE_MS = 6_000;
 const $ = (id) => document.getElementById(id);
 
-const WORDS = { healthy: "Healthy:", degraded: "Degraded:", contradicted: "Contradicted:", no_quorum: "No quorum:", hidden: "Hidden:", refused: "Refused:" };
+const WORDS = { healthy: "Healthy:", degraded: "Degraded:", contradicted: "Contradicted:", halted: "Halted:", no_quorum: "No quorum:", hidden: "Hidden:", refused: "Refused:" };
 const PARTS = [
   ["queue_ms", "queueing"],
   ["log_write_ms", "the leader's disk"],

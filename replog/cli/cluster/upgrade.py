@@ -1,4 +1,4 @@
-"""``replog upgrade status``, ``finalize`` and ``activate``: show and change the versions in force."""
+"""``replog upgrade status``, ``finalize``, ``activate`` and ``proceed``: show and change what is in force."""
 
 from __future__ import annotations
 
@@ -120,6 +120,41 @@ def activate(
         print_text(_in_force(f"state machine version {result.machine_version}", result))
         if result.is_migrating:
             note(("next:", "bold"), "  rows are still being migrated; `replog upgrade status` shows the progress")
+
+
+def proceed(
+    *,
+    without: Annotated[tuple[str, ...], Parameter(metavar="NODE", negative=())],
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 30.0,
+    json: AsJson = False,
+) -> None:
+    """Stop waiting for an absent member after a deploy. The last replies before the deploy may be taken back.
+
+    If every node stops and new code starts, the cluster waits for each member that may have revealed results of the
+    previous code. Prefer to start that member, or one node with the previous code. The command is refused unless
+    `replog status` shows such a wait.
+
+    Example: `replog upgrade proceed --without n3 --endpoints 10.0.0.1:7101`
+
+    Args:
+        without: A member that the cluster waits for. Repeat the option to name each of them.
+    """
+    import trio
+
+    from replog.cli.node.init import node_option
+    from replog.client.admin.upgrade import request_proceed
+    from replog.paxos.ballot import node_name
+
+    nodes = sorted({node_option(name) for name in without})
+    trio.run(partial(request_proceed, endpoints, nodes, timeout_s=timeout))
+    names = [node_name(node) for node in nodes]
+    with done():
+        if json:
+            print_json({"without": names})
+        else:
+            print_text(f"the cluster has gone on without {', '.join(names)}")
+            note(("next:", "bold"), "  the log event `slots_unverified` names the slots whose replies may be false")
 
 
 def _request(endpoints: tuple[str, ...], machine_version: int, timeout_s: float) -> UpgradeResult:

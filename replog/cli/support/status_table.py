@@ -25,6 +25,7 @@ STYLES = {
     "healthy": "bold green",
     "degraded": "bold yellow",
     "contradicted": "bold red",
+    "halted": "bold red",
     "no_quorum": "bold red",
     "hidden": "bold red",
     "refused": "bold red",

@@ -18,6 +18,7 @@ from replog.paxos.replication.log_time import SLEW
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import RestoredFrom, format_span
 
+from .deploy_advice import code_advice, deploy_halt, outvoted
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
 from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, connected_peers_of
@@ -62,7 +63,7 @@ def _difference(slot: int, groups: list[list[str]]) -> str:
     return f"{' and '.join(divergent)} {verb} another state than {' and '.join(sorted(most))} at slot {slot:,}"
 
 
-Verdict = Literal["healthy", "degraded", "contradicted", "no_quorum", "hidden", "refused"]
+Verdict = Literal["healthy", "degraded", "contradicted", "halted", "no_quorum", "hidden", "refused"]
 
 _UNREACHABLE = "no endpoint is reachable"
 
@@ -215,10 +216,18 @@ def _verdict(standing: QuorumAnalysis, contradictions: list[str], problems: list
         if not standing.is_hidden:
             return "no_quorum"
         return "refused" if standing.refusing else "hidden"
-    if contradictions:
+    if contradictions or _is_split(standing):
         return "contradicted"
+    if deploy_halt(standing.members):
+        return "halted"
     is_whole = standing.can_write and standing.up == standing.total
     return "healthy" if is_whole and not problems else "degraded"
+
+
+def _is_split(standing: QuorumAnalysis) -> bool:
+    """Return whether voters have different states at one slot, and no quorum is seen to share a state."""
+    states = _states([member for member in standing.members if member.up and member.is_voter])
+    return bool(differences(states)) and agreeing(states)[0] < standing.quorum
 
 
 def _summary(standing: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> str:
@@ -264,6 +273,8 @@ def _reported_leader(standing: QuorumAnalysis) -> str:
 
 def _what_works(standing: QuorumAnalysis) -> str:
     leader = standing.leader
+    if halt := deploy_halt(standing.members):
+        return f"{halt.reason}: writes and reads wait"
     if leader is None:
         word = _reported_leader(standing)
         return f"{word}, and can't be reached from here" if word else "electing a leader, writes wait"
@@ -315,27 +326,10 @@ def _problems(standing: QuorumAnalysis) -> list[str]:
     unknown = [
         f"{address} is not a member's address" for address in _unknown_addresses(members) if not _down_members(members)
     ]
-    outvoted = [f"{member.node}'s code computes other results" for member in _outvoted(members)]
-    others = [*_divergences(up), *outvoted, *clocks, *_other_clusters(standing), *unknown]
+    losing = [] if deploy_halt(members) else outvoted(members)
+    code = [f"{member.node}'s code computes other results" for member in losing]
+    others = [*_divergences(up), *code, *clocks, *_other_clusters(standing), *unknown]
     return [*silent, *lost, *late, *full, *learners, *others]
-
-
-def _outvoted(members: Sequence[MemberReport]) -> list[MemberReport]:
-    """Return the members whose state machine code computed command results that differ from those of a quorum."""
-    return [member for member in members if member.versions is not None and member.versions.code_problem]
-
-
-def code_advice(members: Sequence[MemberReport]) -> list[str]:
-    """Return operator advice for members whose state machine code computed results that differ from a quorum's."""
-    outvoted = _outvoted(members)
-    if not outvoted:
-        return []
-    page = 'see "A node computes other results" in docs/operate/upgrade.md.'
-    states = [member.versions for member in members if member.versions is not None and member.versions.code]
-    if all(versions.is_refuted for versions in states):
-        return [f"no running node can reproduce the certified results: start one with the previous code; {page}"]
-    steps = [f"{member.node}: {member.versions.code_problem}." for member in outvoted if member.versions]
-    return [*steps, f"start {', '.join(member.node for member in outvoted)} with the code that the others run; {page}"]
 
 
 def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
@@ -517,13 +511,15 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
             f"log time is {format_span(ahead_ms)} ahead of the clocks: if the clocks are correct now, they catch up "
             f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in docs/operate/troubleshooting.md.'
         )
-    if standing.leader is None and standing.spare >= 0 and not standing.word[0]:
+    if standing.leader is None and standing.spare >= 0 and not standing.word[0] and not deploy_halt(members):
         steps.append(
             "an election takes under a second, or several times SYNC p99; if there is still no leader after that, "
             "check the network between the nodes."
         )
     steps += _disk_steps(standing, silent)
     steps += [f"{member.node}: {lack}" for member in members for lack in member.lacks]
+    for warning in dict.fromkeys(warning for member in members for warning in member.warnings):
+        steps.append(f"{', '.join(member.node for member in members if warning in member.warnings)}: {warning}")
     return [*steps, *_endpoint_steps(standing)]
 
 

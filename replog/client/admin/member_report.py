@@ -53,6 +53,7 @@ class MemberReport:
         is_namesake: The node belongs to another cluster with the same name.
         disowned: The nodes that answer with a different data directory id than this node has recorded for them.
         versions: The supported cluster and state machine versions, and those in force; None if the node is not up.
+        warnings: What else the node wants its operator to know, such as why its replies are guarded.
     """
 
     node: str
@@ -102,3 +103,4 @@ class MemberReport:
     disowned: tuple[str, ...] = ()
     has_quorum: bool = False
     versions: NodeVersions | None = None
+    warnings: tuple[str, ...] = ()

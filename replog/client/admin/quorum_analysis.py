@@ -16,6 +16,7 @@ import attrs
 
 from replog.paxos.ballot import BALLOT_ZERO, Ballot, parse_ballot
 
+from .deploy_advice import deploy_halt
 from .member_report import MemberReport
 
 EXACT_VOTERS_MAX = 11
@@ -197,7 +198,7 @@ class QuorumAnalysis:
         """Whether a command would succeed: a quorum follows a leader that has free storage and is applying slots."""
         leader = self.leader
         is_able = leader is not None and not (leader.is_storage_full or leader.is_stuck)
-        return is_able and self.followers >= self.quorum
+        return is_able and self.followers >= self.quorum and not deploy_halt(self.members)
 
     @property
     def reformatted(self) -> list[str]:

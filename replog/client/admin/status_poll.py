@@ -472,6 +472,7 @@ def _report(view: _PollResult, known: _ClusterFacts) -> MemberReport:
         uptime_s=status.uptime_s,
         commands_applied=status.counters.get("commands_applied"),
         lacks=tuple(status.lacks),
+        warnings=tuple(status.warnings),
         belongs=not outside,
         state_bytes=status.state_bytes,
         is_fetching=status.is_fetching or status.fetched_bytes > 0,

@@ -1,4 +1,4 @@
-"""Shows which versions the members run, finalizes an upgrade of replog, and activates a state machine version."""
+"""The client side of ``replog upgrade``: shows the members' versions, changes those in force, and ends a wait."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.state_machine import VERSION_MAX
 from replog.wire.client_messages import NOT_ALLOWED, NotLeader
 from replog.wire.status import NodeVersions
-from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
-from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSION_4
 
-from .cluster_report import ClusterReport, code_advice
+from .cluster_report import ClusterReport
+from .deploy_advice import code_advice
 from .status_poll import look
 
 _POLL_INTERVAL_S: Final = 0.1
@@ -258,6 +259,43 @@ async def request_upgrade(
     raise Unavailable(f"cannot {what}: {reason}. Nothing was changed.")
 
 
+async def request_proceed(
+    endpoints: Sequence[str], without: Sequence[NodeId], *, timeout_s: float, tls: TlsChoice | Credentials = None
+) -> None:
+    """Ask a leader that waits for the members ``without`` after a deploy to go on, and return once it has.
+
+    Raises:
+        Refused: The cluster does not wait, or it waits for something else.
+        NotAllowed: The client lacks the admin role.
+        Unavailable: No leader could check the request in time. Nothing was changed.
+        OutcomeUnknown: The leader took the request, but had not gone on in time. Repeating the call is safe.
+    """
+    what = f"go on without {', '.join(map(node_name, without))}"
+    leader = _LeaderFinder(endpoints, read_once(tls), b"", WIRE_VERSION_4)
+    deadline_s, is_taken = anyio.current_time() + timeout_s, False
+    while True:
+        answer = await leader.ask(ProceedRequest(1, tuple(without)), deadline_s)
+        state = answer and answer.state
+        is_taken = is_taken or state is UpgradeState.PROPOSED
+        if state is UpgradeState.DONE:
+            if is_taken:
+                return
+            raise Refused(f"cannot {what}: the cluster waits for no member.")
+        if answer is not None and state is UpgradeState.REFUSED:
+            raise Refused(f"cannot {what}: {answer.reason}.")
+        if answer is None and leader.old_release:
+            raise Refused(f"cannot {what}: the cluster waits for no member, because a node runs an earlier release.")
+        if anyio.current_time() >= deadline_s:
+            break
+        await anyio.sleep(_POLL_INTERVAL_S)
+    reason = "the leader is still comparing the members' results" if answer is not None else leader.problem
+    if is_taken or leader.is_doubtful:
+        raise OutcomeUnknown.of_request(
+            f"the request to {what} had not taken effect after {timeout_s:g} s: {reason}. Repeating it is safe."
+        )
+    raise Unavailable(f"cannot {what}: {reason}. Nothing was changed; see `replog status`.")
+
+
 def _result(answer: UpgradeAnswer, *, has_changed: bool) -> UpgradeResult:
     return UpgradeResult(
         cluster_version=answer.cluster_version,
@@ -270,7 +308,14 @@ def _result(answer: UpgradeAnswer, *, has_changed: bool) -> UpgradeResult:
 class _LeaderFinder:
     """Sends a request to the known addresses in turn, until the leader answers it."""
 
-    def __init__(self, endpoints: Sequence[str], credentials: TlsChoice | Credentials, cluster: bytes) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        credentials: TlsChoice | Credentials,
+        cluster: bytes,
+        wire_version: int = WIRE_VERSION_3,
+    ) -> None:
+        self._wire_version = wire_version
         self._addresses = list(endpoints)
         self._credentials = credentials
         self._cluster = cluster
@@ -281,7 +326,7 @@ class _LeaderFinder:
         self.is_doubtful = False
         """Whether a node may have received a request without answering it."""
 
-    async def ask(self, request: UpgradeRequest, deadline_s: float) -> UpgradeAnswer | None:
+    async def ask(self, request: UpgradeRequest | ProceedRequest, deadline_s: float) -> UpgradeAnswer | None:
         """Send ``request`` to each known address until the leader answers. Return its answer, or None if none did.
 
         Raises ``NotAllowed`` if the client lacks the admin role.
@@ -297,7 +342,7 @@ class _LeaderFinder:
                 timeout_s=timeout_s,
                 tls=self._credentials,
                 cluster=self._cluster,
-                wire_version=WIRE_VERSION_3,
+                wire_version=self._wire_version,
             )
             if isinstance(answer.reply, UpgradeAnswer):
                 self._addresses.sort(key=lambda one: one != answer.address)
@@ -315,7 +360,7 @@ class _LeaderFinder:
             return
         self._cluster = welcome.cluster
         self._addresses += [address for _, address in welcome.members if address and address not in self._addresses]
-        if welcome.profile.wire_max < WIRE_VERSION_3:
+        if welcome.profile.wire_max < self._wire_version:
             name = node_name(NodeId(welcome.node))
             self.old_release = f"{name} runs replog {welcome.profile.release}; upgrade it to {RELEASE} first"
         elif answer.reply is None:

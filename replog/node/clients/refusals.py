@@ -24,7 +24,7 @@ from replog.wire.client_messages import (
     Submit,
     TransferRequest,
 )
-from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
 REASONS: Final = {
@@ -50,6 +50,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             | NoteSafe()
             | UpgradeRequest()
             | CompactRequest()
+            | ProceedRequest()
         ):
             return RequestRefused(message.request, code, reason)
         case WatchStart() | WatchNext() | WatchCancel():

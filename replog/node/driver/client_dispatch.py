@@ -56,7 +56,7 @@ from replog.wire.client_messages import (
     TransferRequest,
     admit,
 )
-from replog.wire.upgrade_messages import UpgradeRequest, UpgradeState
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
 from .peer_handler import PeerHandler
@@ -76,6 +76,7 @@ class ClientDispatcher:
         status: Returns the requested part of the node's status report, as JSON.
         quota: Tracks the memory that each client's queued requests use.
         shrink_log: Starts returning the log's free space to the disk.
+        proceed: Handles an operator's request to go on without absent members.
     """
 
     def __init__(
@@ -92,8 +93,9 @@ class ClientDispatcher:
         quota: MemoryQuota,
         upgrades: Upgrades,
         shrink_log: Callable[[], None],
+        proceed: Callable[[ProceedRequest], UpgradeAnswer],
     ) -> None:
-        self._shrink_log = shrink_log
+        self._shrink_log, self._on_proceed = shrink_log, proceed
         self._replica = replica
         self._peer_handler = peer_handler
         self._clients = clients
@@ -223,6 +225,8 @@ class ClientDispatcher:
                 self._change_members(caller, message)
             case UpgradeRequest():
                 self._upgrade(caller, message, now_s)
+            case ProceedRequest():
+                self._proceed(caller, message)
             case CompactRequest():
                 self._compact(caller, message)
             case FetchState() if not self._jobs.has_state:
@@ -366,7 +370,7 @@ class ClientDispatcher:
             reports[part] = self._status(part)
         self._clients.enqueue(link, Status(message.request, reports[part]), len(reports[part]))
 
-    def _require_leader(self, caller: Caller, message: TransferRequest | ChangeMembersRequest | UpgradeRequest) -> bool:
+    def _require_leader(self, caller: Caller, message: ClientMessage) -> bool:
         """Return whether this node is the leader. If it is not, reject the request and redirect the client."""
         if not self._replica.is_leading:
             self._clients.enqueue(
@@ -413,6 +417,15 @@ class ClientDispatcher:
         answer = self._upgrades.on_request(message, now_s, audited)
         if answer.state in (UpgradeState.REFUSED, UpgradeState.UNREACHED):
             self._audit.on_refused(caller, what, answer.reason)
+        self._clients.enqueue(caller.link, answer)
+
+    def _proceed(self, caller: Caller, message: ProceedRequest) -> None:
+        if not self._require_leader(caller, message):
+            return
+        answer = self._on_proceed(message)
+        if answer.state in (UpgradeState.PROPOSED, UpgradeState.REFUSED):
+            without = [node_name(node) for node in message.without]
+            self._audit.on_asked(caller, "proceed_with_deploy", answer.reason, without=without)
         self._clients.enqueue(caller.link, answer)
 
     def _compact(self, caller: Caller, message: CompactRequest) -> None:

@@ -54,6 +54,7 @@ from replog.node.interface.events import (
     SlotDamaged,
     SlotsRead,
     StateJobDone,
+    StopAccepting,
     StopApplying,
     Written,
 )
@@ -209,6 +210,7 @@ class Driver:
             quota,
             self.upgrades,
             self._shrink_log,
+            lambda request: self.verifier.on_proceed(request),
         )
         self.times: SlotTimes = SlotTimes(replica, self.clients, stopwatch)
         self.verifier = Verifier(
@@ -221,6 +223,7 @@ class Driver:
             deliver=self.times.on_applied,
             pause_submissions=self.dispatcher.pause_submissions,
             hurry=lambda through: self.apply_queue.hurry(through),
+            is_newer_state_known=self.upgrades.is_newer_state_known,
         )
         self.apply_queue: ApplyQueue = ApplyQueue(
             self.applier,
@@ -324,7 +327,7 @@ class Driver:
 
     def _end_turn(self, now_s: float) -> None:
         """Write to the clients, start a job on the state store, and work out when the next turn is due."""
-        if self.upgrades.on_turn(now_s):
+        if self.upgrades.on_turn(now_s, is_paused=self.verifier.is_paused):
             self.is_due = True
         is_client_waiting = self.dispatcher.is_awaited()
         if is_client_waiting or self._inbox or self._written:
@@ -347,7 +350,7 @@ class Driver:
             self.watchers.deadline_s,
             self.verifier.deadline_s,
         )
-        if (due_ms := self.applier.next_timer_ms) is not None:
+        if (due_ms := self.applier.next_timer_ms) is not None and not self.verifier.is_paused:
             tick_at_s = propose_tick(self.replica, due_ms, now_s)
             self.is_due, self.deadline_s = self.is_due or tick_at_s <= now_s, min(self.deadline_s, tick_at_s)
 
@@ -606,5 +609,6 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
         HandOver: lambda _event: replica.transfer_leadership(None),
         ChangeMembers: driver.peer_handler.change,
         PrepareToStop: driver._on_prepare_to_stop,
+        StopAccepting: lambda _event: replica.stop_accepting(),
         StopApplying: driver._on_stop_applying,
     }

@@ -133,8 +133,10 @@ class Upgrades:
     def on_peer_closed(self, peer: NodeId) -> None:
         self.profiles.pop(peer, None)
 
-    def on_turn(self, now_s: float) -> bool:
+    def on_turn(self, now_s: float, *, is_paused: bool = False) -> bool:
         """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed.
+
+        A migration makes no step while ``is_paused``.
 
         Raises:
             UnsupportedVersion: The code is too new for this node's state, and no member has a newer state.
@@ -151,9 +153,13 @@ class Upgrades:
             return False
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
-        if progress is not None and not progress.error:
+        if progress is not None and not (progress.error or is_paused):
             return self._propose(MigrateStep(applier.versions.machine, progress.steps), now_s)
         return False
+
+    def is_newer_state_known(self) -> bool:
+        """Return whether a connected member's state needs no machine version that this node's code has dropped."""
+        return any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values())
 
     def _await_snapshot(self, applier: Applier, now_s: float) -> None:
         """Wait for a peer's snapshot, because this node's state machine code is too new for its own state.
@@ -161,7 +167,7 @@ class Upgrades:
         Raises ``UnsupportedVersion`` if no member has a state that this code can run, once all members have connected
         or the wait has timed out.
         """
-        if any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values()):
+        if self.is_newer_state_known():
             self._give_up_at_s = math.inf
             return
         self._give_up_at_s = min(self._give_up_at_s, now_s + OUTDATED_WAIT_S)

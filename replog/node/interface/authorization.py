@@ -28,7 +28,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.principal import Principal
-from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.version_negotiation import BASE_WIRE_VERSION
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 
@@ -65,6 +65,7 @@ ROLE_OF: Final[Mapping[type, Role]] = {
     TransferRequest: Role.ADMIN,
     ChangeMembersRequest: Role.ADMIN,
     UpgradeRequest: Role.ADMIN,
+    ProceedRequest: Role.ADMIN,
     CompactRequest: Role.ADMIN,
     Ping: Role.ANYBODY,
     **dict.fromkeys(get_args(Message), Role.PEER),

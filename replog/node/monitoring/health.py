@@ -76,8 +76,6 @@ def _unverified(node: NodeView) -> str:
 
     The text is empty otherwise. This happens only after a restart with new code. The node must not pass its first
     readiness probe before its digests are compared with the other replicas'.
-
-    A voter has them only after a restart with new code. It must not pass its first probe before they are compared.
     """
     applier, state = node.applier, node.applier.code_state
     if state is None or applier.is_bare or not node.replica.membership.is_voter(node.node):

@@ -468,6 +468,16 @@ METRICS: Final = (
         lambda look: int(bool(look.driver.verifier.recovery.finding)),
     ),
     Metric(
+        "replog_deploy_halted",
+        "1 on a leader that answers nothing after a deploy, until a member returns or the previous code runs.",
+        lambda look: int(look.driver.verifier.halt is not None),
+    ),
+    Metric(
+        "replog_slots_unverified_timestamp_seconds",
+        "When the node last applied results that may contradict earlier replies; 0 if it has not since it started.",
+        lambda look: look.event_times_ms.get("slots_unverified", 0) / 1000,
+    ),
+    Metric(
         "replog_state_refutations_total",
         "Times that a certificate contradicted the node's state, so that the node needed a snapshot.",
         lambda look: look.driver.verifier.recovery.times_refuted,

@@ -29,6 +29,7 @@ class NodeView(Protocol):
     config: ReplicaConfig
     address: str
     admin_address: str
+    code_doubt: str
     log: EventMemory
     driver: Driver
     log_port: LogPort

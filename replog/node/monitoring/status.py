@@ -39,6 +39,10 @@ EVENTS_SHOWN = 20
 """The number of recent log events in a report. It is small because reports may be polled every second."""
 
 
+UNVERIFIED_SHOWN_MS = 3_600_000
+"""How long a report mentions that replies may have been taken back."""
+
+
 def report(node: NodeView) -> NodeStatus:
     """Return the node's current status."""
     driver, replica, applier, membership = node.driver, node.replica, node.applier, node.replica.membership
@@ -102,6 +106,7 @@ def report(node: NodeView) -> NodeStatus:
         archived_through=applier.safe.archived_at(applier.applied_through),
         sessions_open=applier.sessions_open,
         lacks=_lacks(node),
+        warnings=list(_warnings(node)),
         counters=_counters(node),
         leader_since_ms=node.log.last_ms.get("leader_changed", 0) if leader else 0,
         admin_address=node.admin_address,
@@ -128,6 +133,7 @@ def _compaction(node: NodeView) -> CompactionStatus:
 def _versions(driver: Driver) -> NodeVersions:
     profile, versions = driver.upgrades.profile, driver.applier.versions
     progress, code_state = versions.migration, driver.applier.code_state or CodeState(is_guarded=False)
+    halt = driver.verifier.halt
     return NodeVersions(
         python=profile.python,
         wire_min=profile.wire_min,
@@ -149,6 +155,8 @@ def _versions(driver: Driver) -> NodeVersions:
         certified_through=code_state.certified_slot,
         code_problem=driver.verifier.recovery.finding,
         is_refuted=driver.applier.is_refuted,
+        needed_code=driver.verifier.needed_code,
+        awaited_members=() if halt is None else tuple(map(node_name, halt.awaited)),
     )
 
 
@@ -246,6 +254,18 @@ def _lacks(node: NodeView) -> list[str]:
     readers = {"log": node.log_store.long_reader, "state": node.state_store.long_reader}
     lacks += [reader.describe(store) for store, reader in readers.items() if reader and reader.is_reported]
     return list(filter(None, lacks))
+
+
+def _warnings(node: NodeView) -> Iterator[str]:
+    """Yield what the operator should know although the node works."""
+    if node.code_doubt and not node.applier.is_bare:
+        yield f"its code fingerprint is unsure, so replies are guarded, which is slower: {node.code_doubt.rstrip('.')}."
+    at_ms = node.log.last_ms.get("slots_unverified")
+    if at_ms is not None and node.driver.times.time_ms < at_ms + UNVERIFIED_SHOWN_MS:
+        yield (
+            "after a deploy, the cluster went on with results that it could not verify, so the last replies before the "
+            "deploy may have been taken back. The log event `slots_unverified` names the slots."
+        )
 
 
 def _problems(driver: Driver) -> Iterator[str]:

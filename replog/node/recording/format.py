@@ -47,6 +47,7 @@ from replog.node.interface.events import (
     Remembered,
     SlotDamaged,
     SlotsRead,
+    StopAccepting,
     StopApplying,
     Written,
 )
@@ -93,6 +94,7 @@ RecordedEvent = (
     | HandOver
     | ChangeMembers
     | PrepareToStop
+    | StopAccepting
     | StopApplying
 )
 

@@ -32,7 +32,7 @@ from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.message_formatting import describe_message, describe_write
-from replog.paxos.messages import AcceptedSlot, CommandResult, DigestChain, Message
+from replog.paxos.messages import AcceptedSlot, CommandResult, DigestChain, Message, Revealed
 from replog.storage.state.interface import StateStore
 
 from .event_formatting import frame_line, job_line, log_line
@@ -457,6 +457,10 @@ class _Applier:
 
     def digest_chain(self, slots: Iterable[Slot]) -> DigestChain:
         return self._tape.call("lists its digests", DigestChain, lambda: cast(Applier, self._inner).digest_chain(slots))
+
+    def hold_results(self, through: Slot, chosen_through: Slot) -> Revealed:
+        line = f"holds results through slot {through}"
+        return self._tape.call(line, Revealed, lambda: cast(Applier, self._inner).hold_results(through, chosen_through))
 
     def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
         line = f"hashes the results of slots {first}..{last}"

@@ -20,12 +20,14 @@ import msgspec
 from replog.apply.applier import Applier
 from replog.apply.submission_format import Certificate, CodeInForce, Guard, VerificationEntry
 from replog.apply.verified_results import Basis, CodeState
+from replog.apply.versions import CLUSTER_VERSION_11
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import BEFORE_LOG, NodeId
-from replog.paxos.messages import DigestChain, DigestReport, DigestRequest, Outbound
+from replog.paxos.messages import DigestChain, DigestReport, DigestRequest, Outbound, Revealed
 from replog.paxos.replica import Replica
 
 from .digest_tally import Agreement, Point, agreed, best_trusted, extends
+from .untrusted_slots import Halt, review
 
 ASK_ALL_AFTER_S: Final = 0.01
 """How long the voters that were asked first may take before the leader asks all members."""
@@ -52,6 +54,7 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         chains: The digests of the members that have a usable state.
+        records: What the members have revealed, for those that were asked.
         codes: The fingerprints of the voters that are not witnesses.
         needed: How many voters must agree on a digest; None if the running voters are not a quorum.
         is_complete: Whether every running voter has reported.
@@ -59,6 +62,7 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
     """
 
     chains: dict[NodeId, DigestChain]
+    records: dict[NodeId, Revealed]
     codes: dict[NodeId, str]
     needed: int | None
     is_complete: bool
@@ -90,12 +94,21 @@ class Certifier:
         self._awaited_slot = BEFORE_LOG
         """The newest uncertified slot at ``_waiting_since_s``. Members that have not applied it are lagging."""
         self._waiting_since_s = now_s
+        self._hold_through = BEFORE_LOG
+        """The last unguarded slot, while this leader is not trusted for it. The members must report their records."""
+        self._waived: set[NodeId] = set()
+        self.halt: Halt | None = None
+        """Why no certificate is possible until a member returns, the old code runs, or an operator decides."""
         self._outnumbered_since_s: float | None = None
+        self._outnumbered_until_s = -math.inf
+        self._is_snapshot_futile = False
+        self.is_outnumbered = False
+        """Whether the state must not change, because the voters with the code in force are copying it (V9)."""
         self.newest_effective = BEFORE_LOG
         """The last applied slot that needs a certificate or has one, as of the last ``step``."""
         self.is_stopping = False
         self.is_paused = False
-        """Whether the node must hold its clients' commands back."""
+        """Whether the node must hold back its clients' commands, timer ticks and migration steps."""
         self.has_proposed = False
         """Whether the last ``step`` submitted an entry, so that the driver must take the core's effects."""
 
@@ -135,7 +148,15 @@ class Certifier:
         if ballot != self.ballot:
             return  # the node has just begun another ballot, whose requests are numbered from 1 again
         self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
-        request = DigestRequest(ballot, self._requests, chosen_through, is_urgent, state.in_force)
+        request = DigestRequest(
+            ballot,
+            self._requests,
+            chosen_through,
+            is_urgent,
+            state.in_force,
+            self._hold_through,
+            self._is_snapshot_futile,
+        )
         self._send([Outbound(node, request) for node in nodes])
 
     def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
@@ -154,7 +175,14 @@ class Certifier:
                 return
             if before.applied_through < min(report.applied_through, self._awaited_slot):
                 self._waiting_since_s = now_s  # the member is catching up, so its digest is worth waiting for
+            if before.fetched_bytes < report.fetched_bytes and self._outnumbered_since_s is not None:
+                # Installing a snapshot takes time in proportion to its size, as fetching it does.
+                self._outnumbered_until_s = now_s + max(self._options.verify_wait_s, now_s - self._outnumbered_since_s)
         member.report = report
+
+    def waive(self, nodes: Iterable[NodeId]) -> None:
+        """Stop waiting for the records of ``nodes``, on an operator's request."""
+        self._waived.update(nodes)
 
     # --- deciding ---
 
@@ -194,14 +222,18 @@ class Certifier:
             self._proposed = None
         base = self._proposed or Point(state.certified_slot, state.certified_digest)
         census = self._take_census(applier, base, now_s, is_urgent=is_urgent)
-        self._certify(census, state, base, now_s, is_urgent=is_urgent)
+        self._certify(census, applier, base, now_s, is_urgent=is_urgent)
         self._set_rule(census, state, now_s)
+        self.is_outnumbered = self._is_outnumbered(census, state, now_s)
+        is_state_final = self.is_outnumbered and applier.durable_through >= self.newest_effective
+        self._is_snapshot_futile = self._code != state.in_force and not is_state_final
         is_refused = not self._submit(now_s)
         self.is_paused = (
             (is_refused and is_urgent)
             or applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
             or (self.is_stopping and state.is_guarded)
-            or self._is_outnumbered(census, state, now_s)
+            or self.is_outnumbered
+            or self.halt is not None
         )
 
     def ask_now(self) -> None:
@@ -216,6 +248,7 @@ class Certifier:
         """
         replica, membership = self._replica, self._replica.membership
         chains: dict[NodeId, DigestChain] = {}
+        records: dict[NodeId, Revealed] = {}
         codes = {replica.node: self._code}
         running, stateless, is_complete, is_permanent = 1, 0, True, self._options.verify_always
         for node, peer in replica.peers.items():
@@ -225,6 +258,8 @@ class Certifier:
             report = member.report
             if report is not None and report.chain is not None:
                 chains[node] = report.chain
+            if report is not None and report.revealed is not None:
+                records[node] = report.revealed
             if not peer.is_voter:
                 continue
             running += 1
@@ -236,17 +271,25 @@ class Certifier:
                 codes[node] = report.code
                 stateless += is_urgent and report.chain is None
                 is_permanent = is_permanent or report.wants_guard
-        slots = [base.slot]
+        if self._hold_through:
+            records[replica.node] = applier.hold_results(self._hold_through, replica.chosen_through)
+        slots = [base.slot, *(record.slot for record in records.values())]
         for chain in chains.values():
             slots += chain.digests
         quorum = membership.quorum_count
         needed = min(quorum, running - stateless) if running >= quorum else None  # V9
-        return _Census({replica.node: applier.digest_chain(slots), **chains}, codes, needed, is_complete, is_permanent)
+        chains = {replica.node: applier.digest_chain(slots), **chains}
+        return _Census(chains, records, codes, needed, is_complete, is_permanent)
 
-    def _certify(self, census: _Census, state: CodeState, base: Point, now_s: float, *, is_urgent: bool) -> None:
+    def _certify(self, census: _Census, applier: Applier, base: Point, now_s: float, *, is_urgent: bool) -> None:
         """Queue a log entry that declares a state digest correct, if enough voters report it or the wait times out."""
-        replica = self._replica
-        newest = self.newest_effective = max(census.chains[replica.node].digests, default=BEFORE_LOG)
+        replica, state, own = self._replica, applier.code_state, census.chains[self._replica.node]
+        assert state is not None
+        newest = self.newest_effective = max(own.digests, default=BEFORE_LOG)
+        self.halt = None
+        has_records = applier.versions.cluster >= CLUSTER_VERSION_11
+        is_untrusted = state.is_guarded and own.unguarded_through > max(base.slot, own.trusted_through)
+        self._hold_through = own.unguarded_through if has_records and is_untrusted else BEFORE_LOG
         if self._awaited_slot <= base.slot or census.needed is None:
             self._awaited_slot, self._waiting_since_s = newest, now_s
         if census.needed is None or newest <= base.slot:
@@ -272,7 +315,7 @@ class Certifier:
         """Choose the state digest to declare correct when too few voters agree on one; None means keep waiting.
 
         A digest from a trusted node, which ran the code in force, is preferred (V7). If there is none, the leader takes
-        its own (V8).
+        its own, as far as the members' records allow (V8).
         """
         replica, chains = self._replica, census.chains
         if waited_s < self._patience_s:
@@ -287,12 +330,22 @@ class Certifier:
             needs_quorum = census.is_permanent and len(set(census.codes.values())) == 1 and are_all_trusted
             return found if (is_tie or has_waited_long) and not needs_quorum else None, Basis.FEWER
         own = chains[replica.node]
-        is_everyone_here = reached.issuperset({*replica.membership.members} - replica.local_state.witnesses)
-        is_untrusted = own.unguarded_through > base.slot and extends(own, base)
-        if not (state.is_guarded and is_untrusted and (has_waited_long or is_everyone_here)):
-            return None, Basis.UNVERIFIED
-        point = Point(own.unguarded_through, own.digests[own.unguarded_through])
-        return Agreement(point, [replica.node]), Basis.UNVERIFIED
+        if not (state.is_guarded and own.unguarded_through > base.slot and extends(own, base)):
+            return None, Basis.FEWER
+        members = {*replica.membership.members} - replica.local_state.witnesses
+        if not self._hold_through:  # below cluster version 11
+            verdict: Basis | Halt = Basis.UNVERIFIED
+            may_decide = has_waited_long or reached.issuperset(members)
+        else:
+            records = {node: census.records.get(node) for node in (*members, *own.departed)}
+            verdict = review(own, base.slot, records, self._waived)
+            may_decide = has_waited_long or reached.issuperset(chains)  # a lagging member may yet prove to be trusted
+        if not may_decide:
+            return None, Basis.FEWER
+        if isinstance(verdict, Halt):
+            self.halt = verdict
+            return None, Basis.FEWER
+        return Agreement(Point(own.unguarded_through, own.digests[own.unguarded_through]), [replica.node]), verdict
 
     def _has_reached(self, node: NodeId) -> bool:
         """Return whether ``node`` has applied the slot whose state digest the leader wants to compare."""
@@ -326,6 +379,7 @@ class Certifier:
         """Return whether to pause commands while voters that run the code in force fetch snapshots to recover.
 
         This leader runs other code. Its next command could give a different result, and invalidate their states again.
+        The pause ends if they make no progress for ``verify_wait_s``.
         """
         is_short = census.needed is not None and census.needed < self._replica.membership.quorum_count
         if not (
@@ -336,8 +390,10 @@ class Certifier:
             self._outnumbered_since_s = None
             return False
         if self._outnumbered_since_s is None:
-            self._outnumbered_since_s = now_s
-        return now_s < self._outnumbered_since_s + self._options.verify_wait_s
+            self._outnumbered_since_s, self._outnumbered_until_s = now_s, now_s + self._options.verify_wait_s
+        if now_s >= self._outnumbered_until_s:
+            self._outnumbered_since_s = now_s  # a transfer that starts later begins a new pause
+        return now_s < self._outnumbered_until_s
 
     # --- proposing ---
 

@@ -45,6 +45,8 @@ class Recovery:
         self._attempts = 0
         self._compare_at_s = self._fetch_at_s = math.inf
         self._backoff_s = 0.0
+        self._refuted_at_s = -math.inf
+        self._is_outdated = False
 
     @property
     def deadline_s(self) -> float:
@@ -54,6 +56,7 @@ class Recovery:
     def on_refuted(self, applier: Applier, refutation: Refutation, now_s: float) -> None:
         """Handle a wrong state digest: stop leading, find the command whose result differs, and schedule a snapshot."""
         self._replica.discard_state(applier.applied_through)
+        self._is_outdated = refutation.is_outdated
         if refutation.is_outdated:
             self._log.info(
                 "state_outdated", slot=refutation.first_slot, machine_version=applier.versions.oldest_machine
@@ -61,6 +64,9 @@ class Recovery:
             self._fetch_at_s = now_s + self._replica.options.heartbeat_interval_s  # a peer's next flush may be needed
             return
         self.times_refuted += 1
+        if not self.finding and now_s > self._refuted_at_s + self._options.verify_backoff_s_max:
+            self._backoff_s = 0.0
+        self._refuted_at_s = now_s
         self._replica.avoid_leading(is_avoided=True)
         self._log.warning(
             "state_refuted",
@@ -80,10 +86,13 @@ class Recovery:
         if self._request.hashes:
             self._refuted, self._attempts, self._compare_at_s = applier, 0, now_s
 
-    def step(self, now_s: float, *, is_in_force: bool) -> bool:
+    def step(self, now_s: float, *, is_needed: bool, is_newer_state_known: bool) -> bool:
         """Ask the peers which command's result differs, or for a snapshot, if due. Return whether it asked for one.
 
-        The backoff ends early if the cluster needs this node: its code is in force, or there is no leader.
+        Args:
+            is_needed: Whether this node's code is in force, and a snapshot would restore it for good. That ends the
+                backoff, and so does the lack of a leader.
+            is_newer_state_known: Whether a member's state has a machine version that this node's code supports.
         """
         replica = self._replica
         if now_s >= self._compare_at_s:
@@ -95,7 +104,13 @@ class Recovery:
                 self._send(
                     [Outbound(node, self._request) for node, peer in replica.peers.items() if not peer.is_witness]
                 )
-        if self._fetch_at_s < math.inf and (now_s >= self._fetch_at_s or is_in_force or replica.leader is None):
+        if self._is_outdated:
+            is_due = now_s >= self._fetch_at_s
+            if is_due and not is_newer_state_known:
+                self._fetch_at_s, is_due = now_s + replica.options.heartbeat_interval_s, False
+        else:
+            is_due = self._fetch_at_s < math.inf and (now_s >= self._fetch_at_s or is_needed or replica.leader is None)
+        if is_due:
             self._fetch_at_s = math.inf
             replica.fetch_snapshot()
             return True
@@ -134,5 +149,5 @@ class Recovery:
     def on_code_in_force(self) -> None:
         """Make the node ready again, because its state is valid and the log names its code as the one in force."""
         if self.finding:
-            self.finding, self._is_located, self._backoff_s = "", False, 0.0
+            self.finding, self._is_located = "", False
             self._replica.avoid_leading(is_avoided=False)

@@ -28,7 +28,7 @@ class FlushGate:
         self._position = position
         self._chosen_at_start = chosen_through
         certificates = (certificate for value in undecided for certificate in _certificates(value))
-        self._disputed_through = max((one.slot for one in certificates if one.basis == Basis.UNVERIFIED), default=0)
+        self._disputed_through = max((one.slot for one in certificates if Basis(one.basis).is_untrusted), default=0)
 
     def allows(self, through: Slot) -> bool:
         """Return whether the state after slot ``through`` may become durable."""

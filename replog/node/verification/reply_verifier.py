@@ -20,7 +20,7 @@ from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients
 from replog.node.event_log import EventLog
 from replog.node.settings import NodeOptions
-from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.paxos.messages import (
     AcceptedSlot,
     CompareReply,
@@ -32,9 +32,11 @@ from replog.paxos.messages import (
 )
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeState
 
 from .digest_certifier import Certifier, Send
 from .divergence_recovery import Recovery
+from .untrusted_slots import Halt, refusal_to_proceed
 
 CERTIFICATE_WAIT_S: Final = 0.005
 """How long a batch of commands may wait for the certificate of the previous batch."""
@@ -63,6 +65,7 @@ class Verifier:
         deliver: Sends the outcomes of a slot to the clients.
         pause_submissions: Holds the clients' commands back, or lets them go on.
         hurry: Makes the node apply the slots up to the given one without delay.
+        is_newer_state_known: Returns whether a member's state has a machine version that this node's code supports.
     """
 
     def __init__(
@@ -77,11 +80,12 @@ class Verifier:
         deliver: Callable[[Slot, Sequence[Outcome]], None],
         pause_submissions: Callable[[bool], None],
         hurry: Callable[[Slot], None],
+        is_newer_state_known: Callable[[], bool],
     ) -> None:
         self._replica, self._position, self._clients = replica, position, clients
         self._options, self._log = options, log
         self._send, self._deliver, self._pause_submissions = send, deliver, pause_submissions
-        self._hurry = hurry
+        self._hurry, self._is_newer_state_known = hurry, is_newer_state_known
         self._applier = position.applier
         self.code = self._applier.code
         """This node's code fingerprint."""
@@ -94,7 +98,9 @@ class Verifier:
         self._request: tuple[NodeId, DigestRequest] | None = None
         """The leader's request that is not fully answered yet."""
         self._is_report_overdue = False
-        self._in_force_at_leader = ""
+        self._is_needed = False
+        """Whether the leader's last request says that this node's code is in force and that a snapshot would help."""
+        self._has_met_leader = False
         self._is_asked = False
         self._stop_slot: Slot | None = None
         """The applied slot at the moment when the node began to stop."""
@@ -102,6 +108,11 @@ class Verifier:
         """Whether each applied slot calls for a ``step``."""
         self.is_guarding = False
         """Whether this node leads while replies are guarded. The driver then reports proposed and chosen slots."""
+        self.is_paused = False
+        """Whether this node leads and must propose nothing that changes the state."""
+        self.halt: Halt | None = None
+        """Why this node, as the leader, can certify nothing."""
+        self._logged_halt: Halt | None = None
         self.wants_batch = False
         """Whether an entry waits to join a batch, so that ``step`` is also due once the core has a submission."""
         self.due_s = _AT_ONCE if self.code else math.inf
@@ -120,6 +131,13 @@ class Verifier:
         if self.recovery.finding or self._applier.refutation is None:
             return self.recovery.finding
         return "its state must be replaced by a snapshot"
+
+    @property
+    def needed_code(self) -> str:
+        """The fingerprint of the code whose revealed results this node's code does not reproduce; empty if unknown."""
+        if (refutation := self._applier.refutation) is not None:
+            return refutation.certified_code
+        return self._state.in_force if self._state and self.halt and self.halt.contradicted else ""
 
     # --- events ---
 
@@ -191,6 +209,20 @@ class Verifier:
         self._withheld.clear()
         self._clients.reads.refuse_unverified()
 
+    def on_proceed(self, request: ProceedRequest) -> UpgradeAnswer:
+        """Stop waiting for the absent members that an operator names, on the leader (V8)."""
+        certifier, halt, applier = self._certifier, self.halt, self._applier
+        if certifier is None or halt is None:
+            chain, established_at = applier.digest_chain(()), self._replica.established_at
+            is_current = established_at is not None and applier.applied_through >= established_at
+            is_undecided = not is_current or chain.trusted_through < chain.unguarded_through
+            return UpgradeAnswer(request.request, UpgradeState.WAITING if is_undecided else UpgradeState.DONE)
+        if reason := refusal_to_proceed(halt, request.without):
+            return UpgradeAnswer(request.request, UpgradeState.REFUSED, reason)
+        certifier.waive(request.without)
+        self.wake()
+        return UpgradeAnswer(request.request, UpgradeState.PROPOSED)
+
     # --- stopping ---
 
     def prepare_to_stop(self) -> None:
@@ -219,6 +251,17 @@ class Verifier:
         is_certified = self._certifier is None or state.certified_slot >= min(slot, self._certifier.newest_effective)
         return (can_flush or applier.durable_through >= slot) and is_certified
 
+    @property
+    def has_applied_its_votes(self) -> bool:
+        """Whether this node has applied every slot that it accepted, or cannot expect to.
+
+        A node that has done so before it stops is trusted for all slots that were chosen with its vote.
+        """
+        replica, applier = self._replica, self._applier
+        is_following = replica.leader not in (None, replica.node) and replica.leader in replica.peers_connected
+        goal = replica.accepted_through if is_following else BEFORE_LOG
+        return applier.refutation is not None or applier.applied_through >= goal
+
     # --- steps ---
 
     def step(self, now_s: float) -> bool:
@@ -244,10 +287,13 @@ class Verifier:
             self._report(*self._request)
         if certifier is not None and state is not None:
             certifier.is_stopping = self._stop_slot is not None
+            if not self._has_met_leader and self._replica.is_leading:
+                self._meet_leader(self._replica.chosen_through)
             certifier.step(applier, state, now_s)
-        self._pause_submissions(certifier is not None and certifier.is_paused)
+        self._follow_certifier(certifier)
         if self.recovery.deadline_s < math.inf:
-            has_work |= self.recovery.step(now_s, is_in_force=self._in_force_at_leader == self.code)
+            is_newer = self._is_newer_state_known()
+            has_work |= self.recovery.step(now_s, is_needed=self._is_needed, is_newer_state_known=is_newer)
         is_guarded = state is not None and state.is_guarded
         self.is_guarding = certifier is not None and is_guarded and self._replica.is_leading
         is_waiting = applier.verified_through < applier.applied_through
@@ -255,6 +301,25 @@ class Verifier:
         self.deadline_s = min(self.recovery.deadline_s, math.inf if certifier is None else certifier.deadline_s)
         self.due_s, self.wants_batch = self.deadline_s, certifier is not None and certifier.has_unsent
         return has_work or (certifier is not None and certifier.has_proposed)
+
+    def _meet_leader(self, chosen_through: Slot) -> None:
+        """Tell the record where the log ends, so that a new member holds back only the results up to there (V11)."""
+        self._has_met_leader = True
+        self._applier.hold_results(BEFORE_LOG, chosen_through)
+
+    def _follow_certifier(self, certifier: Certifier | None) -> None:
+        """Pause or resume the leader's proposals, and log a halt."""
+        self.is_paused = certifier is not None and certifier.is_paused
+        self._pause_submissions(self.is_paused)
+        self._replica.freeze_log_time(is_frozen=certifier is not None and certifier.is_outnumbered)
+        halt = self.halt = None if certifier is None else certifier.halt
+        if halt is not None and halt != self._logged_halt and self._state is not None:
+            self._logged_halt = halt
+            slots = {"first_slot": halt.first_slot, "last_slot": halt.last_slot, "code_in_force": self._state.in_force}
+            if halt.contradicted:
+                self._log.warning("deploy_halted", **slots, revealed_by=[node_name(node) for node in halt.contradicted])
+            else:
+                self._log.warning("deploy_waiting", **slots, members=[node_name(node) for node in halt.awaited])
 
     def _follow_ballot(self, now_s: float) -> Certifier | None:
         """Return the ``Certifier``, which compares digests on a candidate or leader; None on a follower.
@@ -300,7 +365,10 @@ class Verifier:
     def _handle(self, sender: NodeId, message: VerificationMessage, now_s: float) -> None:
         match message:
             case DigestRequest():
-                self._is_asked, self._in_force_at_leader = True, message.code_in_force
+                self._is_asked = True
+                self._is_needed = message.code_in_force == self.code and not message.is_snapshot_futile
+                if not self._has_met_leader:
+                    self._meet_leader(message.chosen_through)
                 self._is_report_overdue = self._request is not None
                 self._request = sender, message
                 if message.is_urgent:
@@ -327,7 +395,15 @@ class Verifier:
             return
         self._request, self._is_report_overdue = None if is_final else self._request, False
         chain = applier.digest_chain(()) if has_state else None
+        revealed = applier.hold_results(request.hold_through, request.chosen_through) if request.hold_through else None
         report = DigestReport(
-            request.ballot, request.number, self.code, self._options.verify_always, applier.applied_through, chain
+            request.ballot,
+            request.number,
+            self.code,
+            self._options.verify_always,
+            applier.applied_through,
+            chain,
+            revealed,
+            self._replica.fetched_bytes or 0,
         )
         self._send([Outbound(leader, report)])

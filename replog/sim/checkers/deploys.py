@@ -4,7 +4,9 @@ Nodes with different code may compute different digests for a slot, but all dige
 must be equal. The final replay runs each slot with the code that computed its verified digest, and compares every reply
 and read with that (``linearizability.judge``).
 
-The one exception is the documented limit: slots that a leader certified after it had found no trusted node.
+The exceptions are the documented limits. They concern only slots that a leader certified without a trusted node:
+below cluster version 11, after a node lost its record of those slots, or on an operator's request. The alert in any
+other case is a violation too.
 """
 
 from __future__ import annotations
@@ -13,7 +15,8 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from replog.apply.verified_results import Basis, CodeState
-from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.apply.versions import CLUSTER_VERSION_11
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.sim.code_versions import Behaviour
 
 from .violations import violation
@@ -39,7 +42,13 @@ class DeployChecker:
         self._results: dict[tuple[Slot, _Origin], tuple[bytes, NodeId]] = {}
         self._unverifiable: dict[Slot, range] = {}
         """For each slot with a certificate that no trusted node supported, the slots whose results it may change."""
+        self._unrevealed: dict[Slot, range] = {}
+        """The same for the certificates that rely on the members' records, and so may change no revealed result."""
+        self._doubt_through = BEFORE_LOG
+        """Up to this slot, a record was lost or an operator went on without one."""
+        self._hold_lost_through = BEFORE_LOG
         self._newest = CodeState()
+        self._in_force = (BEFORE_LOG, "")
 
     def on_computed(self, node: NodeId, slot: Slot, before: bytes, digest: bytes, behaviour: Behaviour) -> None:
         """Check that the same code gives the same result from the same state."""
@@ -53,12 +62,48 @@ class DeployChecker:
                 "but got different state digests",
             )
 
-    def on_certificate(self, slot: Slot, before: CodeState, after: CodeState) -> None:
+    def on_hold_lost(self, held_through: Slot) -> None:
+        """Excuse the results up to ``held_through`` that a node had promised to hold back before it lost its record."""
+        self._hold_lost_through = max(self._hold_lost_through, held_through)
+        self._excuse_lost_holds()
+
+    def on_doubt(self, through: Slot) -> None:
+        """Allow the alert for slots up to ``through``: a node lost its record, or an operator does without it."""
+        self._doubt_through = max(self._doubt_through, through)
+
+    def on_code_state(self, slot: Slot, state: CodeState) -> None:
+        """Record the code that is in force after ``slot``."""
+        self._in_force = max(self._in_force, (slot, state.in_force))
+
+    @property
+    def code_in_force(self) -> str:
+        return self._in_force[1]
+
+    def on_certificate(self, slot: Slot, before: CodeState, after: CodeState, cluster_version: int) -> None:
         """Record the state digest that the log entries of ``slot`` declared correct (a certificate)."""
         if after.certified_slot > self._newest.certified_slot:
             self._newest = after
-        if after.basis is Basis.UNVERIFIED and slot not in self._unverifiable:
-            slots = self._unverifiable[slot] = range(before.certified_slot + 1, slot)
+        slots = range(before.certified_slot + 1, slot)
+        if after.basis is Basis.UNREVEALED:
+            self._unrevealed[slot] = slots
+            self._excuse_lost_holds()
+        elif after.basis is Basis.UNVERIFIED:
+            if cluster_version >= CLUSTER_VERSION_11 and slots.start > self._doubt_through:
+                raise violation(
+                    "no false alert",
+                    f"slot {slot} declares slots {slots.start} to {after.certified_slot} unverified, although every "
+                    "node has its record of them and no operator asked to go on",
+                )
+            self._excuse(slot, slots)
+
+    def _excuse_lost_holds(self) -> None:
+        for slot, slots in self._unrevealed.items():
+            if slots.start <= self._hold_lost_through:
+                self._excuse(slot, slots)
+
+    def _excuse(self, certified_in: Slot, slots: range) -> None:
+        if certified_in not in self._unverifiable:
+            self._unverifiable[certified_in] = slots
             for number in slots:
                 self._verified.pop(Slot(number), None)
 

@@ -1,7 +1,7 @@
 """Deploys and rollbacks of the application's code, during all other faults.
 
-The simulated operator ignores readiness probes, and stops nodes cleanly or kills them. If in the end no running node
-can reproduce the certified history, the operator does what the manual says and rolls one node back.
+The simulated operator ignores readiness probes, and stops nodes cleanly or kills them. If the cluster stops, the
+operator does what the manual says: roll one node back, or go on without a member that does not return.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from replog.apply.metadata import read_meta
 from replog.paxos.ballot import NodeId, node_name
 from replog.sim.code_versions import Code
 from replog.sim.host.host import Host
+from replog.wire.client_messages import NodeMessage
+from replog.wire.upgrade_messages import ProceedRequest
 
 from .targets import FaultTargets
 
@@ -28,6 +30,8 @@ class Deploys:
         codes: The code that the nodes start with, followed by its alternatives.
     """
 
+    name = "client/admin"
+
     def __init__(self, targets: FaultTargets, codes: Sequence[Code]) -> None:
         self._targets, self._codes = targets, codes
         self._scheduler, self._hosts = targets.scheduler, targets.hosts
@@ -36,7 +40,9 @@ class Deploys:
         self._mean_gap_s = random.choice((0.15, 0.5, 1.0))
         self._clean_rate = random.choice((0.0, 0.7, 1.0))
         self._was_stuck = False
-        self._rollbacks = 0
+        self._known_codes = {code.fingerprint: code for code in codes}
+        self._impatience = random.choice((0.0, 0.0, 0.3))
+        """The probability that a deploy begins with giving up on the members that the cluster waits for."""
 
     def start(self) -> None:
         self._targets.after(self._random.expovariate(1 / self._mean_gap_s), self._deploy)
@@ -47,8 +53,10 @@ class Deploys:
         if self._checker.chosen_through < SLOTS_BEFORE_DEPLOYS:
             self.start()
             return
+        if random.random() < self._impatience:
+            self._proceed()
         code, hosts = random.choice(self._codes), random.sample(list(self._hosts.values()), len(self._hosts))
-        kind = random.choice(("deploy_one", "deploy_rolling", "deploy_rolling", "deploy_all"))
+        kind = random.choice(("deploy_one", "deploy_rolling", "deploy_rolling", "deploy_all", "deploy_all"))
         self._targets.count[kind] += 1
         gap_s = 0.0 if kind == "deploy_all" else random.choice((0.1, 0.4))
         count = 1 if kind == "deploy_one" else len(hosts) if random.random() < 0.7 else random.randint(1, len(hosts))
@@ -61,35 +69,60 @@ class Deploys:
             return
         self._scheduler.trace_line(f"-- {node_name(host.node)} gets the code {code.fingerprint}")
         host.code = code
-        down_s = self._random.choice((0.01, 0.1))
+        down_s = self._random.choice((0.01, 0.1, 0.1, 1.0))
         if self._random.random() < self._clean_rate:
             host.shut_down(lambda: self._targets.after(down_s, self._targets.restart, host))
         elif host.crash("killed for a deploy"):
             self._targets.after(down_s, self._targets.restart, host)
 
     def watch(self, healed: Collection[NodeId]) -> None:
-        """After the faults end, redeploy working code to one node if every healed voter's state digest stays wrong."""
+        """After the faults end, follow the advice of ``replog status`` whenever the cluster has stopped."""
         states = [self._hosts[node] for node in self._targets.membership.states if node in healed]
         hosts = [host for host in states if host.is_up and not host.faults.is_state_full]
         is_stuck = all(host.driver.applier.is_refuted for host in hosts)
         if is_stuck and self._was_stuck:
-            self._roll_back([host for host in hosts if host.driver.applier.is_refuted])
+            self._roll_back(hosts)
         self._was_stuck = is_stuck and not self._was_stuck
+        for host in hosts:
+            if host.is_up and (halt := host.driver.verifier.halt) is not None and halt.contradicted:
+                self._roll_back([host])
+        self._proceed(unless_among=healed)
         self._scheduler.after(ROLLBACK_AFTER_S, self.watch, healed)
 
+    def _proceed(self, unless_among: Collection[NodeId] = ()) -> None:
+        """Tell a waiting leader to go on, unless it waits for a member that is expected back."""
+        expected = set(unless_among).intersection(self._checker.members.newest.members)
+        for host in self._targets.leading():
+            halt = host.driver.verifier.halt
+            if halt is not None and halt.awaited and expected.isdisjoint(halt.awaited):
+                self._targets.count["deploy_proceeded"] += 1
+                self._checker.deploys.on_doubt(self._checker.chosen_through)
+                host.open_client(self).receive([ProceedRequest(1, halt.awaited)])
+
     def _roll_back(self, hosts: Sequence[Host]) -> None:
-        """Restart one of ``hosts`` with a code version that reproduces the digests that the log declares correct."""
+        """Restart one of ``hosts`` with the code in force, changed to reproduce the slots that other code certified."""
+        history, in_force = self._checker.deploys.certified_history(), self._checker.deploys.code_in_force
         for host in hosts:
-            history = self._checker.deploys.certified_history()
             host.crash("killed for a rollback")
             host.store.crash()
             stored = read_meta(host.store)
             is_usable = stored.applied_through not in history or history[stored.applied_through][0] == stored.digest
             if is_usable:
-                self._rollbacks += 1
                 self._targets.count["rollback_to_recover"] += 1
+                code = self._known_codes.get(in_force, host.code)
                 by_slot = {slot: behaviour for slot, (_, behaviour) in history.items()}
-                host.code = Code(f"rollback{self._rollbacks}", host.code.behaviour, by_slot)
+                host.code = Code(code.fingerprint, code.behaviour, by_slot)
             self._targets.restart(host)
             if is_usable:
                 return
+
+    # --- FarEnd ---
+
+    def carry(self, _messages: list[NodeMessage], _frame_bytes: int) -> None:
+        pass
+
+    def on_closed(self) -> None:
+        pass
+
+    def on_killed(self) -> None:
+        pass

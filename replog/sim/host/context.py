@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from replog.apply.revealed_record import RevealedRecord
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import Event
 from replog.paxos.ballot import NodeId
@@ -62,6 +63,10 @@ class HostContext(Protocol):
 
     def crash(self, reason: str) -> bool:
         """Kill the process, and return whether it was running."""
+
+    @property
+    def record(self) -> RevealedRecord:
+        """What the node has revealed, also in earlier runs."""
 
     def aimed_crash(self, where: str) -> None:
         """Kill the process at the crash point ``where``, and count the fault."""

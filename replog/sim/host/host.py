@@ -1,7 +1,9 @@
 """One simulated node process: the production driver running on simulated disks and connections.
 
-Only the durable part of the log and the last flush of the state store survive a crash. Everything else is recreated at
-the next start. As in production, the driver runs an iteration when an event arrives, while it has work left, and when
+Only the durable part of the log and the last flush of the state store survive a crash, and the record of revealed
+results unless the power fails. Everything else is recreated at the next start.
+
+As in production, the driver runs an iteration when an event arrives, while it has work left, and when
 its deadline passes. The process can be slowed down, paused or killed.
 """
 
@@ -12,11 +14,21 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from replog.apply.revealed_record import EVERY_SLOT, RECORD_BYTES, RevealedRecord
 from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError, UnsupportedVersion
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
 from replog.node.driver.startup_reconciliation import reconcile
-from replog.node.interface.events import Event, HandOver, LogFull, PeerClosed, PeerOpened, PrepareToStop, StopApplying
+from replog.node.interface.events import (
+    Event,
+    HandOver,
+    LogFull,
+    PeerClosed,
+    PeerOpened,
+    PrepareToStop,
+    StopAccepting,
+    StopApplying,
+)
 from replog.node.interface.io_ports import Ports
 from replog.node.recording.interceptors import DriverDependencies
 from replog.node.recording.recorder import Recorder
@@ -64,15 +76,18 @@ class Recovery:
                 checkpoint_age_s=host.options.checkpoint_age_s,
             )
             host.running_code, host.machine = host.code, host.code.behaviour()
+            host.record = RevealedRecord()  # the first applier only reads the stored position
             applier = self._first_applier()
             recovered = reconcile(log, applier.applied_through, host.store.installed_through, applier.membership)
         except StorageError:
             if not disk.has_failed:
                 raise
             host.count["start_cut"] += 1
+            host.lose_record()
             return None
         finally:
             disk.power_on()
+        host.open_record(recovered, applier.applied_through)
         host.checker.on_recovered(host.node, disk, disk.log)
         disk.follow_log()
         if is_pending:
@@ -161,6 +176,8 @@ class Host:
         self.release = Release(options, scheduler.stream(f"releases {self.node}"))
         self.disk = disk
         self.store = MemoryStateStore()
+        self._revealed = bytearray(RECORD_BYTES)
+        self.record = RevealedRecord()
         self.random = scheduler.stream(f"host {self.node}")
         self.stack = scheduler.stream(f"stack {self.node}")
         self.cuts = scheduler.stream(f"cuts {self.node}")
@@ -302,16 +319,38 @@ class Host:
         """Create an instrumented applier for the current state machine and state store."""
         return WatchedApplier(self, self.running_code, self.machine, self.findings, self.stack, self.cuts)
 
+    def open_record(self, recovered: Recovered, applied_through: Slot) -> None:
+        """Read the record of revealed results that the previous run left, if any."""
+        if not any(self._revealed):
+            last = max((recovered.chosen_through, *(accepted.slot for accepted in recovered.accepted)))
+            self.checker.deploys.on_doubt(EVERY_SLOT if recovered.damaged_reason else last)
+        self.record = RevealedRecord(self._revealed, self.disk.identity.incarnation, recovered, applied_through)
+
+    def lose_record(self) -> None:
+        """Erase the record of revealed results of this stopped node, as a loss of power or of its disk does."""
+        held_through = RevealedRecord(self._revealed, self.disk.identity.incarnation).held_through
+        self.checker.deploys.on_hold_lost(min(held_through, self.checker.chosen_through))
+        self._revealed = bytearray(RECORD_BYTES)
+
     def crash(self, reason: str) -> bool:
         """Kill the process, losing non-durable data and closing its connections. Return whether it was running."""
         return self._end(f"crashes: {reason}", lambda: self._log_port.cut())
 
+    def cut_power(self, reason: str) -> bool:
+        """Like ``crash``, but the node also loses its record of revealed results."""
+        was_up = self.crash(reason)
+        self.lose_record()
+        return was_up
+
     def stop(self, steps: float = math.inf) -> bool:
         """Shut down cleanly, losing power after ``steps`` disk operations. Return whether the process was running."""
-        return self._end("stops", lambda: self._log_port.close(steps))
+        was_up = self._end("stops", lambda: self._log_port.close(steps))
+        if steps < math.inf:
+            self.lose_record()
+        return was_up
 
     def shut_down(self, then: Callable[[], None]) -> None:
-        """Stop in the steps of ``node.server``: certify, transfer leadership, flush and exit. Then call ``then``."""
+        """Stop in the steps of ``node.server``: certify, hand over, stop voting, flush and exit. Then call ``then``."""
         if self.is_up and not self.is_shutting_down:
             self.is_shutting_down = True
             self._continue_shutdown(self._shutdown_steps(then))
@@ -321,6 +360,7 @@ class Host:
         steps: tuple[tuple[Event, Callable[[], bool]], ...] = (
             (PrepareToStop(), lambda: driver.verifier.is_ready_to_stop),
             (HandOver(), lambda: not driver.replica.is_leading),
+            (StopAccepting(), lambda: driver.verifier.has_applied_its_votes),
             (StopApplying(), lambda: not driver.is_due and driver.jobs.is_done_flushing),
         )
         for event, is_done in steps:
@@ -364,6 +404,7 @@ class Host:
 
     def replace_disk(self, incarnation: bytes) -> None:
         """Replace the log and the state store with empty ones, keeping the node id."""
+        self.lose_record()
         self.disk = self.disk.emptied(incarnation)
         self.store = MemoryStateStore()
 

@@ -46,7 +46,16 @@ _COUNTED = {
 
 
 _VERIFICATION_EVENTS = frozenset(
-    {"code_in_force", "guard_on", "guard_off", "state_refuted", "results_differ", "slots_unverified"}
+    {
+        "code_in_force",
+        "guard_on",
+        "guard_off",
+        "state_refuted",
+        "results_differ",
+        "slots_unverified",
+        "deploy_halted",
+        "deploy_waiting",
+    }
 )
 
 
@@ -118,6 +127,7 @@ class WatchedApplier(Applier):
             (options.sessions_later if host.run_number > 1 else None) or options.sessions,
             founding_version=options.founding_version,
             code=code.fingerprint,
+            record=host.record,
         )
         self._pace.step_max = options.step_max
         self._unverified: deque[tuple[Slot, bytes]] = deque()
@@ -126,6 +136,7 @@ class WatchedApplier(Applier):
         super().begin(slot, value)
         self._check_release(slot, value)
         self._before = self.digest, self.code_state
+        self._cluster_version_before = self.versions.cluster
         behaviour = self._code.by_slot.get(slot)
         self._flaky_machine.machine = self._machine_of_code if behaviour is None else behaviour()
 
@@ -162,7 +173,9 @@ class WatchedApplier(Applier):
             behaviour = self._code.by_slot.get(slot, self._code.behaviour)
             checker.deploys.on_computed(node, slot, digest_before, self.digest, behaviour)
         if state_before is not None and state is not None and state.certified_slot > state_before.certified_slot:
-            checker.deploys.on_certificate(slot, state_before, state)
+            checker.deploys.on_certificate(slot, state_before, state, self._cluster_version_before)
+        if state is not None and state is not state_before:
+            checker.deploys.on_code_state(slot, state)
         self._unverified.append((slot, self.digest))
         while self._unverified and self._unverified[0][0] <= self.verified_through:
             verified, digest = self._unverified.popleft()

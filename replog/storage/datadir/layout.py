@@ -7,6 +7,7 @@ DIR/            mode 0700
   lock          locked (flock) by the process that uses the directory; contains its process id
   rejoin        exists only during a rejoin (``rejoin``); blocks startup
   genesis       identifies the first batch of the cluster's log, once that is known (``cluster_fingerprint_file``)
+  revealed      the newest result that the node has revealed; valid until the next boot (``revealed_file``)
   founding      exists only during a restore (``from_snapshot``); blocks startup
   candidate     exists only while a node in bootstrap mode waits to format the directory (``bootstrap_marker``)
   second-cluster  exists only if the node founded a second cluster (``replog.bootstrap``); blocks startup

@@ -10,6 +10,7 @@ from replog.apply.applier import Applier
 from replog.apply.divergence_history import describe_difference
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.offline_replay import replay
+from replog.apply.revealed_record import RevealedRecord
 from replog.apply.submission_format import Certificate, CodeInForce, Commands, Guard, OpenSession, Submission
 from replog.apply.verified_results import Basis
 from replog.apply.versions import founding_entry
@@ -55,8 +56,9 @@ class Log:
         self.append([founding_entry(Machine(is_changed=False)), msgspec.msgpack.encode(OpenSession(KEY))])
         self.add(self.certificate(self.old), CodeInForce("old", is_guarded=False))
 
-    def open(self, store: str, code: str = "") -> Applier:
-        return Applier(Machine(is_changed=(code or store) == "new"), self.stores[store], code=code or store)
+    def open(self, store: str, code: str = "", record: RevealedRecord | None = None) -> Applier:
+        machine = Machine(is_changed=(code or store) == "new")
+        return Applier(machine, self.stores[store], code=code or store, record=record)
 
     def add(self, *entries: Submission | bytes) -> Slot:
         """Append a slot. Bytes stand for a command."""

@@ -32,6 +32,7 @@ from replog.paxos.messages import (
     ReadIndexReply,
     ReadIndexRequest,
     Removed,
+    Revealed,
     SnapshotChunk,
     TransferLeadership,
 )
@@ -63,7 +64,7 @@ from replog.wire.client_messages import (
     TransferRequest,
 )
 from replog.wire.codec import Hello, Kind, Welcome, encode_frame
-from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import Profile
 from replog.wire.watch_messages import WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
@@ -109,6 +110,17 @@ PEER_MESSAGES: list[Message] = [
     DigestRequest(BALLOT, 3, Slot(9), True, "0123456789ab"),
     DigestReport(BALLOT, 3, "v2", False, Slot(9), DigestChain(b"base", Slot(7), Slot(8), {Slot(7): b"digest"})),
     DigestReport(BALLOT, 3, "v2", True, Slot(9), None),
+    DigestRequest(BALLOT, 3, Slot(9), True, "v1", Slot(8), True),
+    DigestReport(
+        BALLOT,
+        3,
+        "v2",
+        False,
+        Slot(9),
+        DigestChain(b"base", Slot(7), Slot(8), {}, (NodeId(4),)),
+        Revealed(Slot(7), b"digest", Slot(2), Slot(8)),
+        512,
+    ),
     CompareRequest({Slot(7): b"8 bytes."}),
     CompareReply("v2", CommandResult(Slot(7), 1, b"8 bytes.", {b"key": b""})),
 ]
@@ -131,6 +143,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     WatchNext(7),
     WatchCancel(7),
     CompactRequest(7, is_log=True),
+    ProceedRequest(7, (NodeId(3),)),
 ]
 
 NODE_MESSAGES: list[NodeMessage] = [

@@ -10,7 +10,7 @@ import pytest
 
 from replog.apply.submission_format import Submission, decode_submission
 from replog.paxos.ballot import BALLOT_ZERO
-from replog.paxos.messages import Heartbeat, HeartbeatReply, Message, Promise
+from replog.paxos.messages import DigestReport, DigestRequest, Heartbeat, HeartbeatReply, Message, Promise
 from replog.paxos.values import Batch, NoOp, decode_value, encode_value
 from replog.wire.client_messages import ClientMessage, NodeMessage
 from replog.wire.codec import FrameSplitter, Hello, Kind, Welcome, decode_payload, encode_frame
@@ -109,6 +109,16 @@ def test_an_older_senders_missing_field_is_filled_in() -> None:
             older = msgspec.msgpack.decode(msgspec.msgpack.encode(message))[: -len(later)]
             (found,) = decode_payload(Kind.PEER, msgspec.msgpack.encode([older]), list)
             assert found == msgspec.structs.replace(message, **later)
+
+
+def test_the_digest_messages_of_release_0_2_decode_with_defaults() -> None:
+    released = {
+        "9196509211010309c3ac303132333435363738396162": DigestRequest,
+        "91975192110103a27632c20994c4046261736507088107c406646967657374": DigestReport,
+    }
+    for payload, kind in released.items():
+        sample = next(message for message in PEER_MESSAGES if isinstance(message, kind))
+        assert decode_payload(Kind.PEER, bytes.fromhex(payload), list) == [sample]
 
 
 def test_frame_splitting_does_not_depend_on_the_chunk_size() -> None:

@@ -24,7 +24,7 @@ PREPARED = replace(UPGRADED, prepared_version=10)
 FINALIZED = replace(UPGRADED, cluster_version=10)
 FORMATTED = replace(UPGRADED, cluster_version=0, founding_version=10)
 JOINING = replace(UPGRADED, cluster_version=0)
-LATER = Profile("0.9.0", wire_min=4, wire_max=5, cluster_min=11, cluster_max=12)
+LATER = Profile("0.9.0", wire_min=8, wire_max=9, cluster_min=11, cluster_max=12)
 
 
 def test_the_release_constant_matches_the_package_version() -> None:
@@ -33,7 +33,7 @@ def test_the_release_constant_matches_the_package_version() -> None:
 
 
 def test_the_newest_common_wire_version_is_negotiated() -> None:
-    assert [wire_version(CLIENT_PROFILE, other) for other in (BASE_PROFILE, replace(LATER, wire_min=3))] == [2, 3]
+    assert [wire_version(CLIENT_PROFILE, other) for other in (BASE_PROFILE, replace(LATER, wire_min=3))] == [2, 4]
 
 
 def test_a_wire_version_mismatch_names_both_releases() -> None:

@@ -10,6 +10,11 @@ CERTIFIER = "node/verification/digest_certifier.py"
 VERIFIER = "node/verification/reply_verifier.py"
 RECOVERY = "node/verification/divergence_recovery.py"
 READS = "node/clients/reads.py"
+RECORD = "apply/revealed_record.py"
+REVIEW = "node/verification/untrusted_slots.py"
+RECORD_TESTS = ("tests/unit/apply/test_revealed_record.py",)
+REVIEW_TESTS = ("tests/unit/node/verification/test_untrusted_slots.py",)
+RECOVERY_TESTS = ("tests/unit/node/verification/test_recovery.py",)
 LEDGER_TESTS = ("tests/unit/apply/test_verified_results.py",)
 TALLY_TESTS = ("tests/unit/node/verification/test_digest_tally.py",)
 
@@ -82,8 +87,8 @@ MUTANTS = (
     _mutant(
         "V3: a result is released before earlier unverified results",
         LEDGER,
-        "if self._unverified else slot\n",
-        "if self._unverified and is_guarded else slot\n",
+        "            return Slot(first - 1)\n",
+        "            return Slot(first - 1) if is_guarded else slot\n",
         LEDGER_TESTS,
     ),
     _mutant(
@@ -173,8 +178,8 @@ MUTANTS = (
     _mutant(
         "V8: the leader does not wait for a trusted node",
         CERTIFIER,
-        "and (has_waited_long or is_everyone_here))",
-        "and True)",
+        "may_decide = has_waited_long or reached.issuperset(members)",
+        "may_decide = True",
     ),
     _mutant(
         "V8: flushed state is kept although a certificate of unverifiable slots contradicts it",
@@ -194,5 +199,155 @@ MUTANTS = (
         CERTIFIER,
         "needed = min(quorum, running - stateless)",
         "needed = quorum",
+    ),
+    _mutant(
+        "V8: the leader does not wait for an absent member",
+        REVIEW,
+        "if awaited := absent.difference(waived):",
+        "if awaited := set():",
+    ),
+    _mutant(
+        "V8: the leader does not wait for a learner",
+        CERTIFIER,
+        "members = {*replica.membership.members} -",
+        "members = {*replica.membership.voters} -",
+    ),
+    _mutant("V8: the leader forgets a member that was removed", CERTIFIER, "(*members, *own.departed)", "members"),
+    _mutant(
+        "V8: the leader certifies results that contradict a record",
+        REVIEW,
+        "if contradicted := tuple(differing):",
+        "if contradicted := ():",
+    ),
+    _mutant(
+        "V8: a lost record raises no alert",
+        REVIEW,
+        "absent or any(one.unknown_through >= first for one in known.values())",
+        "absent",
+    ),
+    _mutant(
+        "V8: every certificate without a trusted node raises the alert",
+        REVIEW,
+        "Basis.UNVERIFIED if is_in_doubt else Basis.UNREVEALED",
+        "Basis.UNVERIFIED",
+    ),
+    _mutant(
+        "V8: a record counts although its hold ends too early",
+        REVIEW,
+        " and one.held_through >= last",
+        "",
+        REVIEW_TESTS,
+    ),
+    _mutant("V8: an operator may name any member", REVIEW, "if set(without) != set(halt.awaited):", "if False:"),
+    _mutant("V8: a halted leader takes commands", CERTIFIER, "            or self.halt is not None\n", ""),
+    _mutant(
+        "V9: a paused leader proposes timer ticks", "node/driver/driver.py", " and not self.verifier.is_paused:", ":"
+    ),
+    _mutant(
+        "V9: certificates advance log time during the pause",
+        "paxos/replication/log_time.py",
+        "        if self.is_frozen:\n",
+        "        if False:\n",
+    ),
+    _mutant(
+        "V9: the pause ends during a snapshot transfer",
+        CERTIFIER,
+        "if before.fetched_bytes < report.fetched_bytes and",
+        "if False and",
+    ),
+    _mutant(
+        "V9: the code in force fetches futile snapshots without a backoff",
+        VERIFIER,
+        " and not message.is_snapshot_futile",
+        "",
+    ),
+    _mutant(
+        "V6: the backoff restarts after every snapshot",
+        RECOVERY,
+        " and now_s > self._refuted_at_s + self._options.verify_backoff_s_max",
+        "",
+        RECOVERY_TESTS,
+    ),
+    _mutant(
+        "code that is too new fetches snapshots in a loop",
+        RECOVERY,
+        "if is_due and not is_newer_state_known:",
+        "if False:",
+        RECOVERY_TESTS,
+    ),
+    _mutant(
+        "V6: a refuted node names the supporter's code instead of the code in force",
+        LEDGER,
+        "state.in_force if was_in_force else certificate.code",
+        "certificate.code",
+    ),
+    _mutant(
+        "V10: a result is revealed without a record",
+        LEDGER,
+        "            self.record.store(self.last_effective, self._digests[self.last_effective])  # V10\n",
+        "            pass\n",
+    ),
+    _mutant(
+        "V10: a flushed or installed state is not recorded",
+        LEDGER,
+        "            record.store(stored.slot, stored.digest)\n",
+        "            pass\n",
+        RECORD_TESTS,
+    ),
+    _mutant(
+        "V10: a replay is trusted without comparing it with the record",
+        LEDGER,
+        "if digest == self.record.digest:",
+        "if True:",
+    ),
+    _mutant(
+        "V10: a replay that reproduces the record stays untrusted",
+        LEDGER,
+        "if slot == self._replayed_slot:",
+        "if False:",
+    ),
+    _mutant(
+        "V10: the code in force may contradict the record", LEDGER, "elif self.is_record_binding and", "elif False and"
+    ),
+    _mutant("V10: a record of another boot is trusted", RECORD, "xxh3_64_intdigest(owner)", "0", RECORD_TESTS),
+    _mutant(
+        "V10: a node without a record claims that it revealed nothing",
+        RECORD,
+        "EVERY_SLOT if recovered.damaged_reason else last",
+        "BEFORE_LOG",
+    ),
+    _mutant("V10: the record has one copy", RECORD, "        self._memory[_COPY_BYTES:] = copy\n", "", RECORD_TESTS),
+    _mutant(
+        "V10: a stopping voter keeps accepting",
+        "paxos/replica.py",
+        "if self._is_accepting or sender == self.node:",
+        "if True:",
+    ),
+    _mutant(
+        "V10: a stopping voter does not apply the slots that it accepted",
+        VERIFIER,
+        "replica.accepted_through if is_following else BEFORE_LOG",
+        "BEFORE_LOG",
+    ),
+    _mutant("V11: a held result is revealed", LEDGER, "elif slot <= self.record.held_through:", "elif False:"),
+    _mutant(
+        "V11: a hold does not survive the process",
+        RECORD,
+        "        self._write()\n        return Revealed",
+        "        return Revealed",
+        RECORD_TESTS,
+    ),
+    _mutant(
+        "V11: a new member reveals results from before it joined",
+        RECORD,
+        "if last <= applied_through:",
+        "if False:",
+        RECORD_TESTS,
+    ),
+    _mutant(
+        "V11: a new member holds its results back for ever",
+        RECORD,
+        "chosen_through if self.held_through == EVERY_SLOT else self.held_through",
+        "self.held_through",
     ),
 )

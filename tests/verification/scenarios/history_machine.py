@@ -17,6 +17,8 @@ class HistoryMachine(StateMachine):
         self._workload = workload
 
     def apply(self, state: State, command: Command) -> bytes:
+        if command.payload.startswith(b"every"):
+            return self.tick(state, command)
         if command.payload == b"!":
             state.put(b"blot", b"!")
             raise ValueError("a command that raises")
@@ -27,12 +29,22 @@ class HistoryMachine(StateMachine):
             state.put(b"hand", self._workload.hand)
         return b"line %d" % count
 
+    rate = b"1"
+
+    def tick(self, state: State, command: Command) -> bytes:
+        """Run the command ``every5``: write ``rate``, and run again in 5 ms."""
+        state.put(b"rate", self.rate)
+        state.schedule(b"tick", command.time_ms + int(command.payload.removeprefix(b"every")), command.payload)
+        return b"ticking"
+
     def query(self, view: StateView, request: bytes) -> bytes:
         return b" ".join(value for _, value in view.scan(request)) or b"nothing"
 
 
 class StrictHistoryMachine(HistoryMachine):
-    """A change of behaviour: it refuses the commands that start with x."""
+    """A change of behaviour: it refuses the commands that start with x, and its timer writes another value."""
+
+    rate = b"2"
 
     def apply(self, state: State, command: Command) -> bytes:
         return b"refused" if command.payload.startswith(b"x") else super().apply(state, command)

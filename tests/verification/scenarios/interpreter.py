@@ -21,6 +21,7 @@ from replog.apply.verified_results import CodeState
 from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.node.interface.events import PeerMessages
 from replog.node.settings import NodeOptions
+from replog.node.verification.untrusted_slots import Halt
 from replog.paxos import messages as message_types
 from replog.paxos.ballot import ERA_ROUNDS, Ballot, NodeId, Slot, node_name
 from replog.paxos.effects import LogWrite
@@ -37,6 +38,7 @@ from replog.sim.network import Network, NetworkFaultParameters
 from replog.sim.scheduler import Scheduler
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import Submit
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeState
 
 from .client import ScenarioClient
 from .history_machine import CODES, HistoryWorkload
@@ -124,7 +126,8 @@ class ScenarioInterpreter:
         """``cluster 3 [option=value ...]``: start a cluster without a leader. ``epoch_s`` sets the initial wall clocks.
 
         ``nodes=6`` also creates n4 to n6 as non-members. ``witness=3`` makes n3 a witness. ``verified=1`` founds the
-        cluster at the newest version with the code ``old``, so that replies are verified.
+        cluster at the newest version with the code ``old``, so that replies are verified. ``verified=10`` founds it at
+        cluster version 10.
         """
         settings = {name: _number(name, value) for name, _, value in (word.partition("=") for word in words[1:])}
         self.scheduler = Scheduler(1, self._hear, epoch_ms=int(settings.pop("epoch_s", 0)) * 1000)
@@ -136,7 +139,8 @@ class ScenarioInterpreter:
         self.checker = ScenarioChecker(self.membership)
         nodes = tuple(NodeId(n) for n in range(1, int(settings.pop("nodes", words[0])) + 1))
         is_verified = settings.pop("verified", 0)
-        options = _options(settings | ({"founding_version": NEWEST_CLUSTER_VERSION} if is_verified else {}))
+        version = NEWEST_CLUSTER_VERSION if is_verified == 1 else is_verified
+        options = _options(settings | ({"founding_version": version} if is_verified else {}))
         self.workloads = {node: HistoryWorkload() for node in nodes}
         self.hosts = {
             node: Host(
@@ -230,6 +234,16 @@ class ScenarioInterpreter:
             self._until(["done", f"s{number}"])
         self._said.clear()
 
+    def do_stream_for(self, words: list[str]) -> None:
+        """``stream_for n1 600 ms``: silently submit a command that starts with x whenever the last one is done."""
+        end_s, number = self.scheduler.now_s + _seconds(words[1:]), 0
+        while self.scheduler.now_s < end_s:
+            if not number or self.is_done([f"x{number}"]):
+                number += 1
+                self.do_submit([words[0], f"x{number}"])
+            self._run(0.001)
+        self._said.clear()
+
     def do_again(self, words: list[str]) -> None:
         """``again n2 [by d]``: connect the client to n2, and resend its unanswered commands with the same numbers."""
         client, words = self._by(words)
@@ -296,6 +310,11 @@ class ScenarioInterpreter:
             host.faults.tear_rate = float("tearing" in words)
             host.crash("killed")
 
+    def do_power_cut(self, words: list[str]) -> None:
+        """``power_cut n1``: crash n1 so that it also loses its record of revealed results."""
+        for node in self._nodes(words[0]):
+            self.hosts[node].cut_power("power is lost")
+
     def do_start(self, words: list[str]) -> None:
         """``start n1 [cut]``: start n1. With ``cut``, the power fails before any startup write is durable."""
         for node in self._nodes(words[0]):
@@ -319,6 +338,14 @@ class ScenarioInterpreter:
         while any(host.is_up for host in hosts):
             self._run(0.001)
 
+    def do_stopping(self, words: list[str]) -> None:
+        """``stopping n1``: begin a graceful shutdown of n1, and do not wait for it."""
+        self._host(words[0]).shut_down(lambda: None)
+
+    def do_unchecked(self, words: list[str]) -> None:
+        """``unchecked n1``: allow n1 to compute other results than code with its fingerprint."""
+        self.checker.differing.add(self._host(words[0]).node)
+
     def do_deploy(self, words: list[str]) -> None:
         """``deploy n1 strict``: start the stopped node n1 with that code. ``always`` also sets ``verify_always``."""
         for node in self._nodes(words[0]):
@@ -327,6 +354,15 @@ class ScenarioInterpreter:
             node_options = attrs.evolve(host.options.node, verify_always="always" in words)
             host.options = attrs.evolve(host.options, node=node_options)
         self.do_start(words[:1])
+
+    def do_proceed(self, words: list[str]) -> None:
+        """``proceed n1 n3``: ask the leader n1 to go on without n3, as ``replog upgrade proceed`` does."""
+        host = self._host(words[0])
+        answer = host.driver.verifier.on_proceed(ProceedRequest(1, tuple(self._nodes(words[1]))))
+        if answer.state is UpgradeState.PROPOSED:
+            self.checker.deploys.on_doubt(self.checker.chosen_through)
+        self._said.append(f"{answer.state} {answer.reason}".strip())
+        host.wake()
 
     def do_journal(self, words: list[str]) -> None:
         """``journal n1 off|on``: set whether n1 uses a write-ahead journal after its next start."""
@@ -655,6 +691,25 @@ class ScenarioInterpreter:
     def is_refuted(self, words: list[str]) -> bool:
         """``refuted n1,n2``: these nodes have a state that contradicts a certificate."""
         return all(self.hosts[node].driver.applier.is_refuted for node in self._nodes(words[0]))
+
+    def _halts(self) -> list[Halt]:
+        return [halt for host in self.hosts.values() if host.is_up and (halt := host.driver.verifier.halt)]
+
+    def is_awaited(self, words: list[str]) -> bool:
+        """``awaited n1,n3``: the leader waits for the records of exactly these nodes."""
+        return any(list(halt.awaited) == self._nodes(words[0]) for halt in self._halts())
+
+    def is_halted(self, words: list[str]) -> bool:
+        """``halted``: the leader's code does not reproduce a result that some node has revealed."""
+        return any(halt.contradicted for halt in self._halts())
+
+    def is_fetched_at_most(self, words: list[str]) -> bool:
+        """``fetched_at_most n2 3``: n2 has begun at most 3 snapshot transfers."""
+        return self._host(words[0]).count["state_transfer"] <= int(words[1])
+
+    def is_needing(self, words: list[str]) -> bool:
+        """``needing n2 old``: n2 tells the operator to start the code ``old``."""
+        return self._host(words[0]).driver.verifier.needed_code == words[1]
 
     def is_unready(self, words: list[str]) -> bool:
         """``unready n1``: exactly these running nodes fail their readiness probe because of their results."""

@@ -245,19 +245,21 @@ def test_no_failure_is_tolerated_if_no_successor_could_take_writes() -> None:
 def test_different_digests_at_one_slot_are_reported_as_divergence() -> None:
     """Different digests at the same slot are reported as divergence. Digests at different slots are not compared."""
     same = cluster_report(up(1, digest="aa"), up(2, digest="bb", applied_through=1_204_311), up(3, digest="cc"))
-    assert same.verdict == "degraded"
+    assert (same.verdict, exit_code(same)) == ("contradicted", ExitCode.BUG)
     assert "n1 and n2 have different states at slot 1,204,311" in same.summary
     assert '"a replica diverged"' in same.next_steps[0]
     odd = cluster_report(
         *(up(node, digest=digest, applied_through=9) for node, digest in ((1, "aa"), (2, "bb"), (3, "aa")))
     )
     assert "n2 has another state than n1 and n3 at slot 9" in odd.summary
+    assert (odd.verdict, exit_code(odd)) == ("degraded", ExitCode.OK)
     assert "the divergent node exits" in odd.next_steps[0]
     torn = cluster_report(
         *(up(node, digest=digest, applied_through=9) for node, digest in ((1, "aa"), (2, "bb"), (3, "cc")))
     )
     alone = cluster_report(up(1, digest="aa", applied_through=9), up(2, digest="bb", applied_through=9), down(3))
     for without_majority in (torn, alone):
+        assert exit_code(without_majority) == ExitCode.BUG
         assert any("no node exits by itself" in step for step in without_majority.next_steps)
         assert not any("the divergent node exits" in step for step in without_majority.next_steps)
     assert "Check again" in same.next_steps[0], "the third may agree with one of them"
@@ -447,18 +449,6 @@ def test_upgrade_status_advises_a_rollback_while_a_node_is_outvoted() -> None:
     assert status is not None
     assert status.next_steps == report.next_steps
     assert status.next_steps[-1].startswith("start n3 with the code that the others run")
-
-
-def test_a_node_whose_code_was_outvoted_degrades_the_cluster() -> None:
-    """The advice is to roll that node back, or any one node if none has a usable state."""
-    outvoted = NodeVersions(code="new", code_problem="it computed another result")
-    report = cluster_report(up(1), up(2), attrs.evolve(up(3), versions=outvoted))
-    assert (report.verdict, report.can_write) == ("degraded", True)
-    assert report.next_steps[0] == "n3: it computed another result."
-    assert report.next_steps[1].startswith("start n3 with the code that the others run")
-    refuted = attrs.evolve(outvoted, is_refuted=True)
-    report = cluster_report(*(attrs.evolve(up(number, role="follower"), versions=refuted) for number in (1, 2, 3)))
-    assert any("start one with the previous code" in step for step in report.next_steps)
 
 
 def test_the_advice_for_a_full_disk_gives_needed_and_reclaimable_space() -> None:

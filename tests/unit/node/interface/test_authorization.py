@@ -44,7 +44,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.codec import Hello
 from replog.wire.principal import ANONYMOUS, Principal
-from replog.wire.upgrade_messages import UpgradeRequest
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeRequest
 from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers, FakeClientLink
 from tests.unit.node.in_process_cluster import Member, running_cluster
@@ -73,6 +73,7 @@ def test_every_message_type_has_a_required_role() -> None:
         TransferRequest: ADMIN,
         ChangeMembersRequest: ADMIN,
         UpgradeRequest: ADMIN,
+        ProceedRequest: ADMIN,
         CompactRequest: ADMIN,
         Ping: Role.ANYBODY,
     }

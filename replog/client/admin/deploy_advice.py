@@ -1,0 +1,108 @@
+"""Explains what a deploy has done to a cluster, and what the operator should do: finish it, roll it back, or wait."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from replog.wire.status import NodeVersions
+
+from .member_report import MemberReport
+
+_HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/upgrade.md.'
+_OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/upgrade.md.'
+
+
+class DeployHalt(NamedTuple):
+    """Why a cluster answers nothing after a deploy, and the steps that end this."""
+
+    reason: str
+    steps: list[str]
+
+
+def deploy_halt(members: Sequence[MemberReport]) -> DeployHalt | None:
+    """Return why no node can verify its results, or None if the cluster is not halted for that reason."""
+    states = _with_state(members)
+    voters = [(member, versions) for member, versions in states if member.is_voter]
+    for member, versions in voters:
+        if member.role == "leader" and versions.awaited_members:
+            return _waiting(member, versions)
+        if member.role == "leader" and versions.needed_code:
+            return _contradicted(member, versions, is_alone=len(voters) == 1)
+    if voters and all(versions.is_refuted and versions.code_problem for _, versions in states):
+        member, versions = max(voters, key=lambda pair: pair[0].applied_through or 0)
+        return _contradicted(member, versions, is_alone=len(voters) == 1)
+    return None
+
+
+def _with_state(members: Sequence[MemberReport]) -> list[tuple[MemberReport, NodeVersions]]:
+    """Return the running members that are not witnesses, each with its versions."""
+    return [(member, member.versions) for member in members if member.versions is not None and member.versions.code]
+
+
+def _waiting(leader: MemberReport, versions: NodeVersions) -> DeployHalt:
+    absent = " and ".join(versions.awaited_members)
+    flags = " ".join(f"--without {node}" for node in versions.awaited_members)
+    return DeployHalt(
+        f"{leader.node} leads and waits for {absent}, which may have revealed results of the previous code",
+        [
+            f"start {absent} with any code, or restart {leader.node} with the previous code, which has the fingerprint "
+            f"{versions.code_in_force}.",
+            f"if neither is possible, run `replog upgrade proceed {flags}`. The last replies before the deploy may "
+            f"then be taken back; {_HALT_PAGE}",
+        ],
+    )
+
+
+def _contradicted(member: MemberReport, versions: NodeVersions, *, is_alone: bool) -> DeployHalt:
+    node, new, old = member.node, versions.code, versions.needed_code or versions.code_in_force
+    reason = f"the code {new} does not reproduce results that the cluster has already revealed"
+    if old == new:
+        step = (
+            "those results came from code with the same fingerprint. So something that it does not cover has changed, "
+            "such as a setting or a data file, or the state machine is not deterministic. Undo that change and "
+            f"restart {node}; {_HALT_PAGE}"
+        )
+        return DeployHalt(reason, [step])
+    steps = [f"restart {node} with the previous code, which has the fingerprint {old}."]
+    if not is_alone:
+        steps.append(
+            f"the other nodes then copy its state and put their code {new} in force. If that code is wrong, restart "
+            "them with the previous code too."
+        )
+    steps.append(
+        f"to finish the deploy, wait until writes work, then stop {node} cleanly and start it with the new code. An "
+        "embedded replica stops cleanly only if its program leaves the replica's `with` block, as on Ctrl-C (SIGINT); "
+        f"SIGTERM without a handler kills it; {_HALT_PAGE}"
+    )
+    return DeployHalt(reason, steps)
+
+
+def outvoted(members: Sequence[MemberReport]) -> list[MemberReport]:
+    """Return the members whose state machine code computed command results that differ from the certified ones."""
+    return [member for member, versions in _with_state(members) if versions.code_problem]
+
+
+def code_advice(members: Sequence[MemberReport]) -> list[str]:
+    """Return the operator's steps for a halted cluster, or for members whose code computes other results."""
+    halt = deploy_halt(members)
+    return list(_outvoted_steps(members)) if halt is None else halt.steps
+
+
+def _outvoted_steps(members: Sequence[MemberReport]) -> Iterator[str]:
+    states = _with_state(members)
+    voters = [member for member in members if member.is_voter and member.role != "witness"]
+    codes = [versions.code for member, versions in states if member.is_voter]
+    recovering: list[str] = []
+    losing: list[str] = []
+    for member, versions in states:
+        if versions.code_problem:
+            yield f"{member.node}: {versions.code_problem}."
+            (recovering if 2 * codes.count(versions.code) > len(voters) else losing).append(member.node)
+    if recovering:
+        yield (
+            f"wait while a snapshot replaces the state of {', '.join(recovering)}: a quorum runs that code, so it will "
+            "decide all later commands. If it is wrong, restart those nodes with the previous code."
+        )
+    if losing:
+        yield f"start {', '.join(losing)} with the code that the others run; {_OUTVOTED_PAGE}"

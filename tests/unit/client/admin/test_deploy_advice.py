@@ -1,0 +1,71 @@
+"""After a deploy, the status says truly whether the cluster works, and names the code or the member to start."""
+
+from __future__ import annotations
+
+import attrs
+
+from replog.cli.cluster.status import exit_code
+from replog.cli_kit.exit_codes import ExitCode
+from replog.client.admin.cluster_report import judge
+from replog.wire.status import NodeVersions
+from tests.unit.cli.clusters import down, up
+
+OLD = NodeVersions(code="aaa", code_in_force="aaa")
+NEW = NodeVersions(code="bbb", code_in_force="aaa")
+OUTVOTED = attrs.evolve(NEW, code_problem="it computed another result")
+REFUTED = attrs.evolve(OUTVOTED, is_refuted=True, needed_code="ccc")
+
+
+def report_of(*members):
+    return judge(members, voter_count=len(members))
+
+
+def test_a_node_whose_code_was_outvoted_degrades_the_cluster():
+    report = report_of(up(1, versions=OLD), up(2, versions=OLD), up(3, versions=REFUTED))
+    assert (report.verdict, report.can_write) == ("degraded", True)
+    assert report.next_steps[0] == "n3: it computed another result."
+    assert report.next_steps[1].startswith("start n3 with the code that the others run")
+
+
+def test_a_quorum_that_fetches_snapshots_is_not_told_to_run_the_code_of_the_minority():
+    report = report_of(up(1, versions=OLD), up(2, versions=REFUTED), up(3, versions=REFUTED))
+    assert report.verdict == "degraded"
+    assert report.next_steps[-1].startswith("wait while a snapshot replaces the state of n2, n3")
+
+
+def test_a_cluster_without_a_usable_state_is_halted_and_not_electing():
+    report = report_of(*(up(number, role="follower", leader="", versions=REFUTED) for number in (1, 2, 3)))
+    assert (report.verdict, exit_code(report)) == ("halted", ExitCode.UNREACHABLE)
+    assert "electing" not in report.summary
+    first, warning, finish = report.next_steps
+    assert "fingerprint ccc" in first
+    assert "put their code bbb in force" in warning
+    assert "cleanly" in finish
+
+
+def test_a_leader_whose_code_contradicts_a_record_is_halted():
+    halted = attrs.evolve(NEW, needed_code="aaa")
+    report = report_of(up(1, versions=halted), up(2, versions=NEW), up(3, versions=NEW))
+    assert (report.verdict, report.can_write) == ("halted", False)
+    assert report.next_steps[0] == "restart n1 with the previous code, which has the fingerprint aaa."
+    assert not any("other nodes" in step for step in report_of(up(1, versions=halted)).next_steps)
+
+
+def test_a_halt_under_an_unchanged_fingerprint_does_not_advise_the_code_that_already_runs():
+    report = report_of(up(1, role="follower", leader="", versions=attrs.evolve(REFUTED, needed_code="bbb")))
+    (step,) = report.next_steps
+    assert "same fingerprint" in step
+
+
+def test_a_wait_names_the_member_and_both_ways_to_end_it():
+    waiting = attrs.evolve(NEW, awaited_members=("n3",))
+    report = report_of(up(1, versions=waiting), up(2, versions=NEW), down(3))
+    assert (report.verdict, report.can_write) == ("halted", False)
+    assert "waits for n3" in report.summary
+    assert report.next_steps[0].startswith("start n3 with any code")
+    assert "`replog upgrade proceed --without n3`" in report.next_steps[1]
+
+
+def test_a_warning_that_several_nodes_share_is_shown_once():
+    report = report_of(up(1, warnings=("it rains.",)), up(2), up(3, warnings=("it rains.",)))
+    assert (report.verdict, report.next_steps) == ("healthy", ("n1, n3: it rains.",))

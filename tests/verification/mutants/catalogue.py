@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from . import (
+    bootstrap,
     client,
     compaction,
     core,
@@ -15,6 +16,7 @@ from . import (
     members,
     rate_limits,
     reads,
+    services,
     versions,
 )
 from .mutation import Mutant
@@ -33,5 +35,7 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "held_results": held_results.MUTANTS,
     "compaction": compaction.MUTANTS,
     "rate_limits": rate_limits.MUTANTS,
+    "bootstrap": bootstrap.MUTANTS,
+    "services": services.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

@@ -213,3 +213,26 @@ def _version() -> str:
         return version(__name__)
     except PackageNotFoundError:
         return "unknown"
+
+
+def _note_imports() -> tuple[int, frozenset[str], dict[str, object]]:
+    """Return the time, the modules imported so far, and by file the code of the modules that are importing replog.
+
+    The code fingerprint needs them to tell whether a file changed before or after it was imported.
+    """
+    import sys
+    import time
+
+    try:
+        raise RuntimeError
+    except RuntimeError as error:  # ``inspect.currentframe`` takes too long to import
+        frame = error.__traceback__ and error.__traceback__.tb_frame
+    running: dict[str, object] = {}
+    while frame is not None:
+        if frame.f_code.co_name == "<module>":
+            running[frame.f_code.co_filename] = frame.f_code
+        frame = frame.f_back
+    return time.time_ns(), frozenset(sys.modules), running
+
+
+_IMPORTED_AT_NS, _EARLY_MODULES, _RUNNING = _note_imports()

@@ -1,7 +1,7 @@
 """The per-command hot loop: runs the commands of one submission.
 
 Any exception from ``apply`` becomes the command's reply, and the command's writes are discarded. Only a local memory
-shortage propagates, because other replicas may not have it.
+shortage, or an import of code that a deploy has replaced, propagates, because other replicas may not have it.
 
 A command may leave interpreter state that the next one would see: a decimal precision, another context variable, a
 recursion limit, or a reference to the state object. The loop stops after such a command, and the Applier continues in a
@@ -19,7 +19,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextvars import Context
-from sys import getrefcount
+from sys import getrefcount, modules
 from typing import Final, NoReturn
 
 import xxhash
@@ -31,6 +31,7 @@ from replog.process.resource_limits import COMMAND_MEMORY_BYTES, has_memory
 from replog.state_machine import Command, State, StateMachine
 from replog.storage.state.interface import StateStore
 
+from .code_fingerprint import late_imports_of
 from .digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
 from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
 from .limits import (
@@ -41,6 +42,7 @@ from .limits import (
     SLOT_REPLIES_BYTES_MAX,
     SLOT_WRITES_BYTES_MAX,
 )
+from .loaded_code.late_imports import LateImports
 from .outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from .rejection_limits import SLOT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
 from .sessions import CachedReplies, Session, Sessions
@@ -149,6 +151,18 @@ class SlotRun:
         return size
 
 
+def _check_imports(late: LateImports, slot: Slot, failure: type[BaseException] | None) -> None:
+    """Raise ``Lacking`` if the process has imported, or failed to import, other code than its fingerprint covers."""
+    path = late.changed_import() if len(modules) != late.module_count else ""
+    if failure is not None and issubclass(failure, ImportError | SyntaxError):
+        path = path or late.changed_file()
+    if path:
+        raise Lacking(
+            f"{path} changed after this node started, and was imported afterwards. Other replicas may compute other "
+            f"results for slot {slot}, so this node does not answer it. Restart the process."
+        )
+
+
 def _refuse_reply(reply: bytes) -> NoReturn:
     """Raise ``TypeError`` or ``ValueError`` for an invalid return value of ``apply``."""
     if type(reply) is not bytes:
@@ -182,6 +196,7 @@ class CommandLoop:
         tracebacks: TracebackLog | None = None,
     ) -> None:
         self._machine = machine
+        self._late_imports = late_imports_of(machine.__class__)
         self._function: Callable[[State, Command], bytes] | None = None
         """Replaces the state machine's ``apply`` during ``run_without_session``."""
         self._store = store
@@ -275,6 +290,8 @@ class CommandLoop:
             if has_left_something or run.is_full:
                 break
         run.weight = weight
+        if (late := self._late_imports) is not None and (failure or len(modules) != late.module_count):
+            _check_imports(late, slot, failure[1] if failure else None)
         if has_left_something:
             self.needs_cleanup = True
         if failure is not None:

@@ -43,6 +43,7 @@ from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import Identity, formatting, open_directory
 from replog.storage.datadir.revealed_file import mapped_revealed_file
 from replog.storage.files.file_systems import file_system_warning
+from replog.storage.files.shared_blocks import unshare_blocks
 from replog.storage.state.environment import remove_directory
 from replog.wire.addresses import split_address
 from replog.wire.principal import identity_mismatch
@@ -227,6 +228,7 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
         directory = open_directory(config.data_dir)
         stack.callback(directory.close)
         refuse_second_cluster(config.data_dir)
+        sharing = unshare_blocks(directory.log_path, directory.state_path)
         if recorder is not None:
             stack.callback(recorder.close)
         log_store = directory.open_log(config.log)
@@ -252,6 +254,8 @@ def _opened_node(config: ReplicaConfig, machine: StateMachine, recorder: Recorde
             node.log.warning("limit_too_small", reason=reason)
         if warning := file_system_warning(directory.log_path) or file_system_warning(directory.state_path):
             node.log.warning("file_system_unsupported", reason=warning)
+        if sharing:
+            node.log.warning("unsharing_failed", reason=sharing)
         try:
             yield node
         except SetBack as error:

@@ -44,6 +44,12 @@ UNSUPPORTED_ERRNOS: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.ENOTSUP
 """The error numbers by which a file system says that it does not implement a call."""
 
 _FALLOCATE_PUNCH_HOLE: Final = 0x03  # FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE of <linux/falloc.h>
+_FALLOCATE_UNSHARE: Final = 0x41  # FALLOC_FL_KEEP_SIZE | FALLOC_FL_UNSHARE_RANGE
+_MAP_EXTENTS: Final = 0xC020660B  # FS_IOC_FIEMAP of <linux/fs.h>
+_EXTENT_MAP: Final = struct.Struct("=QQIII4x")  # struct fiemap: start, length, flags, extents found, extents wanted
+_EXTENT: Final = struct.Struct("=Q8xQ16xI12x")  # struct fiemap_extent: offset, length, flags
+_EXTENT_SHARED: Final = 0x2000  # FIEMAP_EXTENT_SHARED
+_EXTENTS_PER_CALL: Final = 256
 _GET_INODE_GENERATION: Final = 0x80087601  # FS_IOC_GETVERSION of <linux/fs.h>
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -179,6 +185,32 @@ def hole_puncher() -> Callable[[int, int, int], bool] | None:
 
     fallocate.argtypes = (c_int, c_int, c_int64, c_int64)
     return lambda descriptor, offset, length: bool(fallocate(descriptor, _FALLOCATE_PUNCH_HOLE, offset, length) == 0)
+
+
+def shared_ranges(descriptor: int) -> Iterator[tuple[int, int]]:
+    """Yield the offset and length of each range whose disk blocks a file shares with a clone. Linux only.
+
+    Raises ``OSError``.
+    """
+    offset, size = 0, os.fstat(descriptor).st_size
+    while offset < size:
+        answer = bytearray(_EXTENT_MAP.size + _EXTENTS_PER_CALL * _EXTENT.size)
+        _EXTENT_MAP.pack_into(answer, 0, offset, size - offset, 0, 0, _EXTENTS_PER_CALL)
+        _fcntl.ioctl(descriptor, _MAP_EXTENTS, answer)
+        extents = list(_EXTENT.iter_unpack(answer[_EXTENT_MAP.size :]))[: _EXTENT_MAP.unpack_from(answer)[3]]
+        yield from ((start, length) for start, length, flags in extents if flags & _EXTENT_SHARED)
+        offset = extents[-1][0] + extents[-1][1] if extents else size
+
+
+def unshare_range(descriptor: int, offset: int, length: int) -> None:
+    """Copy a range of a file that shares disk blocks with a clone to blocks of its own. Raises ``OSError``."""
+    fallocate = _libc_function("fallocate")
+    if fallocate is None:
+        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+    from ctypes import c_int64, get_errno
+
+    if fallocate(descriptor, _FALLOCATE_UNSHARE, c_int64(offset), c_int64(length)):
+        raise OSError(get_errno(), os.strerror(get_errno()))
 
 
 def inode_generation(descriptor: int) -> int:

@@ -1,4 +1,7 @@
 # Three replicas with mutual TLS. docs/operate/containers.md shows how to create the Secret replog-tls.
+#
+# This needs Kubernetes 1.30 or later, a default StorageClass, and three untainted hosts, each with 1 CPU and 512 MiB
+# to spare.
 apiVersion: v1
 kind: Service
 metadata:
@@ -32,6 +35,10 @@ spec:
   replicas: 3
   # The default policy starts a pod only after the previous one is ready, and one pod alone never is.
   podManagementPolicy: Parallel
+  # With Parallel, a RollingUpdate deletes a ready pod even while another is down, and ignores the disruption budget.
+  # After a change of the template, run kubernetes-rollout.sh.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: replog
@@ -50,8 +57,13 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # No host gets a majority of the pods. With fewer than minDomains hosts, a pod stays Pending rather than share
+      # one. Five pods on three hosts do share; set minDomains to the number of replicas to forbid that.
       topologySpreadConstraints:
         - maxSkew: 1
+          minDomains: 3
+          # Otherwise a tainted host counts as an empty one, and keeps pods Pending.
+          nodeTaintsPolicy: Honor
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           labelSelector:

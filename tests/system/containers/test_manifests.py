@@ -29,6 +29,18 @@ def test_the_service_and_the_disruption_budget_select_the_replicas() -> None:
     assert budget["spec"]["maxUnavailable"] == 1
 
 
+def test_only_evictions_restart_pods() -> None:
+    """A ``RollingUpdate`` of parallel pods deletes a ready pod while another is down."""
+    assert resource("StatefulSet")["spec"]["updateStrategy"] == {"type": "OnDelete"}
+
+
+def test_the_founders_get_a_host_each_and_tainted_hosts_do_not_count() -> None:
+    stateful_set = resource("StatefulSet")["spec"]
+    (spread,) = stateful_set["template"]["spec"]["topologySpreadConstraints"]
+    assert (spread["maxSkew"], spread["minDomains"]) == (1, stateful_set["replicas"])
+    assert (spread["whenUnsatisfiable"], spread["nodeTaintsPolicy"]) == ("DoNotSchedule", "Honor")
+
+
 def test_each_compose_service_has_its_own_volume_and_waits_for_no_other() -> None:
     services = compose()["services"].values()
     assert sorted(service["volumes"][0].split(":")[0] for service in services) == sorted(compose()["volumes"])

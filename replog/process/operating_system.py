@@ -333,6 +333,16 @@ def open_descriptor_count() -> int | None:
         return None
 
 
+def sysctl_text(name: str) -> bytes:
+    """Return a short text value of the macOS kernel, or b"" if it has none. Raises ``AttributeError`` elsewhere."""
+    import ctypes
+
+    value = ctypes.create_string_buffer(64)
+    size = ctypes.c_size_t(len(value))
+    has_failed = ctypes.CDLL(None).sysctlbyname(name.encode(), value, ctypes.byref(size), None, 0)
+    return b"" if has_failed else value.value
+
+
 def resident_bytes() -> int | None:
     """Return the resident memory of this process, or None on a system without ``/proc``."""
     try:

@@ -337,9 +337,8 @@ class _JournalFile:
         """Create the journal. Return None if the disk has no space for it, even though slots may still fit."""
         if self._disk.log.slots_free < math.inf or self._disk.random.random() < NO_SPACE_RATE:
             return None
-        ring = Ring(self._disk.random.randbytes(16), self.size_bytes)
-        self._data = bytearray(ring.blocks * BLOCK_BYTES)
-        self._data[:BLOCK_BYTES] = encode_header(ring, owner)
+        ring = Ring(self._disk.random.randbytes(16), self.size_bytes, is_stamped=True)
+        self._data = bytearray(encode_header(ring, owner) + ring.with_blank_stamps(bytes(ring.size_bytes)))
         return ring
 
     def begin(self) -> None:

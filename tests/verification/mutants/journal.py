@@ -177,7 +177,7 @@ MUTANTS = (
     _mutant(
         "a record whose padding is torn is treated as complete",
         READING,
-        "        if _Sector.OLD in self._possible_kinds(place, blocks):\n",
+        "        if _Sector.OLD in self._kinds(place, blocks):\n",
         "        if False:\n",
     ),
     _mutant(
@@ -197,7 +197,7 @@ MUTANTS = (
     _mutant(
         "zeros in a record's padding lose the record",
         READING,
-        "if _Sector.OLD in self._possible_kinds(place, blocks):",
+        "if _Sector.OLD in self._kinds(place, blocks):",
         "if {_Sector.OLD, _Sector.ZEROS} & set(self._kinds(place, blocks)):",
         ZEROS,
     ),

@@ -169,13 +169,13 @@ class _JournalScan:
     def _body_at(self, place: int) -> bytes | None:
         """Return the body of the next record, or None if the record is unwritten, torn or corrupt.
 
-        Padding that corruption has zeroed is ignored, because the record may have been acknowledged.
+        Zeros in the padding are ignored. The record may have been acknowledged, and replaying it is safe either way.
         """
         length = self._head_at(place)
         if length is None:
             return None
         blocks = blocks_for(length)
-        if _Sector.OLD in self._possible_kinds(place, blocks):
+        if _Sector.OLD in self._kinds(place, blocks):
             return None
         start = place * BLOCK_BYTES
         body, crc = unframe(self._data[start : start + blocks * BLOCK_BYTES])

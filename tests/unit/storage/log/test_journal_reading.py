@@ -26,6 +26,7 @@ from replog.storage.log.journal.format import (
     HEAD,
     JOURNAL_RECORD_BYTES_MAX,
     SECTOR_BYTES,
+    SECTOR_PAYLOAD_BYTES,
     SECTORS_A_BLOCK,
     STAMP,
     Ring,
@@ -195,7 +196,8 @@ def _cut(data: bytes) -> list[bytes]:
 def test_a_torn_last_record_is_treated_as_the_end_of_the_journal(ground: str, size: int, stride: int) -> None:
     """The reader treats a torn last record as the end of the journal, and never as corruption.
 
-    It returns all earlier records, and returns the last record only if all of its sectors were written.
+    It returns all earlier records, and returns the last record only if all of its sectors were written. Padding of
+    zeros is the exception, because it may be the corruption of an acknowledged record.
     """
     written, place, new, old = _torn_case(ground, size)
     new_sectors, old_sectors = _cut(new), _cut(old)
@@ -207,8 +209,10 @@ def test_a_torn_last_record_is_treated_as_the_end_of_the_journal(ground: str, si
         ]
         found = _with_sectors(written, place, sectors)
         is_whole = chosen == count - 1
+        missing = [number for number in range(len(sectors)) if not chosen >> number & 1]
+        is_read = all(n * SECTOR_PAYLOAD_BYTES >= HEAD.size + size and not any(sectors[n]) for n in missing)
         assert found.damage == "", f"{chosen:b}"
-        assert found.bodies == [*written.bodies, body(written.sequence + 1, size)][: len(written.bodies) + is_whole]
+        assert found.bodies == [*written.bodies, body(written.sequence + 1, size)][: len(written.bodies) + is_read]
         assert found.used_through == written.sequence + 1 + is_whole
 
 

@@ -60,7 +60,7 @@ def test_a_record_with_zeros_is_read_or_reported(size: int, is_stamped: bool) ->
 
 def test_a_record_with_zeros_in_its_padding_is_not_the_anchor() -> None:
     """The last sector of such a record would make the journal look like an older copy at the next start (J15)."""
-    written = stamped()
+    written = Written()
     written.append(ONE_BLOCK)
     written.append(ONE_BLOCK)
     zero(written.data, written.end - 1, SECTORS_A_BLOCK - 1)

@@ -40,7 +40,7 @@ WATCHERS_MAX = 2
 """The most clients that watch in one simulation."""
 
 PREVIOUS_CLUSTER_RATE = 0.1
-"""The share of the seeds that do not start at the oldest cluster version, but at the one before the newest."""
+"""The share of seeds that start at the cluster version before the newest, unless they start at the oldest."""
 NODES_WITH_CHANGES = 7
 """The number of hosts, including spares, in a simulation with membership changes."""
 MEMBERSHIP_CHANGE_RATE = 0.5
@@ -94,8 +94,9 @@ def draw(
     later = _draw_sessions(changes) if changes.random() < 0.3 else sessions
     later = attrs.evolve(later, digest_interval_slots=sessions.digest_interval_slots)
     faults = _draw_network(scheduler, are_commands_long)
-    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and may_start_old and not is_deploy_given
-    is_previous = scheduler.stream("previous cluster version").random() < PREVIOUS_CLUSTER_RATE
+    may_start_old = may_start_old and not is_deploy_given
+    is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and may_start_old
+    is_previous = scheduler.stream("previous cluster version").random() < PREVIOUS_CLUSTER_RATE and may_start_old
     founding_version = BASE_CLUSTER_VERSION if is_old else NEWEST_CLUSTER_VERSION - is_previous
     hosts = {
         node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long) for node in nodes

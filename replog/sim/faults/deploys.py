@@ -19,6 +19,7 @@ from .targets import FaultTargets
 
 SLOTS_BEFORE_DEPLOYS = 6
 """Deploys wait for this many slots, because restarts in an empty cluster would only delay its first election."""
+AIM_TRIES, AIM_INTERVAL_S = 100, 0.003
 ROLLBACK_AFTER_S = 1.5
 """How long the operator watches a cluster without a usable state before rolling a node back."""
 
@@ -56,13 +57,25 @@ class Deploys:
         if random.random() < self._impatience:
             self._proceed()
         code, hosts = random.choice(self._codes), random.sample(list(self._hosts.values()), len(self._hosts))
-        kind = random.choice(("deploy_one", "deploy_rolling", "deploy_rolling", "deploy_all", "deploy_all"))
+        kind = random.choice(("deploy_one", "deploy_rolling", "deploy_rolling", "deploy_all", "deploy_aimed"))
         self._targets.count[kind] += 1
+        if kind == "deploy_aimed":
+            self._deploy_after_a_reply(code, AIM_TRIES)
+            return
         gap_s = 0.0 if kind == "deploy_all" else random.choice((0.1, 0.4))
         count = 1 if kind == "deploy_one" else len(hosts) if random.random() < 0.7 else random.randint(1, len(hosts))
         for position, host in enumerate(hosts[:count]):
             self._targets.after(position * gap_s, self._restart_with, host, code)
         self._targets.after(count * gap_s, self.start)
+
+    def _deploy_after_a_reply(self, code: Code, tries_left: int) -> None:
+        """Deploy to all nodes at a moment when a leader has revealed a result that is neither flushed nor certified."""
+        if tries_left and not any(map(_is_exposed, self._targets.leading())):
+            self._targets.after(AIM_INTERVAL_S, self._deploy_after_a_reply, code, tries_left - 1)
+            return
+        for host in self._hosts.values():
+            self._restart_with(host, code)
+        self.start()
 
     def _restart_with(self, host: Host, code: Code) -> None:
         if host.code is code:
@@ -126,3 +139,8 @@ class Deploys:
 
     def on_killed(self) -> None:
         pass
+
+
+def _is_exposed(host: Host) -> bool:
+    state = host.driver.applier.code_state
+    return state is not None and host.record.slot > max(state.certified_slot, host.durable_through)

@@ -119,6 +119,11 @@ def encode_rejection(rejection: Rejected, version: int) -> bytes:
     return pack((_REJECTION, rejections.unstructure(rejection, version)))
 
 
+def is_rejection(reply: bytes) -> bool:
+    """Return whether a service's reply holds a rejection."""
+    return reply.startswith(pack((_REJECTION, None))[:-1])
+
+
 class Method:
     """A command or query, with the codecs of its arguments and result.
 

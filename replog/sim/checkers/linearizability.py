@@ -31,6 +31,7 @@ from replog.errors import (
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
+from replog.service.methods import is_rejection
 from replog.sim.code_versions import Behaviour
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
@@ -211,6 +212,7 @@ class _Counting(StateMachine):
         self._replog_versions = version_range(machine)
         self.ran: dict[Place, Ran] = {}
         self.seen: dict[bytes, Place] = {}
+        self.rejected: set[Place] = set()
         self.doubled: list[bytes] = []
         self.timers = TimerModel()
 
@@ -222,6 +224,8 @@ class _Counting(StateMachine):
             self.doubled.append(command.payload)
         self.ran[place] = Ran(command, b"", True)
         reply = self.machine.apply(state, command)
+        if state.is_rejected:
+            self.rejected.add(place)
         if len(reply) <= REPLY_BYTES_MAX:
             self.ran[place] = Ran(command, reply, False)
             self.timers.on_succeeded(state.timer_writes)
@@ -309,7 +313,7 @@ def judge(
     found += [Violation("exactly once", f"{payload!r} ran twice") for payload in machine.doubled]
     found += machine.timers.violations
     found += check_watches(history.watched, store, deploys.may_be_taken_back)
-    found += _wrong_results(history, machine.seen, replies, deploys)
+    found += _wrong_results(history, machine, replies, deploys)
     found += [Violation("state machine", sentence) for sentence in applier.violations()]
     assert applier.begin_flush()
     applier.flush()
@@ -351,9 +355,10 @@ def _expected_read(applier: Applier, request: bytes) -> tuple[bytes, bool]:
 
 
 def _wrong_results(
-    history: History, ran: dict[bytes, Place], replies: dict[Place, tuple[bytes, bool]], deploys: DeployChecker
+    history: History, machine: _Counting, replies: dict[Place, tuple[bytes, bool]], deploys: DeployChecker
 ) -> Iterator[Violation]:
-    """Yield a violation for each client result that contradicts the log. ``ran`` maps commands to their positions."""
+    """Yield a violation for each client result that contradicts the log. ``machine`` has replayed the log."""
+    ran = machine.seen
     for payload in sorted(history.not_done & ran.keys()):
         yield Violation(
             "a command reported as not applied never runs",
@@ -364,6 +369,8 @@ def _wrong_results(
     places: dict[tuple[int, int], Place] = {}
     for reported in history.acknowledged:
         is_changed = replies.get(reported.place) != _comparable(reported.reply, reported.is_failed)
+        if reported.place in machine.rejected:  # replicas agree that it is a rejection, but not on its content
+            is_changed = is_changed and not is_rejection(reported.reply)
         is_taken_back = is_changed and not deploys.may_be_taken_back(reported.place[0])
         if is_taken_back or ran.get(reported.payload) != reported.place:
             yield Violation(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import textwrap
 import time
 from datetime import datetime, timedelta
@@ -46,6 +47,22 @@ def test_a_workload_commands_unique_suffix_is_not_read_as_a_version() -> None:
         def wait(self) -> None: ...
 
     assert Sandbox(Idle()).submit(ServiceWorkload(Idle).command(Random(0), 7, 9)).reply == b"\x92\x00\xc0"
+
+
+class Moody(replog.Service):
+    """Words each rejection differently."""
+
+    @replog.command
+    def refuse(self, number: int) -> None:
+        raise replog.Rejected(f"no, for reason {next(_reasons)}")
+
+
+_reasons = itertools.count()
+
+
+def test_the_content_of_a_rejection_may_differ_between_replicas() -> None:
+    result = run_seed(1, state_machine=f"{__name__}:Moody", steps=1000)
+    assert (result.violation, result.commands_applied > 0) == (None, True)
 
 
 class Lease(replog.Service):

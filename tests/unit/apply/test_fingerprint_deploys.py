@@ -152,7 +152,8 @@ def test_a_machine_that_is_loaded_by_name_may_be_newer_than_the_process(tmp_path
         assert not examine(type(load_state_machine("bank:Bank"))).doubt
 
 
-LIBRARY = distribution("vendor", "1.0", {"vendor/__init__.py": "", "vendor/rates.py": OLD})
+VENDOR = "def load():\n    from . import rates\n    return rates"
+LIBRARY = distribution("vendor", "1.0", {"vendor/__init__.py": VENDOR, "vendor/rates.py": OLD})
 FILES = {"taxes/__init__.py": "", "taxes/rates.py": OLD, "taxes/web.py": "", **LIBRARY}
 
 
@@ -174,7 +175,7 @@ def serving(root: Path, statement: str) -> Iterator[Run]:
         ("from taxes import rates", {"taxes/rates.py": "half written ("}),
         ("from taxes import rates", {"taxes/rates.py": None}),
         ("from taxes import rates", {"taxes/rates/__init__.py": NEW}),
-        ("from vendor import rates", {"site-packages/vendor/rates.py": NEW}),
+        ("import vendor; rates = vendor.load()", {"site-packages/vendor/rates.py": NEW}),
         ("import rates", {"rates.py": NEW}),
         ("from taxes import new as rates", {"taxes/new.py": NEW}),
         ("rates = __import__(f'taxes.{command.payload.decode()}').new", {"taxes/new.py": NEW}),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -35,7 +36,9 @@ def release(directory: Path, rate: int) -> Path:
     return write(directory, distribution("app", "0.1.0", project)) / "site-packages"
 
 
-@pytest.mark.parametrize("layout", [Path, zipped, compiled], ids=["installed", "zip", "pyc"])
+@pytest.mark.parametrize(
+    "layout", [Path, zipped, partial(compiled, is_reproducible=True)], ids=["installed", "zip", "pyc"]
+)
 async def test_a_change_in_a_second_package_is_guarded(
     tmp_path: Path, layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from py_compile import PycInvalidationMode
 from typing import Any, NamedTuple
 
 import pytest
@@ -68,8 +69,10 @@ def zipped(root: Path) -> Path:
     return Path(shutil.make_archive(str(root), "zip", root))
 
 
-def compiled(root: Path) -> Path:
-    compileall.compile_dir(root, quiet=1, legacy=True)
+def compiled(root: Path, *, is_reproducible: bool = False) -> Path:
+    """Replace the source with bytecode. A reproducible build records neither paths nor times in it."""
+    mode = PycInvalidationMode.UNCHECKED_HASH if is_reproducible else PycInvalidationMode.TIMESTAMP
+    compileall.compile_dir(root, quiet=1, legacy=True, ddir="" if is_reproducible else None, invalidation_mode=mode)
     for source in list(root.rglob("*.py")):
         source.unlink()
     return root

@@ -22,6 +22,8 @@ from contextlib import closing
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from replog.process.operating_system import register_at_fork
+
 from .loaded_code.files import FileReader, shown_path
 from .loaded_code.freshness import doubts_about, functions_of, is_orphan
 from .loaded_code.late_imports import LateImports
@@ -79,8 +81,7 @@ def _unique_fingerprint() -> str:
     return f"unsure-{os.urandom(6).hex()}"
 
 
-if sys.platform != "win32" and hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_unique_fingerprint.cache_clear)
+register_at_fork(after_in_child=_unique_fingerprint.cache_clear)
 
 
 def _examine(machine: type) -> _Finding:

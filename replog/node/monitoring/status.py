@@ -12,6 +12,7 @@ from replog.apply.verified_results import CodeState
 from replog.node.driver.apply_queue import COUNTED
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory
+from replog.node.second_founding import second_founding_warning
 from replog.paxos.ballot import BEFORE_LOG, NodeId, node_name
 from replog.paxos.member_labels import retired_members
 from replog.paxos.membership import Member
@@ -260,6 +261,8 @@ def _warnings(node: NodeView) -> Iterator[str]:
     """Yield what the operator should know although the node works."""
     if node.code_doubt and not node.applier.is_bare:
         yield f"its code fingerprint is unsure, so replies are guarded, which is slower: {node.code_doubt.rstrip('.')}."
+    if warning := second_founding_warning(node.config, node.replica.membership):
+        yield warning
     at_ms = node.log.last_ms.get("slots_unverified")
     if at_ms is not None and node.driver.times.time_ms < at_ms + UNVERIFIED_SHOWN_MS:
         yield (

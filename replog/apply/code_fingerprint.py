@@ -29,6 +29,7 @@ from .loaded_code.freshness import doubts_about, functions_of, is_orphan
 from .loaded_code.late_imports import LateImports
 from .loaded_code.survey import Survey
 
+UNSURE_PREFIX: Final = "unsure-"
 FINGERPRINT_CHARACTERS_MAX: Final = 80
 """Enough for a container image digest with its ``sha256:`` prefix."""
 
@@ -78,7 +79,7 @@ def late_imports_of(machine: type) -> LateImports | None:
 
 @functools.cache
 def _unique_fingerprint() -> str:
-    return f"unsure-{os.urandom(6).hex()}"
+    return f"{UNSURE_PREFIX}{os.urandom(6).hex()}"
 
 
 register_at_fork(after_in_child=_unique_fingerprint.cache_clear)

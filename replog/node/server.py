@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 import trio
 
 from replog.apply.applier import Applier
-from replog.apply.code_fingerprint import fingerprint_doubt, fingerprint_of
+from replog.apply.code_fingerprint import UNSURE_PREFIX, fingerprint_doubt, fingerprint_of
 from replog.apply.fixed_stack import share_process
 from replog.apply.revealed_record import RevealedRecord
 from replog.apply.tracebacks import TracebackLog
@@ -152,7 +152,9 @@ class Node:
             member_count=len(config.members),
         )
         self.certificates = CertificateReloader(self.transport, self.log)
-        self.code_doubt = "" if config.code_fingerprint else fingerprint_doubt(machine.__class__)
+        self._code = config.code_fingerprint or fingerprint_of(machine.__class__, RELEASE)
+        is_unsure = not config.code_fingerprint and self._code.startswith(UNSURE_PREFIX)
+        self.code_doubt = fingerprint_doubt(machine.__class__) if is_unsure else ""
         """Why the code fingerprint may not cover the code that runs, which keeps the replies guarded."""
         if self.code_doubt:
             self.log.warning("code_fingerprint_unsure", reason=self.code_doubt)
@@ -184,7 +186,7 @@ class Node:
             node_log=self.log,
             tracebacks=tracebacks,
             founding_version=self.identity.founding_version or BASE_CLUSTER_VERSION,
-            code=config.code_fingerprint or fingerprint_of(machine.__class__, RELEASE),
+            code=self._code,
         )
         applier = make_applier()
         recovered = reconcile(log_store, applier.applied_through, state_store.installed_through, applier.membership)

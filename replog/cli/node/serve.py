@@ -65,7 +65,7 @@ def serve(
         bind: The address to listen on. Defaults to the node's own address in the member list.
         state_machine: The state machine to run.
         code_fingerprint: Identifies the deployed code, such as a commit hash or an image digest. By default, it is a
-            hash of the state machine's source and of the versions of its libraries, Python and replog.
+            hash of the state machine's code, its libraries, Python and replog.
         insecure: Allow listening on a non-loopback address without TLS. Anyone who reaches the port has full access, so
             use this only on a trusted network.
         record: Write an execution trace for `replog sim --replay-record`. This slows the node down.

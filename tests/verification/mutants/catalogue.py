@@ -11,6 +11,7 @@ from . import (
     disk,
     edges,
     feed,
+    fingerprint,
     held_results,
     journal,
     members,
@@ -36,6 +37,7 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "compaction": compaction.MUTANTS,
     "rate_limits": rate_limits.MUTANTS,
     "bootstrap": bootstrap.MUTANTS,
+    "fingerprint": fingerprint.MUTANTS,
     "services": services.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

@@ -34,13 +34,6 @@ MUTANTS = (
         "self.ballot, self._replica.chosen_through",
     ),
     _mutant(
-        "V1: the fingerprint leaves out imported modules",
-        "apply/code_fingerprint.py",
-        "            waiting += imported\n",
-        "",
-        ("tests/unit/apply/test_fingerprint.py",),
-    ),
-    _mutant(
         "V2: a certificate need not name the previous one",
         LEDGER,
         "if extends and state.certified_slot",

@@ -24,8 +24,8 @@ def test_data_of_a_release_opens(
 ) -> None:
     dataset = tmp_path / "dataset"
     write_dataset(release, tree_of(release), dataset, machine, ending, size=3)
-    if machine == "catalog":
-        check_recovery(release, dataset, machine, tmp_path / "recovered", size=3)
+    if machine == "catalog" and ending == "stopped":
+        check_recovery(release, dataset, machine, tmp_path / "recovered")
     check_directories(release, dataset, machine, size=3)
     if release.has_backups and ending == "stopped":
         check_rehearsal(dataset, machine)

@@ -15,13 +15,15 @@ from replog import blocking
 from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
 from replog.wire.version_negotiation import RELEASE
 
+from .catalog_data import start_at_version_1
 from .cluster import WAIT_S_MAX, Cluster
-from .datasets import Expected, check_replicas_agree, check_state
+from .datasets import Expected, check_replicas_agree, check_state, dump_state
 from .other_python import VERSION, other_python
 from .programs.ledger import Ledger
 from .releases import RELEASES, ROOT, TODAY, Release, Tree
 
-PREVIOUS = RELEASES[-1]
+each_release = pytest.mark.parametrize("release", RELEASES[1:], ids=lambda release: release.commit)
+"""The nodes of the first release connect to no others."""
 REPLIES_PER_STEP = 10
 SUBMIT = """
 import sys, trio, replog
@@ -37,11 +39,18 @@ trio.run(main)
 """
 
 
+@pytest.fixture(scope="session")
+def other() -> Tree:
+    """Return today's code with another minor version of Python."""
+    return Tree(ROOT, other_python())
+
+
 class Load:
     """Client processes that submit commands until they are told to stop. Each exits at its first failed call."""
 
     def __init__(self, cluster: Cluster, trees: dict[str, Tree]) -> None:
         self._cluster = cluster
+        self._state = {"count": "0"} | dump_state(TODAY, cluster)
         self._stop_file = cluster.folder / "stop"
         self._clients = {
             cluster.folder / f"{name}.out": cluster.spawn(
@@ -65,7 +74,7 @@ class Load:
         self._stop_file.touch()
         for output, client in self._clients.items():
             assert client.wait(WAIT_S_MAX) == 0, output.read_text()[-3000:]
-        expected = Expected.after({"count": "0"}, "".join(output.read_text() for output in self._clients))
+        expected = Expected.after(self._state, "".join(output.read_text() for output in self._clients))
         assert sorted(expected.sent) == sorted(expected.acknowledged)
         return expected
 
@@ -77,7 +86,7 @@ def under_load(cluster: Cluster, **clients: Tree) -> Iterator[Load]:
     load.wait_for_progress()
     yield load
     expected = load.finish()
-    check_state("ledger", json.loads(TODAY.run(*cluster.workload("dump"))), expected)
+    check_state(cluster.machine, dump_state(TODAY, cluster), expected)
     check_replicas_agree(cluster)
     cluster.stop()
 
@@ -99,48 +108,87 @@ def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
     return process.returncode, " ".join(errors.split())
 
 
+def assert_not_finalized(cluster: Cluster, release: Release) -> None:
+    """Ask to finalize while a node runs ``release``, which must change nothing."""
+    code, error = failure_of(TODAY, "upgrade", "finalize", "--endpoints", cluster.endpoints)
+    is_answered_by_old_leader = code == 0 and release.cluster_version > BASE_CLUSTER_VERSION
+    assert is_answered_by_old_leader or (code, f"runs replog {release.version}" in error) == (4, True), error
+    assert cluster.upgrade(TODAY, "status")["cluster_version"] == release.cluster_version
+
+
+def use_features(cluster: Cluster, *clients: Tree) -> None:
+    """Use timers, recipes, watches and rejections from each client, if the cluster's machine has them."""
+    if cluster.machine == "catalog":
+        for tree in clients:
+            tree.run(*cluster.workload("use_recipes"))
+
+
+def start(cluster: Cluster, tree: Tree) -> None:
+    cluster.init(tree)
+    if cluster.machine == "catalog":
+        start_at_version_1(cluster, tree)
+    else:
+        cluster.start(tree)
+
+
+@each_release
 @pytest.mark.timeout(1800)
-def test_rolling_upgrade_and_rollback_of_replog_then_a_python_change(
-    tree_of: Callable[[Release], Tree], tmp_path: Path
+def test_rolling_upgrade_rollback_and_finalizing(
+    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
-    previous, other = tree_of(PREVIOUS), Tree(ROOT, other_python())
-    with Cluster(tmp_path, "ledger", 3) as cluster:
-        where = ("--endpoints", cluster.endpoints)
-        cluster.init(previous)
-        cluster.start(previous)
+    previous = tree_of(release)
+    with Cluster(tmp_path, release.machines[-1], 3) as cluster:
+        start(cluster, previous)
         with under_load(cluster, old=previous, new=TODAY) as load:
             for node in cluster.addresses:
-                code, error = failure_of(TODAY, "upgrade", "finalize", *where)
-                assert (code, "runs replog 0.1.0" in error) == (4, True), error
+                assert_not_finalized(cluster, release)
+                use_features(cluster, previous, TODAY)
                 restart(cluster, load, node, TODAY)
-            status = TODAY.replog("upgrade", "status", *where)
-            assert status["cluster_version"] == BASE_CLUSTER_VERSION
+            status = cluster.upgrade(TODAY, "status")
+            assert status["cluster_version"] == release.cluster_version
             assert status["cluster_version_available"] == NEWEST_CLUSTER_VERSION
+            use_features(cluster, previous, TODAY)
             for node in cluster.addresses:
                 restart(cluster, load, node, previous, is_killed=node == "n2")
+                if release.has_services and node == "n1":  # both releases run the migration
+                    assert not cluster.upgrade(TODAY, "activate", 2)["is_migrating"]
             for node in cluster.addresses:
                 restart(cluster, load, node, TODAY, is_killed=node == "n3")
 
-            assert TODAY.replog("upgrade", "finalize", *where)["has_changed"]
+            assert cluster.upgrade(TODAY, "finalize")["has_changed"]
             cluster.stop_node("n1", is_killed=True)
             code, error = failure_of(previous, "serve", "--config", tmp_path / "n1.toml")
             assert (code, "a newer release wrote this state" in error) == (5, True), error
             cluster.start_node("n1", TODAY)
             cluster.wait_until_healthy(previous)
-            assert not TODAY.replog("upgrade", "finalize", *where)["has_changed"]
+            load.wait_for_progress()
+            use_features(cluster, previous, TODAY)
+            again = cluster.upgrade(TODAY, "finalize")
+            assert (again["has_changed"], again["cluster_version"]) == (False, NEWEST_CLUSTER_VERSION)
 
-            for node in cluster.addresses:
+
+@pytest.mark.timeout(1800)
+def test_rolling_change_of_python(tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path) -> None:
+    """The first node changes its Python before the upgrade of replog is finalized, and the others afterwards."""
+    previous = tree_of(RELEASES[-1])
+    with Cluster(tmp_path, "catalog", 3) as cluster:
+        start(cluster, previous)
+        with under_load(cluster, old=previous, new=TODAY) as load:
+            for node, tree in (("n1", other), ("n2", TODAY), ("n3", TODAY)):
+                restart(cluster, load, node, tree)
+            assert cluster.upgrade(TODAY, "finalize")["has_changed"]
+            for node in ("n2", "n3"):
                 restart(cluster, load, node, other)
-            status = TODAY.replog("upgrade", "status", *where)
-            assert status["cluster_version"] == NEWEST_CLUSTER_VERSION
-            assert all(member["versions"]["python"].startswith(VERSION) for member in status["members"])
+            members = cluster.upgrade(TODAY, "status")["members"]
+            assert all(member["versions"]["python"].startswith(VERSION) for member in members)
 
 
+@each_release
 @pytest.mark.timeout(900)
-def test_a_new_cluster_mixes_pythons_and_refuses_the_previous_release(
-    tree_of: Callable[[Release], Tree], tmp_path: Path
+def test_a_new_cluster_mixes_pythons_and_refuses_an_older_release(
+    release: Release, tree_of: Callable[[Release], Tree], other: Tree, tmp_path: Path
 ) -> None:
-    previous, other = tree_of(PREVIOUS), Tree(ROOT, other_python())
+    previous = tree_of(release)
     with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.init(TODAY)
         cluster.configure()
@@ -148,17 +196,38 @@ def test_a_new_cluster_mixes_pythons_and_refuses_the_previous_release(
         cluster.start_node("n2", other)
         with under_load(cluster, old=previous, new=other) as load:
             cluster.start_node("n3", previous)
-            refusal = f"n3 runs replog 0.1.0, which has cluster versions up to 9, but n1 runs replog {RELEASE}"
+            refusal = (
+                f"n3 runs replog {release.version}, which has cluster versions up to {release.cluster_version}, "
+                f"but n1 runs replog {RELEASE}"
+            )
             cluster.wait_until("n3 is refused", lambda: refusal in (tmp_path / "n1.log").read_text())
             restart(cluster, load, "n3", TODAY)
 
 
+@each_release
+@pytest.mark.timeout(900)
+def test_mixed_releases_found_a_cluster_that_both_can_join(
+    release: Release, tree_of: Callable[[Release], Tree], tmp_path: Path
+) -> None:
+    previous = tree_of(release)
+    with Cluster(tmp_path, "ledger", 2) as cluster:
+        cluster.configure()
+        for node, tree in (("n1", TODAY), ("n2", previous)):
+            tree.replog("init", tmp_path / node, "--node", node, "--cluster", "compat", *cluster.member_flags)
+            cluster.start_node(node, tree)
+        with under_load(cluster, old=previous, new=TODAY) as load:
+            for node, tree in (("n3", TODAY), ("n4", previous)):
+                cluster.join(node, tree)
+                load.wait_for_progress()
+            assert_not_finalized(cluster, release)
+
+
 @pytest.mark.timeout(600)
-def test_follower_reads_and_min_slot_work_beside_the_previous_release(
+def test_follower_reads_and_min_slot_work_beside_release_0_1(
     tree_of: Callable[[Release], Tree], tmp_path: Path
 ) -> None:
     """Today's embedded replica follows a leader that serves no read index, and old nodes ignore ``min_slot``."""
-    previous = tree_of(PREVIOUS)
+    previous = tree_of(RELEASES[1])
     options = replog.ClientOptions(timeout_s=WAIT_S_MAX, follower_reads=True)
     with Cluster(tmp_path, "ledger", 3) as cluster:
         cluster.init(previous)

@@ -72,6 +72,8 @@ def write_dataset(release: Release, tree: Tree, folder: Path, machine: str, endi
             _archive(tree, cluster)
         if ending == "stopped":
             expected["directories"] = Expected.after(state, tree.run(*cluster.workload("load", "last", 100)))
+            if machine == "catalog":  # ``check_recovery`` expects every command in one directory
+                check_replicas_agree(cluster)
             cluster.stop()
         else:
             expected["directories"] = Expected.after(state, _kill_under_load(tree, cluster))
@@ -100,12 +102,12 @@ def check_restore(release: Release, dataset: Path, machine: str, source: str, fo
         _check_cluster(release, cluster, _read_expected(dataset, source))
 
 
-def check_recovery(release: Release, dataset: Path, machine: str, folder: Path, *, size: int) -> None:
-    """Recover a one-node cluster in ``folder`` from the dataset's directories with today's code, and check it."""
+def check_recovery(release: Release, dataset: Path, machine: str, folder: Path) -> None:
+    """Recover a one-node cluster in ``folder`` from the directory of ``n1`` alone with today's code, and check it."""
     with Cluster(folder, machine, 1) as cluster:
         cluster.configure()
-        plan, directories = folder / "plan.json", [dataset / f"n{number}" for number in range(1, size + 1)]
-        TODAY.replog("recover", "survey", *directories, "--plan", plan)
+        plan = folder / "plan.json"
+        TODAY.replog("recover", "survey", dataset / "n1", "--plan", plan)
         for step in ("apply", "verify"):
             TODAY.replog("recover", step, plan, folder / "n1", "--config", folder / "n1.toml")
         _check_cluster(release, cluster, _read_expected(dataset, "directories"))

@@ -6,6 +6,7 @@ this one, and has the same versions of replog's dependencies.
 
 from __future__ import annotations
 
+import fcntl
 import shutil
 import subprocess
 import sys
@@ -23,6 +24,13 @@ _FOLDER = Path(sys.prefix) / f"compat-python-{VERSION}"
 
 def other_python() -> Path:
     """Return the interpreter of the environment, after creating or updating it."""
+    _FOLDER.mkdir(exist_ok=True)
+    with (_FOLDER / "lock").open("w") as lock:  # each worker of pytest calls this
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return _updated_environment()
+
+
+def _updated_environment() -> Path:
     python = _FOLDER / "venv/bin/python"
     if not _is_wanted(python):
         base = next(filter(_is_wanted, _candidates()), None)

@@ -68,10 +68,10 @@ class FakeClientLink:
         self.unsent_bytes = 0
         self.write_buffer_bytes_max = 2**26
         self.peer_address = f"client {number}"
-        self.heard: list[NodeMessage] = []
+        self.received: list[NodeMessage] = []
 
     def write(self, frame: bytes) -> bool:
-        self.heard += decode_payload(Kind.NODE, frame[HEADER_BYTES:], list)
+        self.received += decode_payload(Kind.NODE, frame[HEADER_BYTES:], list)
         return True
 
     def close(self) -> None:
@@ -79,7 +79,7 @@ class FakeClientLink:
 
 
 class DrivenNode:
-    """One driver and all of its ports. Disk operations complete immediately unless jobs are ``held``."""
+    """One driver and all of its ports. Disk operations complete immediately unless jobs are in ``held_jobs``."""
 
     def __init__(self, cluster: Drivers, number: NodeId, machine: StateMachine, node: Mapping[str, Any]) -> None:
         self.number = number
@@ -87,13 +87,13 @@ class DrivenNode:
         self.log = SimLogStore(bytes(16), number, number.to_bytes(16, "big"), cluster.membership)
         self.link = FakeClientLink(1)
         self._others: dict[int, FakeClientLink] = {}
-        self.said: list[tuple[NodeId, Message]] = []
-        self.held: list[Job] | None = None
+        self.sent: list[tuple[NodeId, Message]] = []
+        self.held_jobs: list[Job] | None = None
         """The state jobs that are in flight while jobs are held."""
         self.is_state_full = False
-        self.is_alone = False
+        self.is_partitioned = False
         """Whether the node is partitioned from all its peers."""
-        self.loses: Callable[[Message], bool] = lambda _message: False
+        self.drops: Callable[[Message], bool] = lambda _message: False
         """Whether a message that this node sends is lost."""
         self.is_compacting = False
         """Whether the log drops every slot that the driver no longer needs."""
@@ -111,7 +111,7 @@ class DrivenNode:
             now_s=cluster.clock.now_s,
             time_ms=int(cluster.clock.now_s * 1000),
         )
-        around = DriverDependencies(
+        dependencies = DriverDependencies(
             make_applier=lambda: Applier(
                 machine, self.store, founding_version=cluster.founding_version, code=cluster.codes.get(number, "")
             ),
@@ -122,7 +122,7 @@ class DrivenNode:
             stopwatch=lambda: 0.0,
             status=lambda _part: b"{}",
         )
-        self.driver, _ = assemble_driver(origin, around)
+        self.driver, _ = assemble_driver(origin, dependencies)
         self.session = 0
         self._sequence = 1
         self._secret = SECRET
@@ -168,18 +168,18 @@ class DrivenNode:
         self.log.abstain(reason)
 
     def perform(self, job: Job) -> None:
-        if self.held is not None:
-            self.held.append(job)
+        if self.held_jobs is not None:
+            self.held_jobs.append(job)
         elif self.is_state_full and isinstance(job, Flush):
             self.driver.put(StateJobDone(job, None, StorageFull("no space")))
         else:
             self.driver.put(StateJobDone(job, job.perform(self.store), None))
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
-        self.said += [(peer, message) for message in messages]
+        self.sent += [(peer, message) for message in messages]
         other = self._cluster[peer]
-        arriving = [message for message in messages if not self.loses(message)]
-        if arriving and not (self.is_alone or other.is_alone):
+        arriving = [message for message in messages if not self.drops(message)]
+        if arriving and not (self.is_partitioned or other.is_partitioned):
             other.driver.put(PeerMessages(self.number, arriving))
 
     def bytes_received(self, peer: NodeId) -> int:
@@ -188,13 +188,13 @@ class DrivenNode:
     def reset(self, peer: NodeId) -> None:
         raise AssertionError(peer)
 
-    def follow(self, ways: Mapping[NodeId, Route]) -> None:
+    def follow(self, routes: Mapping[NodeId, Route]) -> None:
         """Ignore the routes, because all nodes are always connected."""
 
     def find(self, client: int) -> FakeClientLink | None:
         return self.link if client == self.link.number else self._others.get(client)
 
-    def meet(self, name: str, roles: frozenset[Role] = ALL_ROLES) -> FakeClientLink:
+    def connect_client(self, name: str, roles: frozenset[Role] = ALL_ROLES) -> FakeClientLink:
         """Connect another client with the given authenticated name, or an empty name if it is unauthenticated."""
         link = FakeClientLink(len(self._others) + 2)
         self._others[link.number] = link
@@ -203,26 +203,26 @@ class DrivenNode:
 
     # --- the node's default client ---
 
-    def ask(self, *messages: ClientMessage) -> None:
+    def request(self, *messages: ClientMessage) -> None:
         self.driver.put(ClientMessages(self.link.number, list(messages)))
 
     def open_session(self, secret: bytes = SECRET) -> None:
         """Open the session that later submissions use."""
         self._secret, self._sequence = secret, 1
         key = session_key(secret)
-        self.ask(Submit(0, msgspec.msgpack.encode(OpenSession(key)), secret))
-        self._cluster.until(lambda: any(opened.key == key for opened in self.heard(SessionOpened)))
-        self.session = next(opened.session for opened in self.heard(SessionOpened) if opened.key == key)
+        self.request(Submit(0, msgspec.msgpack.encode(OpenSession(key)), secret))
+        self._cluster.until(lambda: any(opened.key == key for opened in self.received(SessionOpened)))
+        self.session = next(opened.session for opened in self.received(SessionOpened) if opened.key == key)
 
     def submit(self, *payloads: bytes) -> None:
         """Submit commands of one session as a single submission."""
         secret = self._secret
         commands = Commands(self.session, self._sequence, self._sequence, list(payloads), session_key(secret))
         self._sequence += len(payloads)
-        self.ask(Submit(self.session, msgspec.msgpack.encode(commands), secret))
+        self.request(Submit(self.session, msgspec.msgpack.encode(commands), secret))
 
-    def heard(self, kind: type[Any]) -> list[Any]:
-        return [message for message in self.link.heard if isinstance(message, kind)]
+    def received(self, kind: type[Any]) -> list[Any]:
+        return [message for message in self.link.received if isinstance(message, kind)]
 
 
 class Drivers:
@@ -266,11 +266,11 @@ class Drivers:
             for node in due:
                 node.turn()
 
-    def until(self, holds: Callable[[], object]) -> float:
+    def until(self, condition: Callable[[], object]) -> float:
         """Advance the clock until the condition holds, and return the elapsed time."""
         began_s = self.clock.now_s
         self.settle()
-        while not holds():
+        while not condition():
             assert self.clock.now_s < began_s + UNTIL_MAX_S, [node.driver.replica.role for node in self.nodes]
             self.clock.now_s += STEP_S
             for node in self.nodes:
@@ -280,11 +280,11 @@ class Drivers:
 
     def leader(self) -> DrivenNode:
         """Wait for a leader, open a session for its client, and return the leader."""
-        leader = self.until_led()
+        leader = self.wait_for_leader()
         leader.open_session()
         return leader
 
-    def until_led(self) -> DrivenNode:
+    def wait_for_leader(self) -> DrivenNode:
         """Wait until a leader is elected."""
 
         def leading() -> list[DrivenNode]:

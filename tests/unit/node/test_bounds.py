@@ -46,14 +46,14 @@ def test_sessions_per_connection_are_limited() -> None:
     """The leader refuses sessions beyond a connection's limit before proposing them. Open sessions keep working."""
     cluster = Drivers()
     leader = cluster.leader()
-    leader.ask(*(open_session_request(number) for number in range(200)))
+    leader.request(*(open_session_request(number) for number in range(200)))
     cluster.settle()
-    assert len(leader.heard(SessionOpened)) == SESSIONS_A_LINK_MAX
-    refused = leader.heard(SubmissionRefused)
+    assert len(leader.received(SessionOpened)) == SESSIONS_A_LINK_MAX
+    refused = leader.received(SubmissionRefused)
     assert len(refused) == 201 - SESSIONS_A_LINK_MAX
     assert {message.code for message in refused} == {"overloaded"}
     leader.submit(b"a")
-    leader.ask(open_session_request(3))
+    leader.request(open_session_request(3))
     cluster.until(lambda: leader.driver.applier.commands_applied == 1)
     assert leader.driver.applier.sessions_open == SESSIONS_A_LINK_MAX
 
@@ -62,16 +62,16 @@ def test_closed_sessions_do_not_count_towards_the_connections_limit() -> None:
     """Closed sessions do not count towards a connection's limit, so a client can keep opening new ones on it."""
     cluster = Drivers()
     leader = cluster.leader()
-    before = len(leader.heard(SessionOpened))
+    before = len(leader.received(SessionOpened))
     for number in range(SESSIONS_A_LINK_MAX + 5):
-        leader.ask(open_session_request(number))
+        leader.request(open_session_request(number))
         cluster.settle()
-        session = leader.heard(SessionOpened)[-1]
+        session = leader.received(SessionOpened)[-1]
         secret = number.to_bytes(16, "big")
-        leader.ask(Submit(0, msgspec.msgpack.encode(CloseSession(session.session, session.key)), secret))
+        leader.request(Submit(0, msgspec.msgpack.encode(CloseSession(session.session, session.key)), secret))
         cluster.settle()
-    assert len(leader.heard(SessionOpened)) == before + SESSIONS_A_LINK_MAX + 5
-    assert not leader.heard(SubmissionRefused)
+    assert len(leader.received(SessionOpened)) == before + SESSIONS_A_LINK_MAX + 5
+    assert not leader.received(SubmissionRefused)
 
 
 def test_leadership_transfers_are_rate_limited() -> None:
@@ -82,9 +82,9 @@ def test_leadership_transfers_are_rate_limited() -> None:
     cluster = Drivers()
     leader = cluster.leader()
     for number in range(100):
-        leader.ask(TransferRequest(number, 0))
+        leader.request(TransferRequest(number, 0))
         leader.turn()
-    answers = leader.heard(TransferAnswer)
+    answers = leader.received(TransferAnswer)
     assert [answer.is_accepted for answer in answers][:2] == [True, False]
     assert sum(answer.is_accepted for answer in answers) == 1
     assert all(answer.may_pass and "a moment ago" in answer.reason for answer in answers[1:])
@@ -92,9 +92,9 @@ def test_leadership_transfers_are_rate_limited() -> None:
     cluster.until(lambda: any(node.is_leading for node in cluster.nodes))
     cluster.clock.now_s += HAND_OVER_INTERVAL_S
     (other,) = [node for node in cluster.nodes if node.is_leading]
-    other.ask(TransferRequest(1, int(leader.number)))
+    other.request(TransferRequest(1, int(leader.number)))
     other.turn()
-    assert other.heard(TransferAnswer)[-1].is_accepted
+    assert other.received(TransferAnswer)[-1].is_accepted
 
 
 def test_the_rest_of_a_frame_is_dropped_once_its_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,7 +108,7 @@ def test_the_rest_of_a_frame_is_dropped_once_its_connection_is_closed(monkeypatc
         link.is_closed = said >= 3
 
     monkeypatch.setattr(leader.driver.clients, "enqueue", say)
-    leader.ask(*(Ping(number) for number in range(10_000)))
+    leader.request(*(Ping(number) for number in range(10_000)))
     leader.turn()
     assert said == 4  # the driver checks for a closed connection every few messages
     assert not leader.driver.is_due
@@ -121,7 +121,7 @@ def test_slow_requests_from_one_client_do_not_starve_peers_or_other_clients() ->
     """
     cluster = Drivers()
     leader = cluster.leader()
-    other = leader.meet("")
+    other = leader.connect_client("")
     nonces = iter(range(10_000))
 
     def slow_status(_part: str) -> bytes:
@@ -130,16 +130,16 @@ def test_slow_requests_from_one_client_do_not_starve_peers_or_other_clients() ->
 
     leader.driver.dispatcher._status = slow_status
     for _ in range(100):
-        leader.ask(StatusRequest(0), *(Ping(next(nonces)) for _ in range(10)))
+        leader.request(StatusRequest(0), *(Ping(next(nonces)) for _ in range(10)))
     leader.driver.put(ClientMessages(other.number, [Ping(7)]))
     leader.driver.put(PeerMessages(NodeId(2), [Heartbeat(1, BALLOT_ZERO, Slot(0))]))
-    leader.said.clear()
+    leader.sent.clear()
     leader.turn()
-    assert any(isinstance(message, HeartbeatReply) for _, message in leader.said)
+    assert any(isinstance(message, HeartbeatReply) for _, message in leader.sent)
     leader.turn()
-    assert other.heard == [Pong(7)]
+    assert other.received == [Pong(7)]
     cluster.settle()
-    assert [pong.nonce for pong in leader.heard(Pong)] == list(range(1_000))
+    assert [pong.nonce for pong in leader.received(Pong)] == list(range(1_000))
 
 
 def test_status_requests_in_one_turn_share_one_report() -> None:
@@ -147,9 +147,9 @@ def test_status_requests_in_one_turn_share_one_report() -> None:
     leader = Drivers().leader()
     made = iter(range(100))
     leader.driver.dispatcher._status = lambda _part: b"%d" % next(made)
-    leader.ask(*(StatusRequest(number) for number in range(1_000)))
+    leader.request(*(StatusRequest(number) for number in range(1_000)))
     leader.turn()
-    assert leader.heard(Status) == [Status(number, b"0") for number in range(1_000)]
+    assert leader.received(Status) == [Status(number, b"0") for number in range(1_000)]
 
 
 @pytest.mark.parametrize("kind", [Kind.CLIENT, Kind.PEER])
@@ -203,12 +203,12 @@ def test_query_answer_bytes_per_turn_are_limited_and_the_rest_follow() -> None:
     cluster = Drivers(machine=lambda _clock: LargeReplyMachine())
     leader = cluster.leader()
     for first in range(40):
-        leader.ask(Query(first, True, [b""]))
+        leader.request(Query(first, True, [b""]))
     leader.turn()
-    made = len(leader.heard(QueryAnswers))
+    made = len(leader.received(QueryAnswers))
     assert 4 <= made <= 9
     cluster.settle()
-    assert [answer.first_id for answer in leader.heard(QueryAnswers)] == list(range(40))
+    assert [answer.first_id for answer in leader.received(QueryAnswers)] == list(range(40))
     assert leader.driver.dispatcher._quota.bytes == 0
 
 
@@ -217,9 +217,9 @@ def test_pending_reads_count_towards_the_byte_quota() -> None:
     cluster = Drivers(inbox_bytes_max=1_000_000)
     leader = cluster.leader()
     for other in cluster.nodes:
-        other.is_alone = True  # so the leader cannot confirm any read
+        other.is_partitioned = True  # so the leader cannot confirm any read
     for first in range(3):
-        leader.ask(Query(first, False, [bytes(500_000)]))
+        leader.request(Query(first, False, [bytes(500_000)]))
     leader.turn()
     assert leader.driver.dispatcher.held_up_s(1, 0.0)
     cluster.until(lambda: not leader.is_leading)
@@ -269,11 +269,11 @@ def test_the_role_check_does_not_rescan_a_long_frame_in_each_turn() -> None:
             return super().__contains__(role)
 
     leader = Drivers().leader()
-    link = leader.meet("client/shop", Roles({Role.READ}))
+    link = leader.connect_client("client/shop", Roles({Role.READ}))
     count = 4096
     leader.driver.dispatcher.inbox.put(ClientMessages(link.number, [Ping(number) for number in range(count)]))
     while leader.driver.dispatcher.is_awaited():
         leader.driver.dispatcher.serve(lambda: True, 0.0)
     leader.turn()
-    assert link.heard == [Pong(number) for number in range(count)]
+    assert link.received == [Pong(number) for number in range(count)]
     assert looked_at < 100 * count

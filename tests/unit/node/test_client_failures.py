@@ -209,7 +209,7 @@ def deliver_reply(clients: Clients, *links: FakeClientLink) -> list[int]:
     """Deliver a reply for the session, and return the numbers of the connections that have received one."""
     clients.on_outcomes([(session_key(SECRET), REPLY, 0)])
     clients.send()
-    return [link.number for link in links if link.heard]
+    return [link.number for link in links if link.received]
 
 
 @pytest.mark.parametrize("order", [(1, 2), (2, 1), (1, 2, 1)])
@@ -255,7 +255,7 @@ def test_pending_reads_of_a_disconnected_client_are_discarded() -> None:
     clients.reads.on_confirmed([ReadReady(Slot(0), (first,))], 1.5)
     assert clients.reads.answer(lambda _: (b"", False), lambda: False) is False
     clients.reads.refuse(second, Refusal.NOT_LEADER)
-    assert link.heard == []
+    assert link.received == []
 
 
 def test_a_read_that_waits_to_be_applied_is_refused_when_its_leader_steps_down() -> None:
@@ -272,5 +272,5 @@ def test_a_read_that_waits_to_be_applied_is_refused_when_its_leader_steps_down()
     assert clients.reads.answer(lambda _: (b"", False), lambda: False) is False
     clients.reads.refuse_waiting()
     clients.send()
-    assert [type(message) for message in link.heard] == [QueryRefused, NotLeader]
+    assert [type(message) for message in link.received] == [QueryRefused, NotLeader]
     assert clients.reads.under_way == 0

@@ -22,7 +22,7 @@ def test_a_change_is_audited_when_it_is_chosen() -> None:
         cluster = Drivers()
         leader = cluster.leader()
         first, second = (node.number for node in cluster.nodes if node is not leader)
-        leader.ask(ChangeMembersRequest(1, (leader.number, first), (second,)))
+        leader.request(ChangeMembersRequest(1, (leader.number, first), (second,)))
         leader.turn()
         assert (audited(lines, "audit_proposed"), audited(lines, "audit_done")) == ([2], [])
         cluster.until(lambda: all(node.driver.replica.membership.version == 2 for node in cluster.nodes))
@@ -37,13 +37,13 @@ def test_a_dropped_change_is_not_audited_as_done() -> None:
         old = cluster.leader()
         others = [node for node in cluster.nodes if node is not old]
         request = ChangeMembersRequest(1, tuple(node.number for node in others), (old.number,))
-        old.is_alone = True
-        old.ask(request)
+        old.is_partitioned = True
+        old.request(request)
         cluster.until(lambda: not old.is_leading and any(node.driver.replica.is_settled for node in others))
-        assert [(answer.version, answer.code) for answer in old.heard(ChangeMembersAnswer)] == [(2, "")]
+        assert [(answer.version, answer.code) for answer in old.received(ChangeMembersAnswer)] == [(2, "")]
         assert audited(lines, "audit_done") == []
-        next(node for node in others if node.is_leading).ask(request)
+        next(node for node in others if node.is_leading).request(request)
         cluster.until(lambda: all(node.driver.replica.membership.version == 2 for node in others))
-        old.is_alone = False
+        old.is_partitioned = False
         cluster.until(lambda: old.driver.replica.membership.version == 2)
     assert audited(lines, "audit_done") == [2]

@@ -48,14 +48,14 @@ def deliver_frame(node: DrivenNode, content: list[Any]) -> None:
         check_client_messages(messages)
     except FrameError:
         return
-    node.ask(*messages)
+    node.request(*messages)
 
 
 def check_progress(cluster: Drivers) -> None:
     """The client's own command is done once, whatever was said in between."""
     for node in cluster.nodes:
         node.link.is_closed = False
-    leader = cluster.until_led()
+    leader = cluster.wait_for_leader()
     before = leader.driver.applier.commands_applied
     leader.open_session(b"o" * 16)
     leader.submit(b"goes on")

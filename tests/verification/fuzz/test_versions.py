@@ -96,7 +96,7 @@ def test_the_leader_answers_every_request_whatever_its_peers_claim(steps: list[t
         for peer in cluster.nodes:
             if peer is not leader:
                 leader.driver.put(PeerProfileChanged(peer.number, profile))
-        leader.ask(UpgradeRequest(1, version))
+        leader.request(UpgradeRequest(1, version))
         cluster.settle()
-    assert len(leader.heard(UpgradeAnswer)) == len(steps)
+    assert len(leader.received(UpgradeAnswer)) == len(steps)
     check_progress(cluster)

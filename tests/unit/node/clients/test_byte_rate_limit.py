@@ -50,16 +50,18 @@ class LimitedLeader:
 
     def __init__(self, **node: int) -> None:
         self.cluster = Drivers(tenant_bytes_per_s_max=BYTES_PER_S, **node)  # type: ignore[arg-type]
-        self.node = self.cluster.until_led()
+        self.node = self.cluster.wait_for_leader()
         self._sent = 0
 
     def admitted(self, link: FakeClientLink, request: MakeRequest, count: int) -> int:
         """Send ``count`` requests at one instant, and return how many of them the rate limit lets through."""
-        link.heard.clear()
+        link.received.clear()
         first, self._sent = self._sent + 1, self._sent + count
         self.node.driver.put(ClientMessages(link.number, [request(number) for number in range(first, first + count)]))
         self.cluster.settle()
-        refusals = [told for told in link.heard if isinstance(told, SubmissionRefused | QueryRefused | RequestRefused)]
+        refusals = [
+            told for told in link.received if isinstance(told, SubmissionRefused | QueryRefused | RequestRefused)
+        ]
         return count - sum(told.code == "overloaded" and "tenant_bytes_per_s_max" in told.reason for told in refusals)
 
     def wait(self, seconds: float) -> None:
@@ -73,13 +75,13 @@ class LimitedLeader:
 @pytest.mark.parametrize("request_of", [command, reads, stale_read, watch])
 def test_every_kind_of_request_is_charged_its_bytes(request_of: MakeRequest) -> None:
     leader = LimitedLeader()
-    assert leader.admitted(leader.node.meet(NAME), request_of, 30) == BURST
+    assert leader.admitted(leader.node.connect_client(NAME), request_of, 30) == BURST
 
 
 def test_the_allowance_returns_at_the_configured_rate_up_to_one_burst() -> None:
     """Refused requests cost nothing, and an idle client saves up no more than one second's allowance."""
     leader = LimitedLeader()
-    link = leader.node.meet(NAME)
+    link = leader.node.connect_client(NAME)
     assert leader.admitted(link, stale_read, 100) == BURST
     leader.wait(0.5)
     assert leader.admitted(link, stale_read, 100) == 5
@@ -89,20 +91,20 @@ def test_the_allowance_returns_at_the_configured_rate_up_to_one_burst() -> None:
 
 def test_connections_share_an_allowance_only_if_they_have_one_identity() -> None:
     leader = LimitedLeader()
-    links = [leader.node.meet(name) for name in (NAME, NAME, "client/shop", "", "")]
+    links = [leader.node.connect_client(name) for name in (NAME, NAME, "client/shop", "", "")]
     assert [leader.admitted(link, stale_read, 30) for link in links] == [BURST, 0, BURST, BURST, BURST]
 
 
 @pytest.mark.parametrize(("commands_per_s", "admitted"), [(4, 4), (20, BURST)])
 def test_the_stricter_of_the_two_limits_decides(commands_per_s: int, admitted: int) -> None:
     leader = LimitedLeader(tenant_commands_per_s_max=commands_per_s)
-    assert leader.admitted(leader.node.meet(NAME), stale_read, 30) == admitted
+    assert leader.admitted(leader.node.connect_client(NAME), stale_read, 30) == admitted
 
 
 def test_the_node_stops_reading_from_a_client_before_it_refuses_requests() -> None:
     """Backpressure begins when half of the allowance is used, and lasts until that half has returned."""
     leader = LimitedLeader()
-    link, other = leader.node.meet(NAME), leader.node.meet("client/shop")
+    link, other = leader.node.connect_client(NAME), leader.node.connect_client("client/shop")
     assert (leader.admitted(link, stale_read, 5), leader.held_up_s(link)) == (5, 0)
     assert leader.admitted(link, stale_read, 5) == 5
     assert leader.held_up_s(link) == pytest.approx(10 * REQUEST_BYTES / BYTES_PER_S - 0.5)

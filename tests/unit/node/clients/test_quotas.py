@@ -163,14 +163,14 @@ class Writer:
     """A client that has a session at the leader."""
 
     def __init__(self, cluster: Drivers, leader: DrivenNode, name: str) -> None:
-        self.link: FakeClientLink = leader.meet(name)
+        self.link: FakeClientLink = leader.connect_client(name)
         self._leader = leader
         self._secret = name.encode().ljust(16)[:16]
         self._key = session_key(self._secret, name)
         self._next = 1
         self._say(Submit(0, msgspec.msgpack.encode(OpenSession(self._key)), self._secret))
-        cluster.until(lambda: bool(self.link.heard))
-        self._session: int = self.link.heard[0].session  # type: ignore[union-attr]
+        cluster.until(lambda: bool(self.link.received))
+        self._session: int = self.link.received[0].session  # type: ignore[union-attr]
 
     def _say(self, *messages: Submit) -> None:
         self._leader.driver.put(ClientMessages(self.link.number, list(messages)))
@@ -183,7 +183,7 @@ class Writer:
     @property
     def slots(self) -> list[int]:
         """The slots in which this client's commands were committed."""
-        return [told.slot for told in self.link.heard if isinstance(told, Replies)]
+        return [told.slot for told in self.link.received if isinstance(told, Replies)]
 
 
 def test_a_command_is_not_starved_by_another_clients_flood() -> None:
@@ -212,7 +212,7 @@ def test_a_read_is_not_starved_by_another_clients_flood() -> None:
     """Reads are also queued fairly between clients."""
     cluster = Drivers()
     leader = cluster.leader()
-    flood, other = leader.meet("client/flood"), leader.meet("client/shop")
+    flood, other = leader.connect_client("client/flood"), leader.connect_client("client/shop")
     order: list[str] = []
     leader.driver.clients.reads._send = lambda link, message, _weight=0: order.append(
         "other" if link is other else "flood"
@@ -231,7 +231,7 @@ def test_empty_reads_are_queued_fairly_with_other_reads() -> None:
     order: list[str] = []
     leader.driver.clients.reads._send = lambda link, _message, _weight=0: order.append(link.peer_address)
     for requests in ([], [b"a"]):
-        link = leader.meet("client/" + "shop" * len(requests))
+        link = leader.connect_client("client/" + "shop" * len(requests))
         leader.driver.put(ClientMessages(link.number, [Query(number, True, requests) for number in range(250)]))
     cluster.settle()
     assert len(order) == 500
@@ -242,10 +242,10 @@ def test_an_empty_read_counts_against_the_rate_limit() -> None:
     """An empty read counts against the tenant's rate limit, because the node still has to answer it."""
     cluster = Drivers(tenant_commands_per_s_max=100)
     leader = cluster.leader()
-    greedy = leader.meet("client/greedy")
+    greedy = leader.connect_client("client/greedy")
     leader.driver.put(ClientMessages(greedy.number, [Query(number, True, []) for number in range(1_000)]))
     cluster.settle()
-    assert sum(isinstance(told, QueryAnswers) for told in greedy.heard) <= 101
+    assert sum(isinstance(told, QueryAnswers) for told in greedy.received) <= 101
 
 
 def test_connections_of_one_identity_share_one_fair_queue() -> None:
@@ -255,8 +255,8 @@ def test_connections_of_one_identity_share_one_fair_queue() -> None:
     """
     cluster = Drivers()
     leader = cluster.leader()
-    flood = [leader.meet("client/nobody", frozenset()) for _ in range(50)]
-    other = leader.meet("client/shop")
+    flood = [leader.connect_client("client/nobody", frozenset()) for _ in range(50)]
+    other = leader.connect_client("client/shop")
     order: list[object] = []
     leader.driver.clients.enqueue = lambda link, _message, _weight=0: order.append(link)  # type: ignore[method-assign]
     leader.driver.clients.reads._send = leader.driver.clients.enqueue
@@ -281,7 +281,9 @@ def test_every_queued_message_is_charged_to_its_senders_quota(message: ClientMes
     """
     cluster = Drivers(inbox_submissions_max=1_000)
     leader = cluster.leader()
-    one, same, other = (leader.meet(name, frozenset()) for name in ("client/nobody", "client/nobody", "client/shop"))
+    one, same, other = (
+        leader.connect_client(name, frozenset()) for name in ("client/nobody", "client/nobody", "client/shop")
+    )
     cluster.settle()
     serving = leader.driver.dispatcher
     leader.driver.put(ClientMessages(one.number, [message] * 501))
@@ -297,8 +299,8 @@ def test_empty_reads_are_charged_until_they_are_answered() -> None:
     cluster = Drivers(inbox_submissions_max=1_000)
     leader = cluster.leader()
     for node in cluster.nodes:
-        node.is_alone = True  # the leader cannot confirm its leadership
-    leader.ask(*[Query(0, False, [])] * 501)
+        node.is_partitioned = True  # the leader cannot confirm its leadership
+    leader.request(*[Query(0, False, [])] * 501)
     leader.turn()
     assert leader.driver.dispatcher.held_up_s(leader.link.number, cluster.clock.now_s)
 
@@ -316,11 +318,11 @@ def test_a_request_above_the_rate_limit_is_refused_as_overloaded() -> None:
     for link in (greedy.link, other.link):
         leader.driver.put(ClientMessages(link.number, [Query(1, True, [b"total"])]))
     cluster.settle()
-    refused = [told for told in greedy.link.heard if isinstance(told, SubmissionRefused)]
+    refused = [told for told in greedy.link.received if isinstance(told, SubmissionRefused)]
     assert [(told.first_sequence, told.code) for told in refused] == [(121, "overloaded")]
     assert "client/greedy exceeds the rate limit ([node] tenant_commands_per_s_max" in refused[0].reason
-    assert [told.code for told in greedy.link.heard if isinstance(told, QueryRefused)] == ["overloaded"]
-    assert {type(told) for told in other.link.heard[1:]} == {Replies, QueryAnswers}
+    assert [told.code for told in greedy.link.received if isinstance(told, QueryRefused)] == ["overloaded"]
+    assert {type(told) for told in other.link.received[1:]} == {Replies, QueryAnswers}
     assert leader.driver.dispatcher.held_up_s(greedy.link.number, cluster.clock.now_s) > 0
     assert leader.driver.dispatcher.held_up_s(other.link.number, cluster.clock.now_s + 1) == 0
     cluster.clock.now_s += 5

@@ -37,9 +37,9 @@ class WatchHarness:
         self.leader = self.cluster.leader()
 
     def write(self, *commands: bytes) -> None:
-        before = len(self.leader.heard(Replies))
+        before = len(self.leader.received(Replies))
         self.leader.submit(*commands)
-        self.cluster.until(lambda: len(self.leader.heard(Replies)) > before)
+        self.cluster.until(lambda: len(self.leader.received(Replies)) > before)
 
     def wait(self, seconds: float = 0.1) -> None:
         end_s = self.cluster.clock.now_s + seconds
@@ -47,13 +47,13 @@ class WatchHarness:
 
     def ask(self, message: WatchStart | WatchNext, node: DrivenNode | None = None) -> Any:
         """Send a request, and return the answer that arrives within a moment, or None."""
-        (node or self.leader).ask(message)
+        (node or self.leader).request(message)
         return self.take(message.watch, node)
 
     def take(self, watch: int, node: DrivenNode | None = None) -> Any:
         """Wait a moment, then remove and return the only message for a watch, or None. Changes hide progress."""
         self.wait()
-        heard = (node or self.leader).link.heard
+        heard = (node or self.leader).link.received
         own = [one for one in heard if getattr(one, "watch", getattr(one, "request", 0)) == watch]
         heard[:] = [one for one in heard if one not in own]
         answers = [one for one in own if not isinstance(one, WatchProgress)] or own[-1:]
@@ -62,9 +62,9 @@ class WatchHarness:
 
     def fail_over(self) -> None:
         old = self.leader
-        old.is_alone = True
+        old.is_partitioned = True
         self.cluster.until(lambda: not old.is_leading)
-        self.leader = self.cluster.until_led()
+        self.leader = self.cluster.wait_for_leader()
 
 
 def test_a_snapshot_is_followed_by_each_commands_writes_in_order() -> None:
@@ -85,12 +85,12 @@ def test_a_change_is_sent_right_after_the_reply_to_its_command() -> None:
     harness.ask(WatchNext(1))
     harness.leader.submit(script(("a", "x")))
     harness.cluster.settle()
-    assert [type(message) for message in harness.leader.link.heard[-2:]] == [Replies, WatchChanges]
+    assert [type(message) for message in harness.leader.link.received[-2:]] == [Replies, WatchChanges]
 
 
 def test_a_few_watchers_get_a_change_before_the_writer_gets_its_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = WatchHarness(1)
-    links = [harness.leader.meet("") for _ in range(watchers.EARLY_BATCHES_MAX + 2)]
+    links = [harness.leader.connect_client("") for _ in range(watchers.EARLY_BATCHES_MAX + 2)]
     for message in (WatchStart(1, b""), WatchNext(1)):
         for link in links:
             harness.leader.driver.put(ClientMessages(link.number, [message]))
@@ -145,15 +145,15 @@ def test_a_full_state_disk_closes_the_snapshots() -> None:
 
 def test_a_watch_resumes_on_the_next_leader_even_right_after_it_began() -> None:
     harness = WatchHarness()
-    harness.leader.ask(WatchStart(1, b""))
+    harness.leader.request(WatchStart(1, b""))
     harness.cluster.settle()
-    (first,) = harness.leader.heard(WatchChanges)
+    (first,) = harness.leader.received(WatchChanges)
     for value in "123":  # no heartbeat is sent in between
         harness.leader.submit(script(("a", value)))
         harness.cluster.settle()
     old = harness.leader
     harness.fail_over()
-    assert [(refusal.request, refusal.code) for refusal in old.heard(RequestRefused)] == [(1, "not_leader")]
+    assert [(refusal.request, refusal.code) for refusal in old.received(RequestRefused)] == [(1, "not_leader")]
     batch = harness.ask(WatchStart(2, b"", first.slot, first.digest))
     assert (batch.changes, batch.is_reset) == ([(b"a", b"1"), (b"a", b"2"), (b"a", b"3")], False)
 
@@ -213,7 +213,7 @@ def test_nodes_retain_changes_only_during_a_watch_and_its_linger_period() -> Non
     harness.ask(WatchStart(1, b""))
     harness.wait(2.0)
     assert retaining() == [True] * 3
-    harness.leader.ask(WatchCancel(1))
+    harness.leader.request(WatchCancel(1))
     assert retaining() == [True] * 3
     harness.wait(1.0)
     assert retaining() == [False] * 3
@@ -234,10 +234,10 @@ def test_a_history_that_begins_inside_a_slot_leaves_that_slot_out() -> None:
 def test_a_leader_that_is_cut_off_sends_no_snapshot() -> None:
     harness = WatchHarness()
     old = harness.leader
-    old.is_alone = True
-    old.ask(WatchStart(1, b""))
-    harness.cluster.until(lambda: old.heard(RequestRefused))
-    assert not old.heard(WatchChanges)
+    old.is_partitioned = True
+    old.request(WatchStart(1, b""))
+    harness.cluster.until(lambda: old.received(RequestRefused))
+    assert not old.received(WatchChanges)
 
 
 def test_only_verified_slots_are_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -247,13 +247,13 @@ def test_only_verified_slots_are_delivered(monkeypatch: pytest.MonkeyPatch) -> N
     verified = harness.leader.driver.applied_through
     with monkeypatch.context() as patch:
         patch.setattr(NodePosition, "verified_through", Slot(verified))
-        harness.leader.ask(WatchStart(2, b""))
+        harness.leader.request(WatchStart(2, b""))
         harness.leader.submit(script(("a", "guarded")))
-        harness.leader.ask(WatchNext(1))
+        harness.leader.request(WatchNext(1))
         assert harness.take(1).changes == [(b"a", b"verified")]
         assert harness.ask(WatchNext(1)) is None
         assert harness.ask(WatchStart(3, b"")) is None
-        assert all(b"guarded" not in dict(one.changes).values() for one in harness.leader.heard(WatchChanges))
+        assert all(b"guarded" not in dict(one.changes).values() for one in harness.leader.received(WatchChanges))
     assert harness.take(1).changes == harness.take(3).changes == [(b"a", b"guarded")]
 
 
@@ -272,17 +272,17 @@ def test_a_follower_redirects_and_a_client_needs_the_read_role() -> None:
     harness = WatchHarness()
     follower = next(node for node in harness.cluster.nodes if node is not harness.leader)
     assert harness.ask(WatchStart(1, b""), follower).code == "not_leader"
-    assert follower.heard(NotLeader)[-1].leader == harness.leader.number
-    link = harness.leader.meet("client/writer", frozenset({Role.WRITE}))
+    assert follower.received(NotLeader)[-1].leader == harness.leader.number
+    link = harness.leader.connect_client("client/writer", frozenset({Role.WRITE}))
     harness.leader.driver.put(ClientMessages(link.number, [WatchStart(5, b"")]))
     harness.wait()
-    assert [(one.request, one.code) for one in link.heard if isinstance(one, RequestRefused)] == [(5, NOT_ALLOWED)]
+    assert [(one.request, one.code) for one in link.received if isinstance(one, RequestRefused)] == [(5, NOT_ALLOWED)]
     assert harness.leader.driver.watchers.count == 0
 
 
 def test_watchers_are_limited_and_end_with_their_connection() -> None:
     harness = WatchHarness(1, watchers_max=1)
-    link = harness.leader.meet("")
+    link = harness.leader.connect_client("")
     harness.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b""), WatchStart(1, b""), WatchNext(9)]))
     harness.wait()
     assert harness.ask(WatchStart(1, b"")).code == TOO_MANY_WATCHERS
@@ -293,7 +293,7 @@ def test_watchers_are_limited_and_end_with_their_connection() -> None:
 
 def test_nothing_is_queued_for_a_connection_that_does_not_drain() -> None:
     harness = WatchHarness(1)
-    link = harness.leader.meet("")
+    link = harness.leader.connect_client("")
     harness.leader.driver.put(ClientMessages(link.number, [WatchStart(1, b"")]))
     harness.wait()
     link.unsent_bytes = 1
@@ -303,16 +303,16 @@ def test_nothing_is_queued_for_a_connection_that_does_not_drain() -> None:
     assert harness.leader.driver.watchers.batches_sent == 1
     link.unsent_bytes = 0
     harness.wait()
-    assert link.heard[-1] == msgspec.structs.replace(link.heard[-1], changes=[(b"a", b"x")])
+    assert link.received[-1] == msgspec.structs.replace(link.received[-1], changes=[(b"a", b"x")])
 
 
 def test_many_watchers_get_several_slots_in_one_batch() -> None:
     harness, count = WatchHarness(1), 100
-    harness.leader.ask(*(WatchStart(watch, b"") for watch in range(1, count + 1)))
+    harness.leader.request(*(WatchStart(watch, b"") for watch in range(1, count + 1)))
     harness.wait()
     for number in range(5):
-        harness.leader.ask(*(WatchNext(watch) for watch in range(1, count + 1)))
+        harness.leader.request(*(WatchNext(watch) for watch in range(1, count + 1)))
         harness.write(script(("a", f"{number}")))
     harness.wait()
-    own = [len(batch.changes) for batch in harness.leader.heard(WatchChanges) if batch.watch == count]
+    own = [len(batch.changes) for batch in harness.leader.received(WatchChanges) if batch.watch == count]
     assert own == [0, 1, 4]

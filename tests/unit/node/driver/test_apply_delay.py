@@ -75,10 +75,10 @@ def test_large_slots_are_not_deferred() -> None:
 def test_a_new_clients_stale_read_sees_the_deferred_slots() -> None:
     """If commands are fast, a new client's first stale read already sees all deferred slots."""
     stream = Stream()
-    link = stream.follower.meet("")
+    link = stream.follower.connect_client("")
     stream.driver.put(ClientMessages(link.number, [Query(1, True, [b""])]))
     stream.follower.turn()
-    (answers,) = [message for message in link.heard if isinstance(message, QueryAnswers)]
+    (answers,) = [message for message in link.received if isinstance(message, QueryAnswers)]
     assert answers.applied_through == stream.driver.replica.chosen_through
 
 

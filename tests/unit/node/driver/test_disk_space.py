@@ -23,10 +23,10 @@ def started(count: int = 1) -> tuple[Drivers, DrivenNode]:
 def outcome(cluster: Drivers, leader: DrivenNode, *payloads: bytes) -> str:
     """Submit commands in a new session, and return ``applied`` or the code of the refusal."""
     leader.open_session(b"%016d" % leader.driver.turns)
-    leader.link.heard.clear()
+    leader.link.received.clear()
     leader.submit(*payloads)
-    cluster.until(lambda: leader.heard(Replies) or leader.heard(SubmissionRefused))
-    return next((refusal.code for refusal in leader.heard(SubmissionRefused)), "applied")
+    cluster.until(lambda: leader.received(Replies) or leader.received(SubmissionRefused))
+    return next((refusal.code for refusal in leader.received(SubmissionRefused)), "applied")
 
 
 def leave_space(cluster: Drivers, node: DrivenNode, available_bytes: int) -> None:
@@ -59,9 +59,9 @@ def test_writes_resume_only_with_a_margin() -> None:
 def test_small_commands_with_large_writes_cannot_exceed_the_free_space() -> None:
     cluster, leader = started()
     leave_space(cluster, leader, 100_000)
-    leader.held = []
+    leader.held_jobs = []
     assert [outcome(cluster, leader, b"put k%d 40000" % key) for key in range(3)] == [*["applied"] * 2, "storage_full"]
-    held, leader.held = leader.held, None
+    held, leader.held_jobs = leader.held_jobs, None
     for job in held:
         leader.perform(job)
     leave_space(cluster, leader, 100_000)
@@ -72,8 +72,8 @@ def test_an_exhausted_log_refuses_deletions_too() -> None:
     cluster, leader = started()
     leader.driver.put(LogFull(True, is_exhausted=True))
     leader.submit(b"del a")
-    cluster.until(lambda: leader.heard(SubmissionRefused))
-    assert leader.heard(SubmissionRefused)[0].code == "storage_full"
+    cluster.until(lambda: leader.received(SubmissionRefused))
+    assert leader.received(SubmissionRefused)[0].code == "storage_full"
 
 
 def test_a_quorum_without_space_is_reported_as_full() -> None:
@@ -85,8 +85,8 @@ def test_a_quorum_without_space_is_reported_as_full() -> None:
     second.driver.put(LogFull(True, is_exhausted=True))
     cluster.until(lambda: leader.driver.replica.is_out_of_space)
     leader.submit(b"put d 1")
-    cluster.until(lambda: leader.heard(SubmissionRefused))
-    assert leader.heard(SubmissionRefused)[0].code == "storage_full"
+    cluster.until(lambda: leader.received(SubmissionRefused))
+    assert leader.received(SubmissionRefused)[0].code == "storage_full"
     second.driver.put(LogFull(False))
     cluster.until(lambda: not leader.driver.replica.is_out_of_space)
     assert outcome(cluster, leader, b"put d 1") == "applied"
@@ -108,10 +108,10 @@ def test_a_deletion_is_merged_into_a_flush_that_did_not_fit() -> None:
 def test_a_compact_request_compacts_the_state_and_keeps_unarchived_slots() -> None:
     cluster, leader = started()
     cluster.until(lambda: leader.store.durable_through == leader.driver.applied_through)
-    leader.ask(CompactRequest(1), CompactRequest(2, is_log=True))
+    leader.request(CompactRequest(1), CompactRequest(2, is_log=True))
     cluster.until(lambda: leader.driver.jobs.compaction.ended)
     assert leader.shrunk_through == leader.store.durable_through > 2
-    leader.ask(NoteSafe(3, archived_through=2), CompactRequest(4, is_log=True))
+    leader.request(NoteSafe(3, archived_through=2), CompactRequest(4, is_log=True))
     cluster.settle()
     assert leader.shrunk_through == 2
 

@@ -101,15 +101,15 @@ def test_reads_beyond_an_iterations_time_limit_are_answered_in_later_ones() -> N
     leader = cluster.leader()
     leader.submit(b"slow 1", b"b", b"b")
     cluster.settle()
-    leader.ask(Query(7, True, [b"slow 1", b"slow 2", b"b", b"slow 3"]), Query(20, True, [b"total"]))
+    leader.request(Query(7, True, [b"slow 1", b"slow 2", b"b", b"slow 3"]), Query(20, True, [b"total"]))
     leader.turn()
-    assert [(message.first_id, message.answers) for message in leader.heard(QueryAnswers)] == [(7, [b"1"])]
+    assert [(message.first_id, message.answers) for message in leader.received(QueryAnswers)] == [(7, [b"1"])]
     assert leader.driver.is_due
     leader.driver.put(PeerMessages(N2 if leader.number != N2 else N3, [Heartbeat(99, BALLOT_ZERO, Slot(0))]))
     leader.turn()
-    assert [message.round for _, message in leader.said if isinstance(message, HeartbeatReply)].count(99) == 1
+    assert [message.round for _, message in leader.sent if isinstance(message, HeartbeatReply)].count(99) == 1
     cluster.settle()
-    told = leader.heard(QueryAnswers)
+    told = leader.received(QueryAnswers)
     assert [answer for message in told if message.first_id < 20 for answer in message.answers] == [
         b"1",
         b"0",
@@ -124,10 +124,10 @@ def test_refusals_do_not_depend_on_the_clock(monkeypatch: pytest.MonkeyPatch) ->
     cluster = Drivers()
     leader = cluster.leader()
     monkeypatch.setattr(Clock, "__call__", lambda _clock: math.inf)
-    leader.ask(ChangeMembersRequest(1, (), ()), TransferRequest(2, NodeId(9)))
+    leader.request(ChangeMembersRequest(1, (), ()), TransferRequest(2, NodeId(9)))
     cluster.settle()
-    assert [answer.reason != "" for answer in leader.heard(ChangeMembersAnswer)] == [True]
-    assert [answer.is_accepted for answer in leader.heard(TransferAnswer)] == [False]
+    assert [answer.reason != "" for answer in leader.received(ChangeMembersAnswer)] == [True]
+    assert [answer.is_accepted for answer in leader.received(TransferAnswer)] == [False]
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
@@ -137,9 +137,9 @@ def test_an_empty_read_returns_the_applied_position(is_stale: bool) -> None:
     leader = cluster.leader()
     leader.submit(b"a")
     cluster.settle()
-    leader.ask(Query(7, is_stale, []))
+    leader.request(Query(7, is_stale, []))
     cluster.settle()
-    assert leader.heard(QueryAnswers) == [QueryAnswers(7, leader.driver.applied_through, [])]
+    assert leader.received(QueryAnswers) == [QueryAnswers(7, leader.driver.applied_through, [])]
 
 
 def test_the_status_is_built_at_the_end_of_a_driver_iteration() -> None:
@@ -155,13 +155,13 @@ def test_the_status_is_built_at_the_end_of_a_driver_iteration() -> None:
     leader = cluster.leader()
     for node in cluster.nodes:
         node.driver.dispatcher._status = partial(versions, node.driver)
-    leader.ask(ChangeMembersRequest(1, (NodeId(1), N2), (N3,)))
+    leader.request(ChangeMembersRequest(1, (NodeId(1), N2), (N3,)))
     while any(node.driver.replica.membership.version == 1 for node in cluster.nodes):
         cluster.clock.now_s += drivers.STEP_S
         for node in cluster.nodes:
-            node.ask(StatusRequest(2))
+            node.request(StatusRequest(2))
             node.turn()
-    assert {status.report for node in cluster.nodes for status in node.heard(Status)} == {b"1 1", b"2 2"}
+    assert {status.report for node in cluster.nodes for status in node.received(Status)} == {b"1 1", b"2 2"}
 
 
 def test_a_subscriber_gets_one_batch_per_driver_iteration() -> None:
@@ -172,10 +172,10 @@ def test_a_subscriber_gets_one_batch_per_driver_iteration() -> None:
         leader.submit(b"%d" % number)
         cluster.settle()
     last = leader.driver.applied_through
-    leader.ask(Follow(1, 1000))
+    leader.request(Follow(1, 1000))
     turns_before = leader.driver.turns
     cluster.settle()
-    pieces = [[entry.slot for entry in message.entries] for message in leader.heard(Entries) if message.entries]
+    pieces = [[entry.slot for entry in message.entries] for message in leader.received(Entries) if message.entries]
     assert [slot for piece in pieces for slot in piece] == list(range(1, last + 1))
     assert len(pieces) == 3
     assert leader.driver.turns - turns_before == 3
@@ -183,7 +183,7 @@ def test_a_subscriber_gets_one_batch_per_driver_iteration() -> None:
 
 def pieces_of(link: FakeClientLink) -> int:
     """Return the number of non-empty log batches that a subscriber has received."""
-    return sum(bool(message.entries) for message in link.heard if isinstance(message, Entries))
+    return sum(bool(message.entries) for message in link.received if isinstance(message, Entries))
 
 
 def test_subscribers_are_served_fairly_by_client_identity() -> None:
@@ -197,7 +197,7 @@ def test_subscribers_are_served_fairly_by_client_identity() -> None:
     for _ in range(10):
         leader.submit(bytes(400_000))
         cluster.settle()
-    many, other = [leader.meet("client/many") for _ in range(20)], leader.meet("client/shop")
+    many, other = [leader.connect_client("client/many") for _ in range(20)], leader.connect_client("client/shop")
     for link in (*many, other):
         leader.driver.put(ClientMessages(link.number, [Follow(1, 1000)]))
     followers = leader.driver.clients.subscriptions
@@ -212,7 +212,7 @@ def test_subscribers_are_served_fairly_by_client_identity() -> None:
     cluster.settle()
     last = leader.driver.applied_through
     for link in (*many, other):
-        told = [entry.slot for said in link.heard if isinstance(said, Entries) for entry in said.entries]
+        told = [entry.slot for said in link.received if isinstance(said, Entries) for entry in said.entries]
         assert told == list(range(1, last + 1))
 
 
@@ -225,31 +225,31 @@ def test_a_partitioned_node_redirects_its_subscribers_after_a_delay() -> None:
     leader = cluster.leader()
     cut_off = next(node for node in cluster.nodes if node is not leader)
     cluster.until(lambda: cut_off.driver.applied_through == leader.driver.applied_through)
-    cut_off.ask(Follow(1, 1000))
-    cluster.until(lambda: cut_off.heard(Entries))
-    cut_off.is_alone = True
+    cut_off.request(Follow(1, 1000))
+    cluster.until(lambda: cut_off.received(Entries))
+    cut_off.is_partitioned = True
     cluster.until(lambda: cut_off.driver.replica.leader is None)
     began_s = cluster.clock.now_s
-    assert cluster.until(lambda: cut_off.heard(NotLeader)) >= LEADERLESS_S_MAX - 0.1
+    assert cluster.until(lambda: cut_off.received(NotLeader)) >= LEADERLESS_S_MAX - 0.1
     cluster.until(lambda: cluster.clock.now_s > began_s + 2 * LEADERLESS_S_MAX)
-    assert cut_off.heard(NotLeader) == [NotLeader(NodeId(0), "")]
+    assert cut_off.received(NotLeader) == [NotLeader(NodeId(0), "")]
 
 
 def test_reads_of_a_deposed_leader_are_refused() -> None:
     """A deposed leader refuses its unconfirmed linearizable reads and redirects the client."""
     cluster = Drivers()
     leader = cluster.leader()
-    leader.is_alone = True
-    leader.ask(Query(1, False, [b"total"]), Query(2, False, [b"total", b"a"]))
+    leader.is_partitioned = True
+    leader.request(Query(1, False, [b"total"]), Query(2, False, [b"total", b"a"]))
     cluster.settle()
-    assert leader.heard(QueryAnswers) == leader.heard(QueryRefused) == []
+    assert leader.received(QueryAnswers) == leader.received(QueryRefused) == []
     other = N2 if leader.number != N2 else N3
     ballot = leader.driver.replica.promise.next_for(other)
     leader.driver.put(PeerMessages(other, [Prepare(ballot, Slot(1))]))
     cluster.settle()
-    refused = [(message.first_id, message.count, message.code) for message in leader.heard(QueryRefused)]
+    refused = [(message.first_id, message.count, message.code) for message in leader.received(QueryRefused)]
     assert refused == [(1, 1, "not_leader"), (2, 2, "not_leader")]
-    assert leader.heard(NotLeader)
+    assert leader.received(NotLeader)
     assert leader.driver.clients.reads.under_way == 0
 
 
@@ -260,20 +260,20 @@ def test_a_read_that_is_confirmed_as_its_leader_is_deposed_is_refused() -> None:
     """
     cluster = Drivers(unflushed_keys_max=1)
     leader = cluster.leader()
-    leader.held = []
+    leader.held_jobs = []
     for number in range(5):
         leader.submit(b"%d" % number)
         cluster.settle()
     assert leader.driver.applied_through < leader.driver.replica.chosen_through
-    leader.is_alone = True
-    leader.ask(Query(1, False, [b"total"]))
+    leader.is_partitioned = True
+    leader.request(Query(1, False, [b"total"]))
     leader.turn()
-    (asked,) = {message for _, message in leader.said if isinstance(message, Confirm)}
+    (asked,) = {message for _, message in leader.sent if isinstance(message, Confirm)}
     other = N2 if leader.number != N2 else N3
     deposing = Prepare(asked.ballot.next_for(other), Slot(1))
     leader.driver.put(PeerMessages(other, [Confirmed(asked.ballot, asked.round), deposing]))
     leader.turn()
-    assert [message.code for message in leader.heard(QueryRefused)] == ["not_leader"]
+    assert [message.code for message in leader.received(QueryRefused)] == ["not_leader"]
     assert leader.driver.clients.reads.under_way == 0
 
 
@@ -284,9 +284,9 @@ def test_an_overloaded_follower_redirects_reads_instead_of_reporting_overload() 
     replica, caller = follower.driver.replica, follower.driver.dispatcher._callers[follower.link.number]
     replica.options = attrs.evolve(replica.options, reads_waiting_max=1)
     follower.driver.clients.reads.begin(caller, Query(9, False, [b"total"]), 0.0)  # from an earlier leadership
-    follower.ask(Query(1, False, [b"total"]))
+    follower.request(Query(1, False, [b"total"]))
     cluster.settle()
-    assert [message.code for message in follower.heard(QueryRefused)] == ["not_leader"]
+    assert [message.code for message in follower.received(QueryRefused)] == ["not_leader"]
 
 
 def test_a_stale_read_never_sees_a_partly_applied_slot() -> None:
@@ -302,14 +302,14 @@ def test_a_stale_read_never_sees_a_partly_applied_slot() -> None:
     before = leader.driver.applied_through
     leader.submit(*[b"slow"] * 100)
     assert not leader.driver.clients.reads.may_answer_now(0)
-    leader.ask(Query(1, True, [b"total"]))
-    while not leader.heard(QueryAnswers):
+    leader.request(Query(1, True, [b"total"]))
+    while not leader.received(QueryAnswers):
         began_s = cluster.clock.now_s
         leader.turn()
         assert cluster.clock.now_s - began_s <= leader.driver.options.turn_s_max + 0.02
-    assert leader.heard(QueryAnswers) == [QueryAnswers(1, before + 1, [b"100"])]
+    assert leader.received(QueryAnswers) == [QueryAnswers(1, before + 1, [b"100"])]
     cluster.settle()
-    assert [reply for message in leader.heard(Replies) for reply in message.replies][-1] == b"200"
+    assert [reply for message in leader.received(Replies) for reply in message.replies][-1] == b"200"
     assert leader.driver.clients.reads.may_answer_now(leader.driver.applied_through)
     assert not leader.driver.clients.reads.may_answer_now(leader.driver.applied_through + 1)
 
@@ -329,16 +329,16 @@ def test_seeking_to_a_distant_snapshot_position_takes_several_short_jobs() -> No
     """The node seeks to a distant snapshot position in several short jobs, so a flush need not wait for all of them."""
     cluster = Drivers(count=1)
     leader = cluster.leader()
-    leader.held = []
-    leader.ask(FetchState(b"", 0))
+    leader.held_jobs = []
+    leader.request(FetchState(b"", 0))
     reads = 0
-    while not leader.heard(StatePiece):
+    while not leader.received(StatePiece):
         leader.turn()
-        for job in leader.held:
+        for job in leader.held_jobs:
             reads += isinstance(job, ReadChunk)
             result = (b"", False) if isinstance(job, ReadChunk) and reads < 4 else job.perform(leader.store)
             leader.driver.put(StateJobDone(job, result, None))
-        leader.held.clear()
+        leader.held_jobs.clear()
     assert reads == 4
 
 
@@ -381,10 +381,10 @@ def test_a_busy_node_answers_reads_between_slots(is_stale: bool) -> None:
     leader = cluster.leader()
     for turn in range(24):
         if turn == 3:
-            leader.ask(Query(1, is_stale, [b"total"]))
+            leader.request(Query(1, is_stale, [b"total"]))
         leader.submit(b"slow", b"slow", b"slow")
         leader.turn()
-    assert leader.heard(QueryAnswers)
+    assert leader.received(QueryAnswers)
     assert leader.driver.applied_through < leader.driver.replica.chosen_through
 
 
@@ -399,8 +399,8 @@ def test_a_read_waits_for_at_most_two_slots_of_an_apply_backlog() -> None:
         while not leader.driver.applier.is_inside_slot:
             leader.turn()
         before = leader.driver.applied_through
-        leader.ask(Query(number, True, [b"total"]))
-        while len(leader.heard(QueryAnswers)) < number:
+        leader.request(Query(number, True, [b"total"]))
+        while len(leader.received(QueryAnswers)) < number:
             leader.turn()
         assert leader.driver.applied_through <= before + 2
 
@@ -453,10 +453,10 @@ def test_a_stopping_leader_transfers_leadership() -> None:
     follower = next(node for node in cluster.nodes if node is not leader)
     follower.driver.put(HandOver())
     cluster.settle()
-    assert [message for _, message in follower.said if isinstance(message, TransferLeadership)] == []
+    assert [message for _, message in follower.sent if isinstance(message, TransferLeadership)] == []
     leader.driver.put(HandOver())
     cluster.settle()
-    assert [message for _, message in leader.said if isinstance(message, TransferLeadership)]
+    assert [message for _, message in leader.sent if isinstance(message, TransferLeadership)]
     assert [node for node in cluster.nodes if node.is_leading] not in ([], [leader])
     assert not leader.is_leading
 
@@ -503,19 +503,19 @@ def test_reads_are_answered_while_a_snapshot_received_mid_slot_is_verified() -> 
     node.submit(*[b"slow"] * 10)
     while not node.driver.applier.is_inside_slot:
         node.turn()
-    node.held = []
+    node.held_jobs = []
     node.driver.jobs.store(ReceivedChunk(snapshot.name, snapshot.applied_through, 0, True, data))
     for kind in (BeginInstall, StoreChunk):
         node.turn()
-        job = node.held.pop()
+        job = node.held_jobs.pop()
         assert type(job) is kind
         node.driver.put(StateJobDone(job, job.perform(node.store), None))
     node.turn()
-    assert [type(job) for job in node.held] == [PrepareInstall]
+    assert [type(job) for job in node.held_jobs] == [PrepareInstall]
     assert node.driver.applier.is_inside_slot
-    node.ask(Query(1, True, [b"total"]))
+    node.request(Query(1, True, [b"total"]))
     cluster.settle()
-    assert [message.answers for message in node.heard(QueryAnswers)] == [[b"10"]]
+    assert [message.answers for message in node.received(QueryAnswers)] == [[b"10"]]
     node.submit(b"later")
     cluster.settle()
     assert node.driver.applied_through < node.driver.replica.chosen_through
@@ -558,30 +558,30 @@ def test_a_snapshot_older_than_the_applied_state_is_not_installed() -> None:
     cluster = Drivers()
     node = cluster[1]
     for one in cluster.nodes:
-        one.is_alone = True
+        one.is_partitioned = True
 
     def hear(peer: NodeId, message: Message) -> None:
         node.driver.put(PeerMessages(peer, [message]))
         cluster.settle()
 
     def hear_how_it_is(peer: NodeId, compacted_through: int, chosen_through: int) -> None:
-        round_ = next(message.round for _, message in reversed(node.said) if isinstance(message, Heartbeat))
+        round_ = next(message.round for _, message in reversed(node.sent) if isinstance(message, Heartbeat))
         at = Slot(chosen_through)
         hear(peer, HeartbeatReply(round_, BALLOT_ZERO, False, False, True, at, at, at, Slot(compacted_through)))
 
     def asked(kind: type[Message]) -> list[NodeId]:
-        return [peer for peer, message in node.said if isinstance(message, kind)]
+        return [peer for peer, message in node.sent if isinstance(message, kind)]
 
     cluster.until(lambda: asked(Heartbeat))
     hear_how_it_is(N2, 5, 5)
     assert asked(FetchSnapshot) == [N2]
-    node.held = []
+    node.held_jobs = []
     hear(N2, SnapshotChunk(b"image", Slot(5), 0, crc32c.crc32c(b"all of it"), True, b"all of it"))
     hear(N3, Learn(Slot(6), tuple(AcceptedSlot(Slot(n), BALLOT, crc32c.crc32c(NO_OP), NO_OP) for n in range(1, 7))))
     assert node.driver.applied_through == 6
     kinds = []
-    while node.held:
-        job = node.held.pop()
+    while node.held_jobs:
+        job = node.held_jobs.pop()
         kinds.append(type(job))
         node.driver.put(StateJobDone(job, job.perform(node.store), None))
         cluster.settle()
@@ -606,7 +606,7 @@ def test_a_leader_whose_writes_block_replies_before_it_writes_the_next_batch(mon
     write = leader.log.write
 
     def count_replies(writes: list[LogWrite]) -> None:
-        replies_at_write.append(len(leader.heard(Replies)))
+        replies_at_write.append(len(leader.received(Replies)))
         write(writes)
 
     monkeypatch.setattr(leader.log, "write", count_replies)

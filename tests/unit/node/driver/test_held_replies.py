@@ -24,7 +24,7 @@ class DoublingLedger(Ledger):
 
 
 def replies(node: DrivenNode) -> list[bytes]:
-    return [reply for message in node.heard(Replies) for reply in message.replies]
+    return [reply for message in node.received(Replies) for reply in message.replies]
 
 
 def wait(cluster: Drivers, seconds: float) -> None:
@@ -47,18 +47,18 @@ def test_a_snapshot_discards_the_results_that_wait_for_a_certificate() -> None:
     codes = {1: "new", 2: "old", 3: "old"}
     cluster = Drivers(3, lambda _clock: next(machines), FOUNDING_VERSION, codes, flush_interval_s=0.05)
     changed, *others = cluster.nodes
-    cluster.until_led().ask(TransferRequest(1, changed.number))
+    cluster.wait_for_leader().request(TransferRequest(1, changed.number))
     cluster.until(lambda: changed.is_leading)
     changed.open_session()
     commit(cluster, changed, b"a")
     for node in others:
-        node.loses = lambda message: isinstance(message, DigestReport)
+        node.drops = lambda message: isinstance(message, DigestReport)
     changed.submit(b"odd")
     cluster.until(lambda: changed.driver.applier.commands_applied == 2)
-    changed.is_alone = True
+    changed.is_partitioned = True
 
     for node in cluster.nodes:
-        node.loses, node.is_compacting = lambda _message: False, True
+        node.drops, node.is_compacting = lambda _message: False, True
     cluster.until(lambda: any(node.is_leading for node in others))
     leader = next(node for node in others if node.is_leading)
     leader.open_session(b"t" * 16)
@@ -66,16 +66,16 @@ def test_a_snapshot_discards_the_results_that_wait_for_a_certificate() -> None:
     last_slot = leader.driver.applied_through
     cluster.until(lambda: all(node.log.compacted_through >= last_slot for node in others))
 
-    changed.ask(Query(1, True, [b"odd"]))
-    changed.is_alone = False
+    changed.request(Query(1, True, [b"odd"]))
+    changed.is_partitioned = False
     cluster.until(lambda: changed.snapshots_installed)
     commit(cluster, leader, b"c")
-    changed.ask(Query(2, True, [b"odd"], min_slot=leader.driver.applied_through))
-    cluster.until(lambda: any(message.first_id == 2 for message in changed.heard(QueryAnswers)))
+    changed.request(Query(2, True, [b"odd"], min_slot=leader.driver.applied_through))
+    cluster.until(lambda: any(message.first_id == 2 for message in changed.received(QueryAnswers)))
 
     assert replies(changed) == [b"1"]
-    assert [(message.first_id, message.answers) for message in changed.heard(QueryAnswers)] == [(2, [b"1"])]
-    assert [message.first_id for message in changed.heard(QueryRefused)] == [1]
+    assert [(message.first_id, message.answers) for message in changed.received(QueryAnswers)] == [(2, [b"1"])]
+    assert [message.first_id for message in changed.received(QueryRefused)] == [1]
 
 
 def test_a_leader_pauses_commands_while_too_many_slots_wait_for_a_certificate() -> None:
@@ -84,7 +84,7 @@ def test_a_leader_pauses_commands_while_too_many_slots_wait_for_a_certificate() 
     leader = cluster.leader()
     commit(cluster, leader, b"first")
     for node in cluster.nodes:
-        node.loses = lambda message: isinstance(message, DigestReport)
+        node.drops = lambda message: isinstance(message, DigestReport)
     count = UNCERTIFIED_SLOTS_MAX + 40
     for _ in range(count):
         leader.submit(b"a")
@@ -93,6 +93,6 @@ def test_a_leader_pauses_commands_while_too_many_slots_wait_for_a_certificate() 
     assert leader.driver.applier.commands_applied - 1 in range(UNCERTIFIED_SLOTS_MAX - 2, UNCERTIFIED_SLOTS_MAX + 3)
 
     for node in cluster.nodes:
-        node.loses = lambda _message: False
+        node.drops = lambda _message: False
     cluster.until(lambda: len(replies(leader)) > count)
     assert replies(leader)[1:] == [b"%d" % number for number in range(1, count + 1)]

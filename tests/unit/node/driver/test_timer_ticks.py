@@ -17,7 +17,7 @@ def cluster_with_timer(count: int = 3) -> Drivers:
     cluster = Drivers(count, lambda _clock: Scripted(), founding_version=NEWEST_CLUSTER_VERSION)
     leader = cluster.leader()
     leader.submit(script(("timer", int(DELAY_S * 1000), script(("fired", "yes")))))
-    cluster.until(lambda: leader.heard(Replies))
+    cluster.until(lambda: leader.received(Replies))
     return cluster
 
 
@@ -29,7 +29,7 @@ def wait(cluster: Drivers, seconds: float) -> None:
 @pytest.mark.parametrize("count", [1, 3])
 def test_the_leader_wakes_for_the_timer_and_writes_exactly_one_slot(count: int) -> None:
     cluster = cluster_with_timer(count)
-    leader = cluster.until_led()
+    leader = cluster.wait_for_leader()
     before = leader.driver.applied_through
     assert cluster.until(lambda: leader.store.get(b"fired")) == pytest.approx(DELAY_S, abs=STEP_S)
     wait(cluster, 2.0)
@@ -40,8 +40,8 @@ def test_the_leader_wakes_for_the_timer_and_writes_exactly_one_slot(count: int) 
 
 def test_a_new_leader_fires_the_timer() -> None:
     cluster = cluster_with_timer()
-    old = cluster.until_led()
-    old.is_alone = True
+    old = cluster.wait_for_leader()
+    old.is_partitioned = True
     cluster.until(lambda: all(node.store.get(b"fired") for node in cluster.nodes if node is not old))
     assert old.store.get(b"fired") is None
 

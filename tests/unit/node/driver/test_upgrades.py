@@ -36,9 +36,9 @@ def exchange_profiles(cluster: Drivers) -> None:
 
 
 def ask(cluster: Drivers, node: DrivenNode, machine_version: int = 0) -> UpgradeAnswer:
-    node.ask(UpgradeRequest(1, machine_version))
+    node.request(UpgradeRequest(1, machine_version))
     cluster.settle()
-    answer: UpgradeAnswer = node.heard(UpgradeAnswer)[-1]
+    answer: UpgradeAnswer = node.received(UpgradeAnswer)[-1]
     return answer
 
 
@@ -53,7 +53,7 @@ def test_a_submission_that_arrives_during_the_first_election_follows_the_foundin
         cluster.clock.now_s += 0.005
         for node in cluster.nodes:
             node.turn()
-    leaders[0].ask(opening)
+    leaders[0].request(opening)
     cluster.until(lambda: leaders[0].driver.applier.sessions_open)
     values = [decode_value(record.value) for record in leaders[0].driver.read_log(Slot(1), Slot(9), 9)]
     first = next(value for value in values if isinstance(value, Batch))
@@ -109,7 +109,7 @@ def test_finalizing_waits_until_every_member_has_a_durable_mark() -> None:
     cluster = cluster_of()
     leader = cluster.leader()
     slow = follower_of(cluster)
-    slow.held = []
+    slow.held_jobs = []
     for _ in range(2):
         assert ask(cluster, leader).state is UpgradeState.PROPOSED
         cluster.until(lambda: all(node.driver.applier.local_versions.prepared == NEW for node in cluster.nodes))
@@ -117,7 +117,7 @@ def test_finalizing_waits_until_every_member_has_a_durable_mark() -> None:
     assert f"n{slow.number}" in ask(cluster, leader).reason
     assert leader.driver.applier.versions.cluster == OLD
 
-    held, slow.held = slow.held, None
+    held, slow.held_jobs = slow.held_jobs, None
     for job in held:
         slow.perform(job)
     cluster.settle()
@@ -148,10 +148,10 @@ def test_a_member_of_the_previous_release_or_without_a_connection_blocks_finaliz
 def test_only_an_admin_may_change_a_version() -> None:
     cluster = cluster_of()
     leader = cluster.leader()
-    link = leader.meet("client/shop", frozenset({Role.READ, Role.WRITE, Role.BACKUP}))
+    link = leader.connect_client("client/shop", frozenset({Role.READ, Role.WRITE, Role.BACKUP}))
     leader.driver.put(ClientMessages(link.number, [UpgradeRequest(1), UpgradeRequest(2, 2)]))
     cluster.settle()
-    assert [one.code for one in link.heard if isinstance(one, RequestRefused)] == [NOT_ALLOWED] * 2
+    assert [one.code for one in link.received if isinstance(one, RequestRefused)] == [NOT_ALLOWED] * 2
 
 
 def test_a_new_leader_finishes_the_migration() -> None:
@@ -161,11 +161,11 @@ def test_a_new_leader_finishes_the_migration() -> None:
     while ask(cluster, leader).state is not UpgradeState.DONE:
         cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
         exchange_profiles(cluster)
-    leader.ask(UpgradeRequest(1, 2))
+    leader.request(UpgradeRequest(1, 2))
     while (progress := leader.driver.applier.versions.migration) is None or progress.steps < 3:
         for node in cluster.nodes:
             node.turn()
-    leader.is_alone = True
+    leader.is_partitioned = True
     others = [node for node in cluster.nodes if node is not leader]
     cluster.until(lambda: all(node.driver.applier.versions == Versions(NEW, 2) for node in others))
     assert others[0].driver.applier.query(b"") == b",".join([b"v1+"] * 20)

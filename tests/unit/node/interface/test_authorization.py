@@ -139,10 +139,10 @@ def test_requests_from_a_client_without_a_role_are_refused_with_a_reason(message
     """
     cluster = Drivers()
     leader = cluster.leader()
-    link = leader.meet(SHOP, frozenset())
+    link = leader.connect_client(SHOP, frozenset())
     ask(leader, link, message, Ping(7))
     cluster.settle()
-    *refused, pong = link.heard
+    *refused, pong = link.received
     assert (pong, link.is_closed) == (Pong(7), False)
     if isinstance(message, Ping):
         assert refused == [Pong(message.nonce)]
@@ -160,7 +160,7 @@ def test_audit_logging_of_denied_requests_is_rate_limited() -> None:
     """The node answers every denied request, but rate-limits the audit log because logging each one is costly."""
     cluster = Drivers()
     leader = cluster.leader()
-    link = leader.meet(SHOP, frozenset())
+    link = leader.connect_client(SHOP, frozenset())
     with capture_logs() as lines:
         for _ in range(3):
             ask(leader, link, *[Query(0, True, [])] * 100, StatusRequest(1))
@@ -168,7 +168,7 @@ def test_audit_logging_of_denied_requests_is_rate_limited() -> None:
         cluster.clock.now_s += 1
         ask(leader, link, Query(0, True, []))
         cluster.settle()
-    assert len(link.heard) == 304
+    assert len(link.received) == 304
     assert [line["what"] for line in lines if line["event"] == "audit_refused"] == ["Query", "StatusRequest", "Query"]
 
 
@@ -176,23 +176,23 @@ def test_the_memory_part_of_the_status_needs_the_peer_role() -> None:
     """The ``memory`` part of the status needs the peer role, and the ordinary status needs the read role."""
     cluster = Drivers()
     leader = cluster.leader()
-    peer, reader = leader.meet("", frozenset({PEER})), leader.meet(SHOP, frozenset({READ}))
+    peer, reader = leader.connect_client("", frozenset({PEER})), leader.connect_client(SHOP, frozenset({READ}))
     for link in (peer, reader):
         ask(leader, link, StatusRequest(1), StatusRequest(2, "memory"))
     cluster.settle()
-    assert [(type(heard), heard.request) for heard in peer.heard] == [(RequestRefused, 1), (Status, 2)]
-    assert [(type(heard), heard.request) for heard in reader.heard] == [(RequestRefused, 2), (Status, 1)]
-    assert reader.heard[0].reason == "client/shop lacks the role peer, which a node's certificate gives"
+    assert [(type(heard), heard.request) for heard in peer.received] == [(RequestRefused, 1), (Status, 2)]
+    assert [(type(heard), heard.request) for heard in reader.received] == [(RequestRefused, 2), (Status, 1)]
+    assert reader.received[0].reason == "client/shop lacks the role peer, which a node's certificate gives"
 
 
 def test_a_membership_dry_run_needs_only_the_read_role() -> None:
     """A dry run of a membership change needs only the read role, so a reader can ask the leader for the members."""
     cluster = Drivers()
     leader = cluster.leader()
-    link = leader.meet(SHOP, frozenset({READ}))
+    link = leader.connect_client(SHOP, frozenset({READ}))
     ask(leader, link, ChangeMembersRequest(1, (), is_dry_run=True), ChangeMembersRequest(2, ()))
     cluster.settle()
-    refused, answer = link.heard
+    refused, answer = link.received
     assert isinstance(answer, ChangeMembersAnswer)
     assert isinstance(refused, RequestRefused)
 
@@ -218,13 +218,13 @@ def test_the_role_is_checked_before_the_members_are_validated(
     cluster = Drivers()
     leader = cluster.leader()
     asked = ChangeMembersRequest(1, (NodeId(1), NodeId(2), NodeId(3)), described=(member,))
-    stranger, admin = leader.meet(SHOP, frozenset({READ})), leader.meet(SHOP)
+    stranger, admin = leader.connect_client(SHOP, frozenset({READ})), leader.connect_client(SHOP)
     ask(leader, stranger, asked)
     cluster.settle()
-    assert (type(stranger.heard[0]), looked_at) == (RequestRefused, [])
+    assert (type(stranger.received[0]), looked_at) == (RequestRefused, [])
     ask(leader, admin, asked)
     cluster.settle()
-    (answer,) = admin.heard
+    (answer,) = admin.received
     assert isinstance(answer, ChangeMembersAnswer)
     assert (answer.code, bool(answer.reason), answer.may_pass, admin.is_closed) == ("impossible", True, False, False)
 
@@ -242,14 +242,14 @@ class SessionClient:
 
     def at(self, node: DrivenNode) -> FakeClientLink:
         if node.number not in self.links:
-            self.links[node.number] = node.meet(self.name)
+            self.links[node.number] = node.connect_client(self.name)
         return self.links[node.number]
 
     def open(self, cluster: Drivers, node: DrivenNode) -> int:
         link = self.at(node)
         ask(node, link, Submit(0, msgspec.msgpack.encode(OpenSession(self.key)), self.secret))
-        cluster.until(lambda: any(isinstance(told, SessionOpened) for told in link.heard))
-        return next(told.session for told in link.heard if isinstance(told, SessionOpened))
+        cluster.until(lambda: any(isinstance(told, SessionOpened) for told in link.received))
+        return next(told.session for told in link.received if isinstance(told, SessionOpened))
 
 
 def command(session: int, number: int, key: bytes, secret: bytes) -> Submit:
@@ -272,14 +272,14 @@ def test_a_session_cannot_be_used_by_another_identity() -> None:
             leader = node
         number = len(holder.links)
         for name in ("client/thief", ""):
-            link = node.meet(name)
+            link = node.connect_client(name)
             ask(node, link, command(session, number, holder.key, SECRET), command(session, number, thief.key, SECRET))
             cluster.settle()
-            assert {told.code for told in link.heard if isinstance(told, SubmissionRefused)} == {"not_yours"}
-            assert not [told for told in link.heard if isinstance(told, Replies)]
+            assert {told.code for told in link.received if isinstance(told, SubmissionRefused)} == {"not_yours"}
+            assert not [told for told in link.received if isinstance(told, Replies)]
         link = holder.at(node)
         ask(node, link, command(session, len(holder.links), holder.key, SECRET))
-        cluster.until(lambda link=link: any(isinstance(told, Replies) for told in link.heard))
+        cluster.until(lambda link=link: any(isinstance(told, Replies) for told in link.received))
     assert leader.driver.applier.commands_applied == 3
 
 
@@ -288,9 +288,9 @@ def test_an_anonymous_session_stays_usable_after_its_client_gets_a_certificate()
     cluster = Drivers()
     leader = cluster.leader()
     session = SessionClient("").open(cluster, leader)
-    link = leader.meet(SHOP)
+    link = leader.connect_client(SHOP)
     ask(leader, link, command(session, 1, session_key(SECRET), SECRET))
-    cluster.until(lambda: any(isinstance(told, Replies) for told in link.heard))
+    cluster.until(lambda: any(isinstance(told, Replies) for told in link.received))
 
 
 def test_a_client_that_lost_the_write_role_can_close_its_session() -> None:
@@ -301,13 +301,13 @@ def test_a_client_that_lost_the_write_role_can_close_its_session() -> None:
     cluster = Drivers()
     leader = cluster.leader()
     session = SessionClient(SHOP).open(cluster, leader)
-    link, key = leader.meet(SHOP, frozenset({READ})), session_key(SECRET, SHOP)
+    link, key = leader.connect_client(SHOP, frozenset({READ})), session_key(SECRET, SHOP)
 
     def close(number: int) -> NodeMessage:
         ask(leader, link, Submit(number, msgspec.msgpack.encode(CloseSession(number, key)), SECRET))
-        heard = len(link.heard)
-        cluster.until(lambda: len(link.heard) > heard)
-        return link.heard[-1]
+        heard = len(link.received)
+        cluster.until(lambda: len(link.received) > heard)
+        return link.received[-1]
 
     assert close(session) == SessionGone(session)
     assert leader.driver.applier.sessions_open == 1
@@ -323,7 +323,7 @@ def test_a_replayed_frame_runs_only_once() -> None:
     leader = cluster.leader()
     holder = SessionClient(SHOP)
     frame = command(holder.open(cluster, leader), 1, holder.key, SECRET)
-    for link in (holder.at(leader), leader.meet("client/thief"), holder.at(leader)):
+    for link in (holder.at(leader), leader.connect_client("client/thief"), holder.at(leader)):
         ask(leader, link, frame)
         cluster.settle()
     assert leader.driver.applier.commands_applied == 1

@@ -52,7 +52,7 @@ def test_a_node_with_a_suspected_rollback_does_not_vote_until_cleared() -> None:
     cluster = Drivers()
     leader = cluster.leader()
     silent, other = (node for node in cluster.nodes if node is not leader)
-    other.is_alone = True
+    other.is_partitioned = True
     silent.driver.put(PeerOpened(other.number, higher_watermark(silent.driver)))
     cluster.settle()
     chosen_through = leader.driver.replica.chosen_through
@@ -80,17 +80,17 @@ def test_a_leader_with_a_suspected_rollback_steps_down(count: int) -> None:
     chosen_through = leader.driver.replica.chosen_through
     leader.driver.put(PeerOpened(NodeId(9), higher_watermark(leader.driver)))
     leader.submit(b"a")
-    leader.ask(Query(1, False, [b"total"]))
+    leader.request(Query(1, False, [b"total"]))
     cluster.settle()
     assert not leader.is_leading
     assert leader.driver.replica.chosen_through == chosen_through
-    assert leader.heard(NotLeader)
-    assert not leader.heard(QueryAnswers)
+    assert leader.received(NotLeader)
+    assert not leader.received(QueryAnswers)
     cluster.clock.now_s += 5.0
     cluster.settle()
     assert not leader.is_leading
     leader.driver.put(Remembered(NodeId(9), leader.driver.peer_handler.suspected_rollbacks[NodeId(9)].had, LONG_S))
-    cluster.until_led()
+    cluster.wait_for_leader()
     assert leader.driver.replica.is_voting
 
 

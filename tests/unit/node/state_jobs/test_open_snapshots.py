@@ -50,10 +50,10 @@ class Source:
 
     def save(self, link: FakeClientLink, snapshot: bytes = b"", position: int = 0) -> StatePiece:
         """Fetch one snapshot chunk as a backup client."""
-        link.heard.clear()
+        link.received.clear()
         self.node.driver.put(ClientMessages(link.number, [FetchState(snapshot, position)]))
-        self.cluster.until(lambda: any(isinstance(message, StatePiece) for message in link.heard))
-        return next(message for message in link.heard if isinstance(message, StatePiece))
+        self.cluster.until(lambda: any(isinstance(message, StatePiece) for message in link.received))
+        return next(message for message in link.received if isinstance(message, StatePiece))
 
     @property
     def floor(self) -> Slot:
@@ -65,7 +65,7 @@ def test_a_new_snapshot_reader_does_not_disturb_a_reader_of_an_older_one() -> No
     source = Source()
     first = source.fetch()
     source.write(b"more")
-    piece = source.save(source.node.meet("backup"))
+    piece = source.save(source.node.connect_client("backup"))
     assert piece.applied_through > first.applied_through
     second = source.fetch()
     assert (second.snapshot, second.position) == (first.snapshot, len(first.data))
@@ -86,7 +86,7 @@ def test_a_reader_resumes_a_closed_snapshot_if_the_state_is_unchanged() -> None:
 def test_a_backups_snapshot_stays_open_while_its_connection_drains() -> None:
     """A backup's snapshot stays open while its connection drains, and is closed once the connection stalls."""
     source = Source()
-    link = source.node.meet("backup")
+    link = source.node.connect_client("backup")
     first = source.save(link)
     for seconds in range(2 * int(IDLE_S)):
         link.unsent_bytes = 1000 - seconds
@@ -97,13 +97,13 @@ def test_a_backups_snapshot_stays_open_while_its_connection_drains() -> None:
     link.unsent_bytes = 1
     for _ in range(2 * int(IDLE_S)):
         source.write(b"more")
-    assert source.save(source.node.meet("again"), first.snapshot, len(first.data)).snapshot != first.snapshot
+    assert source.save(source.node.connect_client("again"), first.snapshot, len(first.data)).snapshot != first.snapshot
 
 
 def test_a_backup_does_not_hold_back_log_compaction() -> None:
     """A backup does not hold back log compaction, because restoring it needs no later slots."""
     source = Source()
-    piece = source.save(source.node.meet("backup"))
+    piece = source.save(source.node.connect_client("backup"))
     source.write(b"more")
     assert source.floor > piece.applied_through
 
@@ -149,7 +149,7 @@ def test_a_snapshot_older_than_the_compaction_point_retains_no_log() -> None:
 def test_open_snapshots_are_evicted_at_the_limit() -> None:
     """At the limit of open snapshots, the least recently used one is closed, and backups are evicted before nodes."""
     node = Drivers()[1]
-    store, kept, link = MemoryStateStore(), OpenSnapshots(node.driver.replica, IDLE_S), node.meet("backup")
+    store, kept, link = MemoryStateStore(), OpenSnapshots(node.driver.replica, IDLE_S), node.connect_client("backup")
     names = []
     for number in range(SNAPSHOTS_MAX + 1):
         store.begin_flush(Slot(number + 1))

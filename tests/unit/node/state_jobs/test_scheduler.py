@@ -21,14 +21,14 @@ def test_a_full_disk_closes_open_snapshots_before_the_flush_is_retried(monkeypat
     """
     cluster = Drivers(count=1, flush_interval_s=0.25)
     leader = cluster.leader()
-    leader.held, snapshots, failed = [], set[MemorySnapshot](), 0
+    leader.held_jobs, snapshots, failed = [], set[MemorySnapshot](), 0
     monkeypatch.setattr(MemorySnapshot, "close", lambda snapshot: snapshots.discard(snapshot))
     before = leader.driver.jobs.flushes
     for _ in range(200):
         leader.submit(b"a")
-        leader.ask(FetchState(b"", 0))
+        leader.request(FetchState(b"", 0))
         leader.turn()
-        for job in leader.held:
+        for job in leader.held_jobs:
             if isinstance(job, Flush) and snapshots:
                 failed += 1
                 leader.driver.put(StateJobDone(job, None, StorageFull("no free page")))
@@ -36,11 +36,11 @@ def test_a_full_disk_closes_open_snapshots_before_the_flush_is_retried(monkeypat
             result = job.perform(leader.store)
             snapshots.update([result] if isinstance(result, MemorySnapshot) else [])
             leader.driver.put(StateJobDone(job, result, None))
-        leader.held.clear()
+        leader.held_jobs.clear()
         cluster.clock.now_s += STEP_S
     assert failed
     assert leader.driver.jobs.flushes > before
-    assert leader.heard(StatePiece)
+    assert leader.received(StatePiece)
 
 
 @pytest.mark.parametrize("is_witness", [True, False])
@@ -53,14 +53,14 @@ def test_a_removed_witness_gets_an_empty_snapshot_and_a_full_member_the_state(is
     cluster = Drivers()
     leader = cluster.leader()
     gone, stays = (node for node in cluster.nodes if node is not leader)
-    gone.is_alone = True
+    gone.is_partitioned = True
     leader.submit(b"a")
-    leader.ask(ChangeMembersRequest(1, (leader.number, stays.number), ()))
+    leader.request(ChangeMembersRequest(1, (leader.number, stays.number), ()))
     cluster.until(lambda: leader.driver.replica.membership.version == stays.driver.replica.membership.version == 2)
     cluster.until(lambda: leader.driver.replica.is_settled)
     leader.driver.jobs.stop()  # stopping flushes the state
     cluster.settle()
     leader.driver.put(PeerMessages(gone.number, [FetchSnapshot(b"", 0, is_witness)]))
     cluster.settle()
-    (piece,) = [message for peer, message in leader.said if peer == gone.number and isinstance(message, SnapshotChunk)]
+    (piece,) = [message for peer, message in leader.sent if peer == gone.number and isinstance(message, SnapshotChunk)]
     assert (BARE_KEY in piece.data) is is_witness

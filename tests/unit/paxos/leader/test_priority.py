@@ -23,9 +23,9 @@ class Prioritized(Drivers):
             for other in set(self.membership.members) - {number}:
                 node.driver.put(PeerOpened(other))
         self.last = self.nodes[-1]
-        self.last.is_alone = True
-        self.first_leader = self.until_led()
-        self.last.is_alone = False
+        self.last.is_partitioned = True
+        self.first_leader = self.wait_for_leader()
+        self.last.is_partitioned = False
 
     def wait(self, seconds: float) -> None:
         for _ in range(round(seconds * 10)):
@@ -34,7 +34,7 @@ class Prioritized(Drivers):
 
     @property
     def transfers(self) -> int:
-        return sum(isinstance(message, TransferLeadership) for node in self.nodes for _, message in node.said)
+        return sum(isinstance(message, TransferLeadership) for node in self.nodes for _, message in node.sent)
 
 
 def test_leadership_moves_to_the_preferred_node_once_it_is_stable_and_stays_there() -> None:
@@ -54,9 +54,9 @@ def test_equal_priorities_cause_no_leadership_transfer() -> None:
 def test_a_flapping_preferred_node_never_gets_leadership() -> None:
     cluster = Prioritized(0, 0, 1)
     for _ in range(4):
-        cluster.last.is_alone = False
+        cluster.last.is_partitioned = False
         cluster.wait(WAIT_S * 0.8)
-        cluster.last.is_alone = True
+        cluster.last.is_partitioned = True
         cluster.wait(0.4)
     assert (cluster.first_leader.is_leading, cluster.transfers) == (True, 0)
 
@@ -87,7 +87,7 @@ def test_the_wait_doubles_if_the_preferred_node_loses_leadership_again() -> None
 
 def test_only_the_leader_has_a_fence_and_each_term_has_a_larger_one() -> None:
     cluster = Drivers()
-    leader, fences = cluster.until_led(), []
+    leader, fences = cluster.wait_for_leader(), []
     for _ in range(4):
         cluster.until(lambda leader=leader: leader.driver.replica.fence)  # type: ignore[misc]
         assert [node for node in cluster.nodes if node.driver.replica.fence] == [leader]

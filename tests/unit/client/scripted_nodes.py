@@ -33,10 +33,10 @@ class ScriptedConnection:
         members = tuple((node.number, node.address) for node in self.node.all_nodes)
         self.link.write(encode_frame(Kind.WELCOME, Welcome(CLUSTER, self.node.number, b"", refusal, members, 2**20)))
 
-    def say(self, *messages: NodeMessage) -> None:
+    def send(self, *messages: NodeMessage) -> None:
         self.link.write(encode_frame(Kind.NODE, messages))
 
-    async def heard(self) -> list[ClientMessage]:
+    async def receive(self) -> list[ClientMessage]:
         """Receive the client's next messages."""
         frames = await self.link.receive()
         return [message for _, payload in frames for message in decode_payload(Kind.CLIENT, payload, list)]
@@ -44,7 +44,7 @@ class ScriptedConnection:
     async def serve(self) -> None:
         """Act as a leader that answers every request with a fixed reply."""
         while True:
-            for message in await self.heard():
+            for message in await self.receive():
                 self.answer(message)
 
     def answer(self, message: ClientMessage) -> None:
@@ -52,18 +52,18 @@ class ScriptedConnection:
             case Submit():
                 self._answer_submission(decode_submission(message.submission))
             case Query():
-                self.say(QueryAnswers(message.first_id, Slot(1), [b"answer"] * len(message.requests)))
+                self.send(QueryAnswers(message.first_id, Slot(1), [b"answer"] * len(message.requests)))
             case Ping():
-                self.say(Pong(message.nonce))
+                self.send(Pong(message.nonce))
 
     def _answer_submission(self, submission: Submission) -> None:
         match submission:
             case OpenSession():
-                self.say(SessionOpened(submission.key, SESSION))
+                self.send(SessionOpened(submission.key, SESSION))
             case Commands():
                 self.node.commands.append(submission)
                 replies = [b"reply"] * len(submission.payloads)
-                self.say(Replies(SESSION, submission.first_sequence, Slot(1), 0, replies))
+                self.send(Replies(SESSION, submission.first_sequence, Slot(1), 0, replies))
 
 
 class ScriptedNode:
@@ -75,14 +75,14 @@ class ScriptedNode:
         self._listener = listener
         self.address = f"127.0.0.1:{listener.socket.getsockname()[1]}"
         self.all_nodes: list[ScriptedNode] = []
-        self.visits = 0
+        self.connections_accepted = 0
         self.commands: list[Commands] = []
 
     async def run(self) -> None:
-        await trio.serve_listeners(self._receive_visit, [self._listener])
+        await trio.serve_listeners(self._handle_connection, [self._listener])
 
-    async def _receive_visit(self, stream: trio.SocketStream) -> None:
-        self.visits += 1
+    async def _handle_connection(self, stream: trio.SocketStream) -> None:
+        self.connections_accepted += 1
         link = Link(socket.socket(fileno=stream.socket.detach()), frozenset({Kind.HELLO, Kind.CLIENT}))
         try:
             async with trio.open_nursery() as nursery:

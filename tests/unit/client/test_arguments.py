@@ -104,7 +104,7 @@ async def test_an_invalid_argument_is_named_and_the_client_stays_usable(name: st
                 assert argument in said or "is not a node id" in said or "host" in said, (argument, wrong, said)
                 assert len(said) < 1_000
         assert (await client.submit(b"a")).reply == b"reply"
-        assert node.visits == 1
+        assert node.connections_accepted == 1
 
 
 @pytest.mark.parametrize("call", ASKING, ids=lambda call: call.__name__)

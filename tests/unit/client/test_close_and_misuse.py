@@ -40,7 +40,7 @@ async def opens_and_hangs(connection: ScriptedConnection) -> None:
     """Open the client's session, but answer nothing else."""
     connection.welcome()
     while True:
-        for message in await connection.heard():
+        for message in await connection.receive():
             if isinstance(message, Submit) and isinstance(decode_submission(message.submission), OpenSession):
                 connection.answer(message)
 
@@ -49,9 +49,9 @@ async def leads_and_is_followed(connection: ScriptedConnection) -> None:
     """Act as a leader that also serves a log of one slot to ``follow``."""
     connection.welcome()
     while True:
-        for message in await connection.heard():
+        for message in await connection.receive():
             if isinstance(message, Follow):
-                connection.say(Entries([LogEntry(Slot(1), b"")]))
+                connection.send(Entries([LogEntry(Slot(1), b"")]))
             connection.answer(message)
 
 
@@ -426,7 +426,7 @@ async def test_calls_fail_after_the_clients_own_task_is_cancelled() -> None:
 
     is_dialled = threading.Event()
 
-    async def never_greets(_visit: ScriptedConnection) -> None:
+    async def never_greets(_connection: ScriptedConnection) -> None:
         is_dialled.set()
         await trio.sleep_forever()
 
@@ -625,7 +625,7 @@ async def test_closing_a_blocking_client_fails_the_calls_of_other_threads() -> N
     async def hangs_on_commands(connection: ScriptedConnection) -> None:
         connection.welcome()
         while True:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 sent = decode_submission(message.submission) if isinstance(message, Submit) else None
                 if not isinstance(sent, Commands):
                     connection.answer(message)

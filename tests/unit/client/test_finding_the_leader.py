@@ -33,27 +33,27 @@ async def greets_and_hangs(connection: ScriptedConnection) -> None:
 
 async def speaks_nonsense(connection: ScriptedConnection) -> None:
     connection.link.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-    await connection.heard()
+    await connection.receive()
 
 
 async def speaks_nonsense_later(connection: ScriptedConnection) -> None:
     connection.welcome()
-    await connection.heard()
+    await connection.receive()
     connection.link.write(b"\xa7\x01\x05\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00?")
-    await connection.heard()
+    await connection.receive()
 
 
 async def hangs_up(connection: ScriptedConnection) -> None:
     connection.welcome()
-    await connection.heard()
+    await connection.receive()
 
 
 async def knows_no_leader(connection: ScriptedConnection) -> None:
     connection.welcome()
     while True:
-        for message in await connection.heard():
+        for message in await connection.receive():
             if not isinstance(message, Ping):
-                connection.say(NotLeader(NodeId(0), ""))
+                connection.send(NotLeader(NodeId(0), ""))
 
 
 async def refuses(connection: ScriptedConnection) -> None:
@@ -63,9 +63,9 @@ async def refuses(connection: ScriptedConnection) -> None:
 def points_to(number: int) -> Script:
     async def script(connection: ScriptedConnection) -> None:
         connection.welcome()
-        await connection.heard()
+        await connection.receive()
         target = connection.node.all_nodes[number - 1]
-        connection.say(NotLeader(NodeId(number), target.address))
+        connection.send(NotLeader(NodeId(number), target.address))
         await trio.sleep_forever()
 
     return script
@@ -88,7 +88,7 @@ async def test_the_client_follows_a_redirect_from_its_only_endpoint() -> None:
     """The client follows a redirect from its only endpoint straight to the leader."""
     async with scripted_nodes(points_to(3), says_nothing, leads) as nodes, connect([nodes[0].address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
-        assert nodes[1].visits == 0
+        assert nodes[1].connections_accepted == 0
 
 
 @pytest.mark.parametrize(
@@ -120,10 +120,10 @@ async def test_the_client_keeps_waiting_for_a_slow_node_that_answers_pings() -> 
         kept = []
         pings = 0
         while pings < 3:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 if isinstance(message, Ping):
                     pings += 1
-                    connection.say(Pong(message.nonce))
+                    connection.send(Pong(message.nonce))
                 elif is_late.is_set():
                     kept.append(message)
                 else:
@@ -135,7 +135,7 @@ async def test_the_client_keeps_waiting_for_a_slow_node_that_answers_pings() -> 
 
     async with scripted_nodes(answers_late) as (node,), connect([node.address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
-        assert node.visits == 1
+        assert node.connections_accepted == 1
         assert len(node.commands) == 1
 
 
@@ -144,7 +144,7 @@ async def test_the_client_backs_off_in_a_redirect_loop() -> None:
     async with scripted_nodes(points_to(2), points_to(1)) as nodes, connect([node.address for node in nodes]) as client:
         with pytest.raises(Unavailable):
             await client.query(b"a", timeout=1.0)
-        assert sum(node.visits for node in nodes) < 100
+        assert sum(node.connections_accepted for node in nodes) < 100
 
 
 async def test_the_client_resends_when_the_connected_node_becomes_leader() -> None:
@@ -152,14 +152,14 @@ async def test_the_client_resends_when_the_connected_node_becomes_leader() -> No
 
     async def comes_to_lead(connection: ScriptedConnection) -> None:
         connection.welcome()
-        await connection.heard()
-        connection.say(NotLeader(NodeId(0), ""))
-        connection.say(NotLeader(NodeId(1), connection.node.address))
+        await connection.receive()
+        connection.send(NotLeader(NodeId(0), ""))
+        connection.send(NotLeader(NodeId(1), connection.node.address))
         await connection.serve()
 
     async with scripted_nodes(comes_to_lead) as (node,), connect([node.address]) as client:
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
-        assert node.visits == 1
+        assert node.connections_accepted == 1
 
 
 async def test_later_handshakes_carry_the_cluster_id_from_the_first() -> None:
@@ -170,7 +170,7 @@ async def test_later_handshakes_carry_the_cluster_id_from_the_first() -> None:
         hellos.append(connection.hello)
         connection.welcome()
         for _ in range(2):
-            for message in await connection.heard():
+            for message in await connection.receive():
                 connection.answer(message)
 
     async with scripted_nodes(leads_for_a_while) as (node,), connect([node.address], name="me") as client:
@@ -189,4 +189,4 @@ async def test_cancelling_a_call_does_not_affect_the_connection_or_later_calls()
             await client.query(b"cancelled", timeout=TIMEOUT_S)
         assert (await client.submit(b"a", timeout=TIMEOUT_S)).reply == b"reply"
         assert await client.query(b"a", timeout=TIMEOUT_S) == b"answer"
-        assert node.visits == 1
+        assert node.connections_accepted == 1

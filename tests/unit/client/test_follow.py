@@ -37,12 +37,12 @@ def sends_slots(*slots: int, then: str = "waits") -> Script:
     async def script(connection: ScriptedConnection) -> None:
         connection.welcome()
         while True:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 if isinstance(message, Follow) and message.credit == CREDIT_SLOTS:
                     wanted = [slot for slot in slots if slot >= message.from_slot]
-                    connection.say(Entries([LogEntry(Slot(slot), NO_OP) for slot in wanted]))
+                    connection.send(Entries([LogEntry(Slot(slot), NO_OP) for slot in wanted]))
                 elif isinstance(message, Ping) and then == "waits":
-                    connection.say(Pong(message.nonce))
+                    connection.send(Pong(message.nonce))
             if then == "ends":
                 return
 
@@ -51,9 +51,9 @@ def sends_slots(*slots: int, then: str = "waits") -> Script:
 
 async def has_compacted(connection: ScriptedConnection) -> None:
     connection.welcome()
-    await connection.heard()
-    connection.say(Entries([], Slot(41)))
-    await connection.heard()
+    await connection.receive()
+    connection.send(Entries([], Slot(41)))
+    await connection.receive()
 
 
 async def greets(connection: ScriptedConnection) -> None:
@@ -95,9 +95,9 @@ async def test_the_follow_timeout_grows_for_a_consistently_slow_node() -> None:
 
     async def is_far_away(connection: ScriptedConnection) -> None:
         connection.welcome()
-        await connection.heard()
+        await connection.receive()
         await trio.sleep(3 * QUICK.hung_after_s)
-        connection.say(Entries([LogEntry(Slot(1), NO_OP)]))
+        connection.send(Entries([LogEntry(Slot(1), NO_OP)]))
         await trio.sleep_forever()
 
     async with (
@@ -147,11 +147,11 @@ async def test_follow_leaves_a_node_that_knows_no_leader() -> None:
     async def is_cut_off(connection: ScriptedConnection) -> None:
         connection.welcome()
         while True:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 if isinstance(message, Follow) and message.credit == CREDIT_SLOTS:
-                    connection.say(Entries([LogEntry(Slot(1), NO_OP)]), NotLeader(NodeId(0), ""))
+                    connection.send(Entries([LogEntry(Slot(1), NO_OP)]), NotLeader(NodeId(0), ""))
                 elif isinstance(message, Ping):
-                    connection.say(Pong(message.nonce))
+                    connection.send(Pong(message.nonce))
 
     async with scripted_nodes(is_cut_off, sends_slots(1, 2, 3), is_cut_off) as nodes:
         assert await read_slots([node.address for node in nodes], 3) == [1, 2, 3]
@@ -162,12 +162,12 @@ def has_log(entries: dict[int, bytes], gone_through: int = 0) -> Script:
 
     async def script(connection: ScriptedConnection) -> None:
         connection.welcome()
-        for message in await connection.heard():
+        for message in await connection.receive():
             if isinstance(message, Follow) and message.from_slot <= gone_through:
-                connection.say(Entries([], Slot(gone_through)))
+                connection.send(Entries([], Slot(gone_through)))
             elif isinstance(message, Follow):
                 found = [LogEntry(Slot(slot), value) for slot, value in entries.items() if slot >= message.from_slot]
-                connection.say(Entries(found))
+                connection.send(Entries(found))
 
     return script
 
@@ -193,10 +193,10 @@ def sends_genesis(genesis: bytes, *slots: int) -> Script:
 
     async def script(connection: ScriptedConnection) -> None:
         connection.welcome()
-        for message in await connection.heard():
+        for message in await connection.receive():
             if isinstance(message, Follow):
                 found = [LogEntry(Slot(slot), NO_OP) for slot in slots if slot >= message.from_slot]
-                connection.say(Entries([], genesis=genesis), Entries(found))
+                connection.send(Entries([], genesis=genesis), Entries(found))
 
     return script
 
@@ -243,7 +243,7 @@ async def test_follow_raises_cluster_replaced_after_a_restore() -> None:
                 b"new".ljust(16), 1, b"", "another one has taken its place", replaces=connection.hello.cluster
             )
             connection.link.write(encode_frame(Kind.WELCOME, told))
-            await connection.heard()
+            await connection.receive()
         else:
             await sends_slots(1, then="ends")(connection)
 
@@ -260,9 +260,9 @@ async def test_a_slot_from_before_a_restore_raises_cluster_replaced_not_compacte
 
     async def was_restored(connection: ScriptedConnection) -> None:
         connection.welcome()
-        await connection.heard()
-        connection.say(RequestRefused(0, REPLACED, "restored from slot 7"))
-        await connection.heard()
+        await connection.receive()
+        connection.send(RequestRefused(0, REPLACED, "restored from slot 7"))
+        await connection.receive()
 
     async with scripted_nodes(was_restored) as (node,):
         with pytest.raises(ClusterReplaced, match="restored from slot 7"):
@@ -287,7 +287,7 @@ async def test_follow_stays_connected_to_an_idle_node() -> None:
             assert (await anext(entries)).slot == 1
             with trio.move_on_after(0.5):
                 await anext(entries)
-        assert node.visits == 1
+        assert node.connections_accepted == 1
 
 
 async def test_follow_raises_compacted_or_unavailable_when_it_cannot_read() -> None:
@@ -304,7 +304,7 @@ async def test_follow_raises_compacted_or_unavailable_when_it_cannot_read() -> N
 
 
 async def hangs(connection: ScriptedConnection) -> None:
-    await connection.heard()
+    await connection.receive()
 
 
 async def test_follow_raises_compacted_even_if_some_nodes_hang() -> None:

@@ -33,12 +33,12 @@ async def test_an_invalid_reply_raises_unavailable(is_other_kind: bool) -> None:
     async def lies(connection: ScriptedConnection) -> None:
         connection.welcome()
         while True:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 match message:
                     case StatusRequest() if is_other_kind:
-                        connection.say(TransferAnswer(message.request, True, ""))
+                        connection.send(TransferAnswer(message.request, True, ""))
                     case StatusRequest() | TransferRequest() | ChangeMembersRequest():
-                        connection.say(Status(message.request, b"no report"))
+                        connection.send(Status(message.request, b"no report"))
 
     async with scripted_nodes(lies) as (node,), connect([node.address]) as client:
         for call in (client.status, client.members, client.transfer_leadership):
@@ -55,13 +55,13 @@ async def test_the_client_reconnects_if_a_node_refuses_more_reads_than_were_sent
     async def refuses(connection: ScriptedConnection) -> None:
         connection.welcome()
         while True:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 answer: NodeMessage = QueryRefused(1, 2**40, "not_leader", "")
-                if isinstance(message, Query) and connection.node.visits == 1:
-                    connection.say(answer)
+                if isinstance(message, Query) and connection.node.connections_accepted == 1:
+                    connection.send(answer)
                 else:
                     connection.answer(message)
 
     async with scripted_nodes(refuses) as (node,), connect([node.address]) as client:
         assert await client.query(b"a", timeout=TIMEOUT_S) == b"answer"
-        assert node.visits == 2
+        assert node.connections_accepted == 2

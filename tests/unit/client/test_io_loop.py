@@ -62,8 +62,8 @@ def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
     async def refuses_twice(connection: ScriptedConnection) -> None:
         connection.welcome()
         for _ in range(2):
-            await connection.heard()
-            connection.say(SubmissionRefused(0, 0, "overloaded", "the queue is full"))
+            await connection.receive()
+            connection.send(SubmissionRefused(0, 0, "overloaded", "the queue is full"))
         await connection.serve()
 
     async def test() -> None:
@@ -72,7 +72,7 @@ def test_a_refused_request_is_resent_after_the_backoff(run: Run) -> None:
 
     with node_in_thread(refuses_twice) as node:
         run(test)
-    assert node.visits == 1
+    assert node.connections_accepted == 1
 
 
 def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> None:
@@ -81,7 +81,7 @@ def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> Non
     async def reads_late(connection: ScriptedConnection) -> None:
         connection.welcome()
         while not connection.node.commands:
-            for message in await connection.heard():
+            for message in await connection.receive():
                 connection.answer(message)
         await trio.to_thread.run_sync(may_read.wait)
         await connection.serve()

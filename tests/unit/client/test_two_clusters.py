@@ -114,23 +114,23 @@ async def test_a_redirect_to_an_address_of_the_second_cluster_is_not_followed(ge
     async def redirect_once(connection: ScriptedConnection) -> None:
         greet(connection, survivor(2))
         founder = connection.node.all_nodes[0]
-        if not founder.visits:
-            await connection.heard()
-            connection.say(NotLeader(NodeId(1), founder.address))
+        if not founder.connections_accepted:
+            await connection.receive()
+            connection.send(NotLeader(NodeId(1), founder.address))
             while True:
-                await connection.heard()
+                await connection.receive()
         await connection.serve()
 
     scripts = leader(lone_founder(genesis)), redirect_once
     async with scripted_nodes(*scripts) as (second, first), replog.connect([first.address]) as client:
         await client.submit(b"x", timeout=DEADLINE_S)
-    assert second.visits
+    assert second.connections_accepted
     assert (len(first.commands), second.commands) == (1, [])
 
 
 async def test_a_new_client_of_both_clusters_uses_the_one_that_most_endpoints_belong_to() -> None:
     async with scripted_nodes(leader(lone_founder()), leader(survivor(2)), leader(survivor(3))) as nodes:
-        while nodes[0].visits < 3:  # a client starts at a random endpoint
+        while nodes[0].connections_accepted < 3:  # a client starts at a random endpoint
             async with replog.connect([node.address for node in nodes]) as client:
                 await client.submit(b"x", timeout=DEADLINE_S)
     assert not nodes[0].commands
@@ -139,7 +139,7 @@ async def test_a_new_client_of_both_clusters_uses_the_one_that_most_endpoints_be
 async def test_a_new_client_does_not_use_a_lone_founder_while_its_other_endpoints_are_down() -> None:
     scripts = leader(lone_founder()), hang_up, hang_up
     async with scripted_nodes(*scripts) as nodes, replog.connect([node.address for node in nodes]) as client:
-        while nodes[0].visits < 2:
+        while nodes[0].connections_accepted < 2:
             with pytest.raises(Unavailable):
                 await client.submit(b"x", timeout=0.2)
     assert not nodes[0].commands
@@ -147,11 +147,11 @@ async def test_a_new_client_does_not_use_a_lone_founder_while_its_other_endpoint
 
 async def test_a_cluster_that_was_founded_again_at_every_address_ends_the_client() -> None:
     async def lose_the_volume(connection: ScriptedConnection) -> None:
-        if connection.node.visits > 1:
+        if connection.node.connections_accepted > 1:
             await leader(lone_founder())(connection)
         greet(connection, replace(survivor(1), version=1))
         for _ in ("open the session", "send the command"):
-            (message,) = await connection.heard()
+            (message,) = await connection.receive()
             if isinstance(message, Submit) and not message.session:
                 connection.answer(message)
 

@@ -44,22 +44,24 @@ async def test_a_stored_none_is_not_a_deletion() -> None:
 async def test_an_outage_between_two_steps_does_not_fail_the_second() -> None:
     is_unserved, may_serve = trio.Event(), trio.Event()
 
-    async def interrupts_the_watch(visit: ScriptedConnection) -> None:
+    async def interrupts_the_watch(connection: ScriptedConnection) -> None:
         async def started() -> int:
             while True:
-                for message in await visit.heard():
+                for message in await connection.receive():
                     if isinstance(message, WatchStart):
                         return message.watch
-                    visit.answer(message)
+                    connection.answer(message)
 
-        visit.link.write(encode_frame(Kind.WELCOME, Welcome(CLUSTER, 1, b"", "", (), 2**20, profile=CLIENT_PROFILE)))
+        connection.link.write(
+            encode_frame(Kind.WELCOME, Welcome(CLUSTER, 1, b"", "", (), 2**20, profile=CLIENT_PROFILE))
+        )
         number = await started()
-        visit.say(WatchChanges(number, [], 5, DIGEST, is_reset=True), RequestRefused(number, "overloaded", ""))
+        connection.send(WatchChanges(number, [], 5, DIGEST, is_reset=True), RequestRefused(number, "overloaded", ""))
         number = await started()
         is_unserved.set()
         await may_serve.wait()
-        visit.say(WatchChanges(number, [(b"a", b"1")], 6, DIGEST))
-        await visit.serve()
+        connection.send(WatchChanges(number, [(b"a", b"1")], 6, DIGEST))
+        await connection.serve()
 
     async with (
         scripted_nodes(interrupts_the_watch) as (node,),

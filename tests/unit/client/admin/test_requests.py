@@ -35,9 +35,9 @@ from tests.unit.client.test_finding_the_leader import greets_and_hangs, refuses
 def answers(*replies: NodeMessage) -> Script:
     async def script(connection: ScriptedConnection) -> None:
         connection.welcome()
-        await connection.heard()
-        connection.say(*replies)
-        await connection.heard()
+        await connection.receive()
+        connection.send(*replies)
+        await connection.receive()
 
     return script
 
@@ -45,9 +45,9 @@ def answers(*replies: NodeMessage) -> Script:
 async def follows(connection: ScriptedConnection) -> None:
     """A node that does not lead."""
     connection.welcome()
-    for message in await connection.heard():
-        connection.say(*_follower_replies(message))
-    await connection.heard()
+    for message in await connection.receive():
+        connection.send(*_follower_replies(message))
+    await connection.receive()
 
 
 def _follower_replies(message: ClientMessage) -> tuple[NodeMessage, ...]:
@@ -163,10 +163,10 @@ async def test_a_request_larger_than_the_send_buffer_is_sent_completely(monkeypa
 
     async def counts(connection: ScriptedConnection) -> None:
         connection.welcome()
-        (question,) = await connection.heard()
+        (question,) = await connection.receive()
         assert isinstance(question, Query)
-        connection.say(QueryAnswers(question.first_id, Slot(7), [b"%d" % len(question.requests[0])]))
-        await connection.heard()
+        connection.send(QueryAnswers(question.first_id, Slot(7), [b"%d" % len(question.requests[0])]))
+        await connection.receive()
 
     monkeypatch.setattr(rpc, "connected_socket", narrow)
     async with scripted_nodes(counts) as (node,):

@@ -47,7 +47,7 @@ class Recorder(StateMachine):
 class SessionHarness:
     """A client session and the log that it writes to.
 
-    The test decides whether each submission is committed (``order``), refused (``refuse``) or dropped. Replies arrive
+    The test decides whether each submission is committed (``commit``), refused (``refuse``) or dropped. Replies arrive
     reliably and in order until ``reconnect``.
     """
 
@@ -63,7 +63,7 @@ class SessionHarness:
         self.applier = Applier(Recorder(), store, options)
         self.slot = 0
         self.time_ms = 1_000
-        self.answers: deque[NodeMessage] = deque()
+        self.replies: deque[NodeMessage] = deque()
         self.sent: list[Submit] = []
 
     def _new_secret(self) -> bytes:
@@ -92,53 +92,53 @@ class SessionHarness:
 
     def reconnect(self, node: int = NODE) -> list[Submit]:
         """Drop the undelivered replies, reconnect, and return the first submissions on the new connection."""
-        self.answers.clear()
+        self.replies.clear()
         self.session.on_disconnected()
         self.session.on_connected(node)
         return self.take()
 
-    def rest(self) -> None:
+    def wait_for_backoff(self) -> None:
         """Advance the clock to the end of the session's backoff delay."""
         if self.session.deadline_s < inf:
             self.now_s = self.session.deadline_s
 
-    def order(self, *messages: Submit) -> None:
+    def commit(self, *messages: Submit) -> None:
         """Commit these submissions in one slot and queue the replies."""
         self.slot += 1
         value = encode_value(Batch(self.time_ms, [message.submission for message in messages]))
         keys = {decoded(message).key for message in messages}
-        self.answers += [told for key, told, _ in self.applier.apply(Slot(self.slot), value) if key in keys]
+        self.replies += [reply for key, reply, _ in self.applier.apply(Slot(self.slot), value) if key in keys]
 
     def refuse(self, message: Submit, code: str = "overloaded") -> None:
         """Queue a refusal of this submission."""
         first = getattr(decoded(message), "first_sequence", 0)
-        self.answers.append(SubmissionRefused(message.session, first, code, f"because it is {code}"))
+        self.replies.append(SubmissionRefused(message.session, first, code, f"because it is {code}"))
 
-    def answer(self) -> None:
+    def deliver_replies(self) -> None:
         """Deliver all queued replies."""
-        while self.answers:
-            self.answer_one()
+        while self.replies:
+            self.deliver_one_reply()
 
-    def answer_one(self) -> None:
-        self.session.on_message(self.answers.popleft(), self.now_s)
+    def deliver_one_reply(self) -> None:
+        self.session.on_message(self.replies.popleft(), self.now_s)
 
     def open(self) -> int:
         """Open the session and return its id. A call must already be queued."""
         (opening,) = self.take()
         assert isinstance(decoded(opening), OpenSession)
-        self.order(opening)
-        self.answer()
+        self.commit(opening)
+        self.deliver_replies()
         return self.session.number
 
     def run(self, turns_max: int = 50) -> None:
         """Act as a healthy leader: commit and answer every submission until the session is idle."""
         for _ in range(turns_max):
-            self.answer()
-            self.rest()
+            self.deliver_replies()
+            self.wait_for_backoff()
             messages = self.take()
             if messages:
-                self.order(*messages)
-            elif not self.answers:
+                self.commit(*messages)
+            elif not self.replies:
                 return
 
     def count(self, payload: bytes) -> int:

@@ -46,8 +46,8 @@ def test_pending_commands_get_a_reply_or_an_accurate_error_after_a_restore(harne
     its outcome is unknown. ``waiting`` was never sent and gets ``ClusterReplaced``.
     """
     saved = harness.call(b"saved")
-    harness.order(*harness.take())
-    harness.answers.clear()
+    harness.commit(*harness.take())
+    harness.replies.clear()
     late = harness.call(b"late")
     harness.take()
     restore(harness)

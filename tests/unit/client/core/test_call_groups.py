@@ -57,8 +57,8 @@ def test_a_caller_that_is_cancelled_after_the_send_is_not_woken_and_delays_reads
     sent = harness.take()
     harness.session.abandon_call(group.split()[1])
     assert harness.session.abandoned_through >= harness.session.answered_below
-    harness.order(*sent)
-    harness.answer()
+    harness.commit(*sent)
+    harness.deliver_replies()
     assert harness.woken == [group.calls[0], group.calls[2]]
     assert harness.session.abandoned_through < harness.session.answered_below
 
@@ -72,7 +72,7 @@ def test_each_caller_has_its_own_deadline(is_sent: bool, error: type[Exception])
     harness.session.end_overdue(1.5)
     patient, hasty = group.calls
     assert (harness.woken, type(hasty.error)) == ([hasty], error)
-    harness.order(*sent)
+    harness.commit(*sent)
     harness.run()
     assert (harness.woken, patient.error) == ([hasty, patient], None)
     assert harness.count(b"hasty") == is_sent

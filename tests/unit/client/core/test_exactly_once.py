@@ -99,10 +99,10 @@ class Scenario:
                 self.wire += harness.take()
             case "order" if self.wire:
                 taken, self.wire = self.wire[:argument], self.wire[argument:]
-                harness.order(*taken)
+                harness.commit(*taken)
             case "answer":
-                for _ in range(min(argument, len(harness.answers))):
-                    harness.answer_one()
+                for _ in range(min(argument, len(harness.replies))):
+                    harness.deliver_one_reply()
             case "refuse" if self.wire:
                 harness.refuse(self.wire.pop(0), argument)
             case "reconnect":
@@ -111,14 +111,14 @@ class Scenario:
             case "not_leader":
                 self.limbo += self.wire
                 self.wire = []
-                harness.answers += [NotLeader(NodeId(0), "")] * argument
-                harness.answers.append(NotLeader(harness.session._node, "it leads after all"))
+                harness.replies += [NotLeader(NodeId(0), "")] * argument
+                harness.replies.append(NotLeader(harness.session._node, "it leads after all"))
             case "rest":
-                harness.rest()
+                harness.wait_for_backoff()
             case "late" if self.limbo:
-                answers = list(harness.answers)
-                harness.order(self.limbo.pop(argument % len(self.limbo)))
-                harness.answers = type(harness.answers)(answers)  # the old connection is gone, so its replies are lost
+                answers = list(harness.replies)
+                harness.commit(self.limbo.pop(argument % len(self.limbo)))
+                harness.replies = type(harness.replies)(answers)  # the old connection is gone, so its replies are lost
             case "abandon" if self.records:
                 calls = calls_of(self.records[argument % len(self.records)])
                 harness.session.abandon_call(calls[argument % len(calls)])
@@ -129,15 +129,15 @@ class Scenario:
 
     def end(self) -> None:
         """Finish with a healthy leader, then commit the delayed submissions. No reported outcome may change."""
-        self.harness.answer()
+        self.harness.deliver_replies()
         for message in self.wire:
-            self.harness.order(message)
+            self.harness.commit(message)
         self.harness.run()
         self.check()
-        answers = list(self.harness.answers)
+        answers = list(self.harness.replies)
         for message in self.limbo:
-            self.harness.order(message)
-        self.harness.answers = type(self.harness.answers)(answers)
+            self.harness.commit(message)
+        self.harness.replies = type(self.harness.replies)(answers)
         self.check()
 
     @property
@@ -202,7 +202,7 @@ def test_a_session_that_expires_never_lets_a_command_run_twice(
     for name, argument in actions:
         story.act(name, argument)
     for message in [*story.wire, *story.limbo]:
-        story.harness.order(message)
+        story.harness.commit(message)
     story.check_told()
     for call in story.calls:
         counts = [story.harness.count(payload) for payload in call.payloads]

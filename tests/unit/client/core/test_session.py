@@ -69,8 +69,8 @@ def test_a_lost_open_session_is_resent_with_the_same_key(harness: SessionHarness
     (first,) = harness.take()
     (second,) = harness.reconnect()
     assert first == second
-    harness.order(first, second)
-    harness.answer()
+    harness.commit(first, second)
+    harness.deliver_replies()
     assert harness.applier.sessions_open == 1
 
 
@@ -113,8 +113,8 @@ def test_session_and_sequence_number_identify_a_command_in_the_log(opened: Sessi
     (message,) = opened.take()
     secret = b"another client's"
     opening = Submit(0, msgspec.msgpack.encode(OpenSession(session_key(secret))), secret)
-    opened.order(opening, message)
-    opened.answer()
+    opened.commit(opening, message)
+    opened.deliver_replies()
     (receipt,) = call.results
     assert isinstance(receipt, Receipt)
     logged = commands(message)
@@ -129,8 +129,8 @@ def test_an_unanswered_command_is_never_acknowledged(opened: SessionHarness) -> 
     opened.call(b"b")
     (second,) = opened.take()
     assert commands(second).acknowledged_below == commands(first).first_sequence
-    opened.order(first, second)
-    opened.answer()
+    opened.commit(first, second)
+    opened.deliver_replies()
     opened.call(b"c")
     (third,) = opened.take()
     assert commands(third).acknowledged_below == commands(third).first_sequence
@@ -189,7 +189,7 @@ def test_an_idle_session_refused_as_not_yours_is_replaced(opened: SessionHarness
     call = opened.call(b"a")
     (asked,) = opened.take()
     opened.session.on_message(SubmissionRefused(0, 0, "not_yours", "another owner"), 0.0)
-    opened.rest()
+    opened.wait_for_backoff()
     (again,) = opened.take()
     assert call.error is None
     assert again.secret != asked.secret
@@ -227,8 +227,8 @@ def test_submissions_are_split_at_the_size_limit(opened: SessionHarness) -> None
     assert all(len(message.submission) <= 1_000 for message in messages)
     assert [len(commands(message).payloads) for message in messages] == [3, 3, 3, 1]
     assert [commands(message).first_sequence for message in messages] == [2, 5, 8, 11]
-    opened.order(*messages)
-    opened.answer()
+    opened.commit(*messages)
+    opened.deliver_replies()
     assert [receipt.reply.split(b"=")[0] for receipt in call.results if isinstance(receipt, Receipt)] == list(
         call.payloads
     )
@@ -257,8 +257,8 @@ def test_commands_beyond_the_in_flight_limit_wait(opened: SessionHarness) -> Non
     messages = opened.take()
     assert opened.session.commands_in_flight == OPTIONS.in_flight_commands_max
     assert opened.take() == []
-    opened.order(*messages)
-    opened.answer()
+    opened.commit(*messages)
+    opened.deliver_replies()
     opened.take()
     assert opened.session.commands_in_flight == OPTIONS.in_flight_commands_max
 
@@ -278,11 +278,11 @@ def test_a_resent_command_keeps_its_sequence_number_and_runs_once(opened: Sessio
     """A resent command keeps its sequence number, runs once, and gets the original reply."""
     call = opened.call(b"a")
     (message,) = opened.take()
-    opened.order(message)
+    opened.commit(message)
     (again,) = opened.reconnect()
     assert commands(again).first_sequence == commands(message).first_sequence
-    opened.order(again)
-    opened.answer()
+    opened.commit(again)
+    opened.deliver_replies()
     assert call.results == [Receipt(b"a=1", opened.slot - 1, 0, None, opened.session.number, 2)]
     assert opened.count(b"a") == 1
 
@@ -306,13 +306,13 @@ def test_a_gap_report_triggers_a_resend_from_the_missing_command(opened: Session
     opened.take()
     call = opened.call(b"b")
     (second,) = opened.take()
-    opened.order(second)
-    opened.order(second)
-    opened.answer()
+    opened.commit(second)
+    opened.commit(second)
+    opened.deliver_replies()
     (again,) = opened.take()
     assert commands(again).payloads == [b"a", b"b"]
-    opened.order(again)
-    opened.answer()
+    opened.commit(again)
+    opened.deliver_replies()
     assert call.results[0] is not None
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
 
@@ -327,11 +327,11 @@ def test_a_gap_report_about_an_older_copy_triggers_no_resend() -> None:
     harness.open()
     (first,) = harness.take()
     for _ in range(10):
-        harness.order(first)
-    while harness.answers:
-        harness.answer_one()
+        harness.commit(first)
+    while harness.replies:
+        harness.deliver_one_reply()
         for message in harness.take():
-            harness.order(message)
+            harness.commit(message)
     assert harness.session.commands_repeated == 2 + 1
     assert [harness.count(payload) for payload in call.payloads] == [1, 1, 1]
     assert call.error is None
@@ -362,7 +362,7 @@ def test_lost_replies_are_fetched_so_that_a_full_reply_cache_can_drain() -> None
     harness.open()
     harness.run()
     calls = [harness.call(b"%d" % number) for number in range(6)]
-    harness.order(*harness.take())
+    harness.commit(*harness.take())
     (again,) = harness.reconnect()
     sent = commands(again)
     harness.session.on_message(SequenceGap(sent.session, sent.first_sequence + 3, sent.first_sequence), harness.now_s)
@@ -382,7 +382,7 @@ def test_a_second_gap_triggers_a_resend_after_the_first_was_closed(opened: Sessi
     opened.session.on_message(no_room, opened.now_s)
     opened.session.on_message(Replies(number, first, Slot(9), 0, [b"reply"]), opened.now_s)
     opened.session.on_message(SequenceGap(number, first + 1, first), opened.now_s)
-    opened.rest()
+    opened.wait_for_backoff()
     assert [commands(message).first_sequence for message in opened.take()] == [first + 1]
     assert call.left == 1
 
@@ -398,7 +398,7 @@ def test_a_session_refused_as_malformed_is_replaced(opened: SessionHarness) -> N
     assert isinstance(call.error, OutcomeUnknown)
     assert "query through the same client" in str(call.error)
     opened.call(b"b")
-    opened.rest()
+    opened.wait_for_backoff()
     closing, opening = opened.take()
     assert is_closing(closing)
     assert isinstance(decoded(opening), OpenSession)
@@ -409,9 +409,9 @@ def test_a_duplicate_reply_does_not_wake_the_caller_again(opened: SessionHarness
     """A duplicate reply does not wake the caller again."""
     call = opened.call(b"a")
     (message,) = opened.take()
-    opened.order(message)
-    opened.order(message)
-    opened.answer()
+    opened.commit(message)
+    opened.commit(message)
+    opened.deliver_replies()
     assert opened.woken.count(call) == 1
 
 
@@ -454,8 +454,8 @@ def test_an_abandoned_call_that_was_sent_is_resent_until_answered(opened: Sessio
     (again,) = opened.reconnect()
     assert commands(again).payloads == commands(message).payloads == [b"b"]
     opened.run()
-    opened.order(again)
-    opened.answer()
+    opened.commit(again)
+    opened.deliver_replies()
     assert opened.session.commands_in_flight == 0
     assert opened.count(b"b") == 1
 
@@ -501,8 +501,8 @@ def test_a_command_sent_once_moves_to_a_new_session_after_expiry() -> None:
     (message,) = harness.take()
     waiting = harness.call(b"c")
     harness.time_ms += 5_000
-    harness.order(message)
-    harness.answer()
+    harness.commit(message)
+    harness.deliver_replies()
     harness.run()
     assert (sent.error, waiting.error) == (None, None)
     assert harness.applier.sessions_expired == 1
@@ -521,8 +521,8 @@ def test_a_resent_command_has_an_unknown_outcome_after_session_expiry() -> None:
     (again,) = harness.reconnect()
     waiting = harness.call(b"b")
     harness.time_ms += 5_000
-    harness.order(again)
-    harness.answer()
+    harness.commit(again)
+    harness.deliver_replies()
     assert isinstance(sent.error, SessionExpired)
     harness.run()
     assert (harness.count(b"a"), harness.count(b"b")) == (0, 1)
@@ -539,8 +539,8 @@ def test_a_command_sent_to_a_deposed_leader_fails_after_session_expiry() -> None
     (message,) = harness.take()
     harness.session.on_message(NotLeader(NodeId(0), ""), 0.0)
     harness.time_ms += 5_000
-    harness.order(message)
-    harness.answer()
+    harness.commit(message)
+    harness.deliver_replies()
     assert isinstance(sent.error, SessionExpired)
 
 
@@ -551,7 +551,7 @@ def test_an_idle_reconnect_does_not_prevent_a_move_to_a_new_session() -> None:
     sent = harness.call(b"a")
     (message,) = harness.take()
     harness.time_ms += 5_000
-    harness.order(message)
+    harness.commit(message)
     harness.run()
     assert sent.error is None
     assert harness.count(b"a") == 1
@@ -589,7 +589,7 @@ def test_a_refused_command_moves_to_a_new_session(opened: SessionHarness) -> Non
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     assert call.error is None
     opened.run()
     assert opened.session.number != old
@@ -606,10 +606,10 @@ def test_the_old_session_stays_open_for_commands_accepted_before_a_refusal(opene
     refused = opened.call(b"b")
     (second,) = opened.take()
     opened.refuse(second)
-    opened.answer()
+    opened.deliver_replies()
     assert opened.take() == []
-    opened.order(first)
-    opened.answer()
+    opened.commit(first)
+    opened.deliver_replies()
     assert taken.results[0] is not None
     opened.run()
     assert refused.results[0] is not None
@@ -623,7 +623,7 @@ def test_commands_after_a_refused_one_also_move_to_the_new_session(opened: Sessi
     opened.call(b"b")
     (second,) = opened.take()
     opened.refuse(first)
-    opened.order(second)
+    opened.commit(second)
     opened.run()
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
 
@@ -633,11 +633,11 @@ def test_a_partly_accepted_call_fails_with_outcome_unknown(opened: SessionHarnes
     opened.session.submission_bytes_max = 1_000
     call = opened.call(*(b"%03d" % number * 100 for number in range(6)))
     first, second = opened.take()
-    opened.order(first)
-    answers, opened.answers = opened.answers, type(opened.answers)()
+    opened.commit(first)
+    answers, opened.replies = opened.replies, type(opened.replies)()
     opened.refuse(second)
-    opened.answer()
-    opened.answers += answers
+    opened.deliver_replies()
+    opened.replies += answers
     opened.run()
     assert isinstance(call.error, OutcomeUnknown)
     assert [opened.count(payload) for payload in call.payloads] == [1, 1, 1, 0, 0, 0]
@@ -651,7 +651,7 @@ def test_a_non_retryable_refusal_fails_the_call_at_once(
     call = opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message, code)
-    opened.answer()
+    opened.deliver_replies()
     assert isinstance(call.error, error)
     after = opened.call(b"b")
     opened.run()
@@ -664,7 +664,7 @@ def test_open_session_refused_as_overloaded_is_retried(harness: SessionHarness) 
     call = harness.call(b"a")
     (opening,) = harness.take()
     harness.refuse(opening)
-    harness.answer()
+    harness.deliver_replies()
     harness.run()
     assert call.results[0] is not None
 
@@ -674,7 +674,7 @@ def test_open_session_refused_as_storage_full_fails_the_queued_calls(harness: Se
     call = harness.call(b"a")
     (opening,) = harness.take()
     harness.refuse(opening, "storage_full")
-    harness.answer()
+    harness.deliver_replies()
     assert isinstance(call.error, StorageFull)
 
 
@@ -682,10 +682,10 @@ def test_a_refused_resend_is_retried_with_the_same_sequence_number(opened: Sessi
     """A refused resend keeps its sequence number and is retried, because the first copy may be in the log."""
     call = opened.call(b"a")
     (message,) = opened.take()
-    opened.order(message)
+    opened.commit(message)
     (again,) = opened.reconnect()
     opened.refuse(again)
-    opened.answer()
+    opened.deliver_replies()
     opened.run()
     assert call.results == [Receipt(b"a=1", opened.slot - 1, 0, None, opened.session.number, 2)]
     assert opened.count(b"a") == 1
@@ -699,14 +699,14 @@ def test_a_refused_resend_of_an_answered_command_moves_no_later_command(opened: 
     old = opened.call(b"a")
     (message,) = opened.take()
     (again,) = opened.reconnect()
-    opened.order(message)
-    opened.answer()
+    opened.commit(message)
+    opened.deliver_replies()
     assert old.results[0] is not None
     new = opened.call(b"b")
     (behind,) = opened.take()
     opened.refuse(again)
-    opened.answer()
-    opened.order(behind)
+    opened.deliver_replies()
+    opened.commit(behind)
     opened.run()
     assert new.results[0] is not None
     assert (opened.count(b"a"), opened.count(b"b")) == (1, 1)
@@ -724,7 +724,7 @@ def test_a_refused_resend_and_a_refused_new_command_each_run_once(opened: Sessio
     (message,) = opened.take()
     opened.refuse(message)
     opened.refuse(again)
-    opened.answer()
+    opened.deliver_replies()
     opened.run()
     assert old.results[0] is not None
     assert new.results[0] is not None
@@ -737,10 +737,10 @@ def test_a_late_refusal_for_a_previous_session_is_ignored(opened: SessionHarness
     (message,) = opened.take()
     opened.refuse(message)
     opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     opened.run()
     opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     assert call.results[0] is not None
 
 
@@ -750,7 +750,7 @@ def test_a_refused_and_abandoned_call_is_dropped(opened: SessionHarness) -> None
     (message,) = opened.take()
     call.abandon()
     opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     opened.run()
     assert opened.count(b"a") == 0
 
@@ -762,12 +762,12 @@ def refused_for_long(harness: SessionHarness, *, times: int) -> list[int]:
     """Refuse every submission for ``times`` attempts, and return the number of commands in each attempt."""
     counts = []
     for _ in range(times):
-        harness.rest()
+        harness.wait_for_backoff()
         messages = harness.take()
         counts.append(sum(len(commands(message).payloads) for message in messages))
         for message in messages:
             harness.refuse(message)
-        harness.answer()
+        harness.deliver_replies()
     return counts
 
 
@@ -779,7 +779,7 @@ def test_an_overloaded_leader_gets_single_submissions_with_backoff(opened: Sessi
     opened.take()
     for message in opened.reconnect():
         opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     began_s = opened.now_s
     assert refused_for_long(opened, times=10) == [3] * 10
     assert opened.now_s - began_s > 3.0
@@ -792,21 +792,21 @@ def test_after_a_refusal_the_new_session_sends_one_call_as_a_probe(opened: Sessi
     calls = [opened.call(b"%03d" % number) for number in range(100)]
     (message,) = opened.take()
     opened.refuse(message)
-    opened.answer()
-    opened.rest()
+    opened.deliver_replies()
+    opened.wait_for_backoff()
     closing, opening = opened.take()
     assert is_closing(closing)
-    opened.order(closing, opening)
-    opened.answer()
+    opened.commit(closing, opening)
+    opened.deliver_replies()
     (probe,) = opened.take()
     assert commands(probe).payloads == [b"000"]
     assert opened.take() == []
-    opened.order(probe)
-    opened.answer()
+    opened.commit(probe)
+    opened.deliver_replies()
     (rest,) = opened.take()
     assert len(commands(rest).payloads) == 99
-    opened.order(rest)
-    opened.answer()
+    opened.commit(rest)
+    opened.deliver_replies()
     assert all(call.results[0] is not None for call in calls)
 
 
@@ -821,9 +821,9 @@ def test_the_session_closes_if_all_callers_of_refused_resends_timed_out(opened: 
     opened.take()
     for message in opened.reconnect():
         opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     opened.session.end_overdue(2.0)
-    opened.rest()
+    opened.wait_for_backoff()
     (closing,) = opened.take()
     assert is_closing(closing)
     assert opened.session.commands_in_flight == 0
@@ -844,7 +844,7 @@ def test_resends_back_off_if_a_self_declared_leader_accepts_nothing(opened: Sess
     counts = []
     while opened.now_s < 5.0:
         opened.session.on_message(NotLeader(NodeId(NODE), "here"), opened.now_s)
-        opened.rest()
+        opened.wait_for_backoff()
         counts.append(sum(len(commands(message).payloads) for message in opened.take()))
     assert counts[0] == 100
     assert len(counts) < 20
@@ -882,8 +882,8 @@ def test_the_deadline_error_depends_on_whether_the_call_was_sent(opened: Session
     assert isinstance(waiting.error, Unavailable)
     assert "Nobody is there." in str(waiting.error)
     opened.session.on_connected(NODE)
-    opened.order(message)
-    opened.answer()
+    opened.commit(message)
+    opened.deliver_replies()
     assert opened.woken.count(late) == 1
     opened.run()
     assert (opened.count(b"a"), opened.count(b"c")) == (1, 0)
@@ -894,7 +894,7 @@ def test_an_unsent_call_that_times_out_under_overload_gets_overloaded(opened: Se
     opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message)
-    opened.answer()
+    opened.deliver_replies()
     call = opened.call(b"b", deadline_s=1.0)
     opened.session.end_overdue(2.0)
     assert isinstance(call.error, Overloaded)
@@ -904,7 +904,7 @@ def test_calls_queued_behind_a_full_disk_get_storage_full_not_overloaded(opened:
     opened.call(b"a")
     (message,) = opened.take()
     opened.refuse(message, "storage_full")
-    opened.answer()
+    opened.deliver_replies()
     call = opened.call(*[b""] * OPTIONS.waiting_commands_max, deadline_s=1.0)
     with pytest.raises(StorageFull):
         opened.call(b"b")
@@ -962,8 +962,8 @@ def test_the_client_opens_a_new_session_after_a_cluster_rollback() -> None:
     harness.run()
     harness.applier, harness.slot = Applier(Recorder(), MemoryStateStore()), 0
     for message in before:
-        harness.order(message)
-    harness.answers.clear()
+        harness.commit(message)
+    harness.replies.clear()
     asked = harness.call(b"asked")
     harness.run()
     assert isinstance(asked.error, OutcomeUnknown)

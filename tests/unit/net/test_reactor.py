@@ -225,4 +225,4 @@ async def test_a_cluster_runs_without_a_pollable_selector(tmp_path: Path, monkey
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         assert not trio_reactor().add_reader(0, lambda: None)
         await client.submit_many([b"a", bytes(500_000)], timeout=DEADLINE_S)
-        await cluster.settled()
+        await cluster.wait_until_converged()

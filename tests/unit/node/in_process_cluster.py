@@ -91,7 +91,7 @@ class Member:
     node: Node = attrs.field(init=False)
     error: BaseException | None = None
     is_running: bool = False
-    is_awaited: bool = False
+    is_error_checked: bool = False
     _scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     _ended: trio.Event = attrs.field(factory=trio.Event)
 
@@ -112,11 +112,11 @@ class Member:
 
     async def run(self) -> None:
         """Run the node that ``new_node`` made."""
-        await self.nursery.start(self._live)
+        await self.nursery.start(self._run_node)
 
-    async def _live(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _run_node(self, task_status: trio.TaskStatus[None]) -> None:
         self._scope, self._ended, self.error = trio.CancelScope(), trio.Event(), None
-        self.is_awaited = False
+        self.is_error_checked = False
         listeners = await trio.open_tcp_listeners(self.port, host=ROOT_HOST)
         self.is_running = True
         try:
@@ -134,7 +134,7 @@ class Member:
         """Wait until the node has stopped, and return the exception that stopped it, if any."""
         with trio.fail_after(DEADLINE_S):
             await self._ended.wait()
-        self.is_awaited = True
+        self.is_error_checked = True
         return self.error
 
     async def stop(self) -> None:
@@ -184,32 +184,32 @@ class InProcessCluster:
         """Wait for a leader that has applied a slot of its own ballot, and return it."""
         found: list[Member] = []
 
-        def is_there() -> bool:
+        def has_leader() -> bool:
             found[:] = [member for member in self.running if member.node.replica.is_leading]
             return len(found) == 1 and found[0].node.applied_through > 0
 
-        await eventually(is_there, "somebody leads")
+        await eventually(has_leader, "a leader is elected")
         return found[0]
 
     async def followers(self) -> list[Member]:
         leader = await self.leader()
         return [member for member in self.running if member is not leader]
 
-    async def linked(self) -> None:
+    async def wait_until_connected(self) -> None:
         """Wait until every running node is in contact with all its peers. A leader needs only a quorum."""
 
-        def is_linked() -> bool:
+        def is_connected() -> bool:
             return not any(problem for member in self.running for problem in member.node.status().links.values())
 
-        await eventually(is_linked, "all hear each other")
+        await eventually(is_connected, "all nodes are connected")
 
-    async def settled(self) -> None:
+    async def wait_until_converged(self) -> None:
         """Wait until all running nodes have applied the same slots and have the same digest."""
 
-        def is_settled() -> bool:
+        def is_converged() -> bool:
             return len({member.digest for member in self.running}) == 1
 
-        await eventually(is_settled, "all replicas are equal")
+        await eventually(is_converged, "all replicas are equal")
 
 
 @asynccontextmanager
@@ -257,15 +257,15 @@ async def running_cluster(
                 MemoryState(),
                 nursery,
             )
-        the_stage = InProcessCluster(members, tls)
+        cluster = InProcessCluster(members, tls)
         if starts:
-            for member in the_stage.members[:count]:
+            for member in cluster.members[:count]:
                 await member.start()
-            await the_stage.leader()
-        yield the_stage
-        ended = [member for member in members.values() if not member.is_running and not member.is_awaited]
+            await cluster.leader()
+        yield cluster
+        ended = [member for member in members.values() if not member.is_running and not member.is_error_checked]
         unexpected = [member.error for member in ended if not isinstance(member.error, MemberRemoved)]
-        for member in the_stage.running:
+        for member in cluster.running:
             await member.crash()
         assert not any(unexpected), unexpected
         nursery.cancel_scope.cancel()

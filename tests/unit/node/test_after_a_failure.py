@@ -142,7 +142,7 @@ async def test_an_exception_in_a_driver_turn_stops_the_node_without_corruption(
         victim.state.crash()
         await victim.start()
         await client.submit(b"e", timeout=DEADLINE_S)
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_a_partly_applied_slot_is_never_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -363,7 +363,7 @@ async def test_an_error_handling_a_peers_messages_closes_only_its_connection(
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
         await eventually(lambda: victim.node.transport.counts["failed"] > 2)
         monkeypatch.undo()
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_a_status_request_succeeds_without_package_metadata(

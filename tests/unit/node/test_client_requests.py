@@ -38,7 +38,7 @@ async def test_a_command_is_run_on_every_replica(tmp_path: Path) -> None:
         second = await client.submit(b"a")
         assert (first.reply, second.reply) == (b"1", b"2")
         assert (first.slot, first.offset) < (second.slot, second.offset)
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_a_single_node_cluster_commits_commands(tmp_path: Path) -> None:
@@ -75,7 +75,7 @@ async def test_many_callers_share_frames_and_slots(tmp_path: Path) -> None:
         replies = await submit_all(client, [b"%d" % number for number in range(500)])
         assert set(replies.values()) == {b"1"}
         assert (await cluster.leader()).node.driver.dispatcher.submissions - before < 50
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_many_commands_of_one_caller_keep_their_order(tmp_path: Path) -> None:
@@ -151,7 +151,7 @@ async def test_a_stale_read_needs_no_leader_or_quorum(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"a")
-        await cluster.settled()
+        await cluster.wait_until_converged()
         (stays, goes) = await cluster.followers()
         await (await cluster.leader()).crash()
         await goes.crash()
@@ -166,7 +166,7 @@ async def test_a_command_that_raises_is_rolled_back_and_returns_the_error(tmp_pa
             await client.submit(b"!no")
         assert await client.query(b"total") == b"0"
         await client.submit(b"a")
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_a_query_that_raises_returns_the_error(tmp_path: Path) -> None:
@@ -268,7 +268,7 @@ async def test_each_node_reports_its_own_status(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         async with cluster.client() as client:
             await client.submit(b"a")
-        await cluster.settled()
+        await cluster.wait_until_converged()
         leader = await cluster.leader()
         for member in cluster.members:
             async with cluster.client(member.number) as client:
@@ -359,7 +359,7 @@ async def test_commands_run_exactly_once_across_leader_failovers(tmp_path: Path)
             nursery.cancel_scope.cancel()
         for payload in done:
             assert await client.query(payload) == b"1"
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
@@ -376,7 +376,7 @@ async def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
                 await member.start()
         await client.submit(b"b", timeout=DEADLINE_S)
         assert await client.query(b"a") in (b"0", b"1")
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_unavailable_lists_each_unreachable_node(tmp_path: Path) -> None:
@@ -485,7 +485,7 @@ async def test_a_full_disk_compacts_slots_kept_beyond_the_tail(tmp_path: Path) -
         log = keeper.log
         keeper.log.compaction_target = lambda through, **_tail: through if log.is_full else log.compacted_through
         last = await client.submit(b"a")
-        await cluster.settled()
+        await cluster.wait_until_converged()
         await eventually(lambda: keeper.state.durable_through >= last.slot)
         assert log.compacted_through == 0
         log.is_full = True

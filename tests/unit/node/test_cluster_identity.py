@@ -38,7 +38,7 @@ async def test_a_recreated_cluster_rejects_a_node_of_the_old_cluster(tmp_path: P
     async with running_cluster(tmp_path / "before") as before, before.client() as client:
         for _ in range(30):
             await client.submit(b"a")
-        await before.settled()
+        await before.wait_until_converged()
         await before[3].stop()
         log, state = before[3].log, before[3].state
     async with running_cluster(tmp_path, starts=False) as cluster:

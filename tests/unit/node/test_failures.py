@@ -80,7 +80,7 @@ async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: P
         victim.state.crash()
         await victim.start()
         await client.submit(b"d", timeout=DEADLINE_S)
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_disk_stalled_is_logged_while_a_write_blocks_the_event_loop(
@@ -168,7 +168,7 @@ async def store_as_chosen(cluster: InProcessCluster, member: Member, slot: int) 
     async with cluster.client() as client:
         await client.submit(b"next write", timeout=DEADLINE_S)
     await eventually(lambda: member.log.chosen_through >= slot)
-    await cluster.settled()
+    await cluster.wait_until_converged()
 
 
 # --- recovery and repair ---
@@ -185,7 +185,7 @@ async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp
         await behind.start()
         for number in range(100):
             await client.submit(b"more%d" % number, timeout=DEADLINE_S)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         assert behind.node.driver.jobs.chunks_stored >= 1
         assert behind.node.replica.is_voting
         async with cluster.client(behind.number) as reader:
@@ -206,7 +206,7 @@ async def test_a_snapshot_transfer_survives_a_crash_of_its_sender(tmp_path: Path
             await sender.crash()
             await sender.start()
         await client.submit(b"more", timeout=DEADLINE_S)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         assert senders
         async with cluster.client(behind.number) as reader:
             assert await reader.query(b"59", consistency="stale") == b"1"
@@ -224,7 +224,7 @@ async def test_a_corrupt_chosen_slot_is_repaired_before_it_is_applied(tmp_path: 
             victim.log.damage(Slot(receipt.slot))
         with capture_logs() as lines:
             await victim.start()
-            await cluster.settled()
+            await cluster.wait_until_converged()
         assert not victim.log.damaged
         assert "damage_repaired" in {line["event"] for line in lines}
 
@@ -250,7 +250,7 @@ async def test_a_corrupt_promise_makes_a_node_abstain(tmp_path: Path) -> None:
         victim.log.damage_promise()
         await victim.start()
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"2"
-        await cluster.settled()
+        await cluster.wait_until_converged()
         status = victim.node.status()
         assert not status.is_voting
         assert "promise" in status.problem
@@ -267,7 +267,7 @@ async def test_a_node_whose_state_diverges_from_the_majority_stops(tmp_path: Pat
         cluster.client() as client,
     ):
         await client.submit(b"a")
-        await cluster.settled()
+        await cluster.wait_until_converged()
         await client.submit(b"odd", timeout=DEADLINE_S)
         error = await cluster[2].ended()
         (told,) = [str(inner) for inner in within(error) if isinstance(inner, StateDiverged)]
@@ -363,7 +363,7 @@ async def test_acknowledged_commands_survive_a_crash_of_all_nodes(tmp_path: Path
             for member in cluster.members:
                 await member.start()
         assert await client.query(b"a", timeout=DEADLINE_S) == b"30"
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_path: Path) -> None:

@@ -55,7 +55,7 @@ async def test_one_node_grows_to_three(tmp_path: Path) -> None:
         await change(cluster, (1,), (2, 3))
         await change(cluster, (1, 2, 3))
         await submit(client, [b"a"] * 5)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         assert cluster[3].node.status().members == {f"n{n}": cluster[n].address for n in (1, 2, 3)}
         await eventually(lambda: cluster[2].node.transport.peers_connected == {1, 3}, "the newcomers are linked too")
 
@@ -72,7 +72,7 @@ async def test_a_client_keeps_working_after_all_members_are_replaced(tmp_path: P
         for number in (1, 2, 3):
             await cluster[number].crash()
         await submit(client, [b"a"] * 4)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         reply = (await client.submit(b"a", timeout=DEADLINE_S)).reply
         assert reply == b"11"
 
@@ -115,7 +115,7 @@ async def test_a_node_that_missed_a_change_catches_up_from_the_new_members(tmp_p
         await cluster[3].start()
         await eventually(lambda: cluster[3].node.replica.membership.version == 3, "n3 has heard of it")
         await submit(client, [b"a"] * 5)
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_nodes_learn_a_members_new_address_from_the_log(tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ async def test_nodes_learn_a_members_new_address_from_the_log(tmp_path: Path) ->
         await change_address(cluster, moved.address)
         await moved.start()
         await submit(client, [b"a"] * 3)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         assert cluster[2].node.status().members["n1"] == moved.address
 
 
@@ -212,7 +212,7 @@ async def test_a_client_grows_a_cluster(tmp_path: Path) -> None:
         assert (five.version, five.failures_survived, five.next_node) == (5, 2, "n6")
         assert five.addresses == {f"n{number}": cluster[number].address for number in range(1, 6)}
         assert (await client.submit(b"a")).reply == b"4"
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_a_dead_node_is_replaced_in_one_step(tmp_path: Path) -> None:

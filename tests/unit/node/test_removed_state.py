@@ -24,7 +24,7 @@ async def test_a_node_rebuilds_a_deleted_state_from_its_log_or_a_snapshot(tmp_pa
         member.state = MemoryState()
         await member.start()
         await client.submit(b"one more")
-        await cluster.settled()
+        await cluster.wait_until_converged()
         assert member.node.applied_through > through
         assert (
             member.node.driver.jobs.chunks_stored > 0 if tail_slots < 30 else member.node.driver.jobs.chunks_stored == 0

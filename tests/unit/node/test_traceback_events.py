@@ -20,7 +20,7 @@ async def test_followers_do_not_log_a_failed_command(tmp_path: Path) -> None:
         for _ in range(20):  # nobody logs a command if the leader changes before it is applied
             with pytest.raises(CommandFailed):
                 await client.submit(b"!")
-            await cluster.settled()
+            await cluster.wait_until_converged()
             if any(counts()):
                 break
         assert counts() == [0, 0, 1]

@@ -36,7 +36,7 @@ async def restart(member: Member, machine: StateMachine) -> None:
 async def deploy(cluster: InProcessCluster, machine: type[StateMachine]) -> None:
     for member in cluster.running:
         await restart(member, machine())
-        await cluster.linked()
+        await cluster.wait_until_connected()
 
 
 async def reached(cluster: InProcessCluster, versions: Versions) -> None:
@@ -73,7 +73,7 @@ async def test_a_new_cluster_runs_its_first_command_at_the_newest_versions(tmp_p
 async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
-        await cluster.linked()
+        await cluster.wait_until_connected()
         await cluster[3].stop()
         with pytest.raises(Refused, match="not connected to n3"):
             await client.finalize_upgrade()
@@ -90,7 +90,7 @@ async def test_finalize_needs_every_member_at_the_new_release(tmp_path: Path) ->
         assert [member.node.applier.local_versions.prepared for member in cluster.running] == [9, 9]
 
         await cluster[3].start()
-        await cluster.linked()
+        await cluster.wait_until_connected()
         with capture_logs() as lines:
             assert (await client.finalize_upgrade()).has_changed
         assert [member.node.applier.local_versions.durable for member in cluster.members] == [NEW] * 3
@@ -106,7 +106,7 @@ async def test_finalizing_admits_other_pythons_and_refuses_the_previous_release(
         for link, _ in greeted:
             link.close()
         await cluster[3].start()
-        await cluster.linked()
+        await cluster.wait_until_connected()
         return {welcome.refusal for _, welcome in greeted}
 
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
@@ -145,7 +145,7 @@ async def test_activation_needs_every_member_including_learners(tmp_path: Path) 
         await fill(client)
         with pytest.raises(Refused, match="finalize"):
             await client.activate_version(2)
-        await cluster.linked()
+        await cluster.wait_until_connected()
         await client.finalize_upgrade()
         await deploy(cluster, AccountsV2)
         await client.change_members(["n1", "n2", "n3"], ["n4"], addresses={"n4": cluster[4].address})
@@ -153,13 +153,13 @@ async def test_activation_needs_every_member_including_learners(tmp_path: Path) 
             await client.activate_version(2)
         await cluster[4].start()
         await reached(cluster, Versions(NEW))
-        await cluster.linked()
+        await cluster.wait_until_connected()
         with pytest.raises(Refused, match=r"n4 runs .*:Accounts with version 1"):
             await client.activate_version(2)
         assert (await client.submit(b"a")).reply == b"1"
 
         await restart(cluster[4], AccountsV2())
-        await cluster.linked()
+        await cluster.wait_until_connected()
         result = await client.activate_version(2)
         assert (result.machine_version, result.has_changed, result.is_migrating) == (2, True, False)
         assert await client.query(b"") == b"v1+,v1+,v1+,v1+,v1+"
@@ -207,15 +207,15 @@ async def test_code_that_is_too_new_stops_or_gets_a_snapshot(tmp_path: Path) -> 
         cluster.client(1, 2) as client,
     ):
         await fill(client)
-        await cluster.linked()
+        await cluster.wait_until_connected()
         await client.finalize_upgrade()
-        await cluster.settled()
+        await cluster.wait_until_converged()
         await restart(cluster[3], AccountsOnlyV2())
         assert isinstance(await cluster[3].ended(), UnsupportedVersion)
 
         cluster[3].machine = AccountsV2()
         await cluster[3].start()
-        await cluster.linked()
+        await cluster.wait_until_connected()
         await client.activate_version(2)
         cluster[4].machine = AccountsOnlyV2()
         await client.change_members(["n1", "n2", "n3"], ["n4"], addresses={node_name(4): cluster[4].address})

@@ -119,7 +119,7 @@ async def test_a_replica_whose_messages_are_deferred_applies_the_last_command(tm
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         for number in range(5):
             await client.submit(b"%d" % number, timeout=DEADLINE_S)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         leader = await cluster.leader()
         goal = leader.node.applied_through
         await eventually(lambda: all(member.node.applied_through >= goal for member in cluster.running))

@@ -151,7 +151,7 @@ async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> Non
     An operator can therefore see that the peer will need a snapshot before it returns.
     """
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
-        await cluster.linked()  # a peer that has never answered has no lag metric
+        await cluster.wait_until_connected()  # a peer that has never answered has no lag metric
         leader, gone = await cluster.leader(), (await cluster.followers())[0]
         lag = f'replog_peer_lag_slots{{node="n{gone.number}"}}'
         await eventually(lambda: sample(leader, lag) == 0, "it has said how far it is")

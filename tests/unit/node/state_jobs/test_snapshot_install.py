@@ -68,7 +68,7 @@ async def test_a_crash_during_an_install_discards_unchosen_values_in_covered_slo
         log.write([LogWrite(None, tuple(lost), None)])
         log.install_floor = raise_crashed  # type: ignore[method-assign]
         await behind.start()
-        behind.is_awaited = True
+        behind.is_error_checked = True
         await behind.ended()
         del log.__dict__["install_floor"]
         behind.state.crash()
@@ -79,7 +79,7 @@ async def test_a_crash_during_an_install_discards_unchosen_values_in_covered_slo
         assert (behind.node.replica.chosen_through, log.compacted_through) == (installed, installed)
         await behind.run()
         await client.submit(b"one more")
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_applying_resumes_after_a_snapshot_covers_a_damaged_slot(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ async def test_applying_resumes_after_a_snapshot_covers_a_damaged_slot(tmp_path:
         victim.log.damage(Slot(victim.state.durable_through + 1))
         await victim.start()
         await fill(client, 20)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         await client.transfer_leadership(node_name(victim.number))
         await eventually(lambda: victim.node.replica.is_leading)
         await client.submit(b"last", timeout=DEADLINE_S)
@@ -160,7 +160,7 @@ async def test_a_leader_that_cannot_flush_reports_it_and_transfers_leadership(tm
         assert (await cluster.leader()).number != leader.number
         leader.state.__dict__.pop("flush", None)
         leader.state.__dict__.pop("begin_flush", None)
-        await cluster.settled()
+        await cluster.wait_until_converged()
         await eventually(lambda: leader.node.status().problem == "")
 
 

@@ -164,7 +164,7 @@ async def test_a_connection_cannot_act_as_a_node_without_that_nodes_certificate(
             ((kind, payload), *_) = await link.receive()
         assert "not node/n2" in decode_payload(kind, payload, Welcome).refusal
         link.close()
-        await cluster.settled()
+        await cluster.wait_until_converged()
 
 
 async def test_a_dialer_disconnects_from_a_server_with_another_nodes_certificate(

@@ -140,7 +140,7 @@ async def test_a_request_with_impossible_values_does_not_close_the_connection(tm
             ]
         assert Pong(1) in answered
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
-        await cluster.settled()
+        await cluster.wait_until_converged()
         link.close()
 
 
@@ -348,7 +348,7 @@ async def test_a_refused_handshake_returns_and_logs_the_reason(
 ) -> None:
     """The connecting side gets the reason in the ``Welcome``, and the refusing node logs it."""
     async with running_cluster(tmp_path) as cluster:
-        await cluster.linked()  # each node records the first incarnation that it sees of a peer
+        await cluster.wait_until_connected()  # each node records the first incarnation that it sees of a peer
         with capture_logs() as lines:
             link, welcome = await say_hello(cluster[1], hello_of(cluster[2], **changes))
             assert reason in welcome.refusal
@@ -367,7 +367,7 @@ async def test_a_reformatted_member_is_refused(tmp_path: Path, number: int) -> N
     """
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
-        await cluster.linked()
+        await cluster.wait_until_connected()
         wiped = cluster[number]
         await wiped.crash()
         wiped.log = MemoryLog(wiped.number, wiped.log.membership, b"another life....")
@@ -443,7 +443,7 @@ async def test_both_ends_report_the_same_reason_for_a_refused_connection(tmp_pat
     """The reformatted node and its peers report the same reason, whichever of them dials."""
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         await client.submit(b"a")
-        await cluster.linked()
+        await cluster.wait_until_connected()
         wiped = cluster[3]
         await wiped.crash()
         wiped.log = MemoryLog(wiped.number, wiped.log.membership, b"another life....")

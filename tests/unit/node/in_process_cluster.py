@@ -14,6 +14,7 @@ from typing import Any
 import attrs
 import trio
 
+from replog.apply.revealed_record import RECORD_BYTES
 from replog.apply.sessions import SessionOptions
 from replog.client import Client, connect
 from replog.config import NodeOptions, ReplicaConfig
@@ -103,7 +104,8 @@ class Member:
         """Create a node on the member's current stores; ``start`` runs it."""
         self.config.data_dir.mkdir(exist_ok=True)
         admission = KnownPeers(self.config.data_dir)
-        self.node = Node(self.config, self.machine, self.log, self.state, admission)
+        revealed = bytearray(RECORD_BYTES)  # empty at every start, as after a reboot
+        self.node = Node(self.config, self.machine, self.log, self.state, admission, revealed)
         return self.node
 
     async def start(self) -> None:

@@ -12,9 +12,9 @@ help:  ## list the targets
 
 env: $(STAMP)  ## create .venv, with every package pinned by version and hash
 
-$(STAMP): constraints.txt pyproject.toml
+$(STAMP): constraints/dev.txt pyproject.toml
 	test -x $(BIN)/pip || $(PYTHON) -m venv .venv
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints.txt
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/dev.txt
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	touch $(STAMP)
 
@@ -71,7 +71,7 @@ edges: env  ## run the real commands with invalid arguments, environments, disks
 
 web: env  ## test the shop in Chromium and with schemathesis; needs Chromium (several minutes)
 	@command -v chromium || command -v chromium-browser || command -v google-chrome || { echo "make web needs Chromium on PATH; on Debian, run: apt-get install chromium" >&2; exit 1; }
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-web.txt
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/web.txt
 	$(BIN)/python -m pytest -q tests/system/web
 
 GATEWAY := tests/system/gateway
@@ -81,9 +81,9 @@ gateway-test: .venv/.tooz .venv/.etcd  ## run tooz's tests and random requests a
 gateway-patroni: .venv/.postgresql  ## fail over PostgreSQL with Patroni on examples/etcd_gateway; needs Debian
 	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_patroni.py
 
-.venv/.tooz: constraints-tooz.txt | env
+.venv/.tooz: constraints/tooz.txt | env
 	$(PYTHON) -m venv --clear .venv/tooz
-	.venv/tooz/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-tooz.txt
+	.venv/tooz/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/tooz.txt
 	touch $@
 
 .venv/.etcd .venv/.postgresql: .venv/.%: $(GATEWAY)/unpack.sh | env
@@ -107,8 +107,8 @@ docs: .venv/.docs  ## build the manual as a site in build/site, with warnings as
 	$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
 	@echo "Open build/site/index.html"
 
-.venv/.docs: constraints-docs.txt | env
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-docs.txt
+.venv/.docs: constraints/docs.txt | env
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/docs.txt
 	touch $@
 
 VALIDATORS := .venv/deployment/bin
@@ -117,9 +117,9 @@ deployment: .venv/.deployment  ## validate the Dockerfile, the Compose file and 
 	$(VALIDATORS)/check-jsonschema --builtin-schema vendor.compose-spec examples/compose.yaml
 	$(VALIDATORS)/kubernetes-validate --strict examples/kubernetes.yaml examples/kubernetes-admin.yaml
 
-.venv/.deployment: constraints-deployment.txt | env
+.venv/.deployment: constraints/deployment.txt | env
 	$(PYTHON) -m venv .venv/deployment
-	$(VALIDATORS)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints-deployment.txt
+	$(VALIDATORS)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/deployment.txt
 	touch $@
 
 drill: env  ## back up a shop under load, destroy it, restore it to a point in time and compare (one minute)

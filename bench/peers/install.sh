@@ -100,7 +100,7 @@ lacks_python_client() { [[ " ${systems[*]} " == *" etcd "* ]] && [ ! -d "$python
 install_python_client() {
     say "aetcd: installing from PyPI"
     "$python" -m pip install --quiet --disable-pip-version-check --require-hashes --target "$python_client" \
-        -r "$here/../../constraints-peers.txt" >&2 ||
+        -r "$here/../../constraints/peers.txt" >&2 ||
         say "aetcd: pip could not install it (its message is above), so etcd-python is left out."
 }
 

@@ -47,7 +47,7 @@ def test_every_imported_package_is_declared(folder: str, requirements: list[str]
 @pytest.mark.parametrize("text", CORE + ALL_EXTRAS + ALL_GROUPS)
 def test_the_pinned_version_satisfies_the_declared_bound(text: str) -> None:
     requirement = Requirement(text)
-    constraints = "".join(path.read_text() for path in ROOT.glob("constraints*.txt"))
+    constraints = "".join(path.read_text() for path in ROOT.glob("constraints/*.txt"))
     pinned = re.findall(rf"^{canonicalize_name(requirement.name)}==(\S+)", constraints, re.MULTILINE)
     assert pinned
     assert all(version in requirement.specifier for version in pinned)

@@ -60,7 +60,7 @@ class Installation:
             python = "/usr/bin/python3"
         self.python = str(folder / "venv/bin/python")
         subprocess.run([python, "-m", "venv", "--without-pip", folder / "venv"], check=True, umask=0o022)
-        pins = ROOT / "constraints-patroni.txt"
+        pins = ROOT / "constraints/patroni.txt"
         pip = [sys.executable, "-m", "pip", "--python", self.python, "install", "--quiet", "--no-compile"]
         pip += ["--disable-pip-version-check", "--require-hashes", "--use-pep517"]
         build_pins = folder / "build.txt"  # python-etcd has no wheel, and pip would build it with any setuptools

@@ -106,6 +106,7 @@ async def test_the_follow_timeout_grows_for_a_consistently_slow_node() -> None:
         aclosing(client.follow(1)) as log,
     ):
         assert (await anext(log)).slot == 1
+        assert node.connections_accepted > 1, "the first timeout was long enough, so it never had to grow"
 
 
 async def test_through_outages_reports_an_outage_once_and_resumes() -> None:

@@ -101,7 +101,8 @@ def test_every_directory_created_by_formatting_is_durable(power_cut: PowerCut) -
     path = power_cut.mount / "srv" / "replog" / "node"
     format_directory(path, node=NODE, cluster=CLUSTER, membership=MEMBERSHIP)
     cut(power_cut, None)
-    opened(path)
+    recovered, _ = opened(path)
+    assert (recovered.membership, recovered.damaged_reason) == (MEMBERSHIP, "")
 
 
 @pytest.mark.power_cut

@@ -15,6 +15,7 @@ import stat
 import subprocess
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -223,8 +224,14 @@ def test_an_unknown_format_is_refused_with_both_versions_in_the_error(directory:
 
 def test_a_corrupt_identity_file_falls_back_to_the_copy_in_the_log(directory: Path) -> None:
     """The node starts with a corrupt identity file, because the log has a second copy of the identity."""
+
+    def identity() -> object:
+        with closing(open_directory(directory)) as held, closing(held.open_log(LIMITS)) as store:
+            return store.identity
+
+    before = identity()
     overwrite(directory / IDENTITY_FILE, 9, b"?")
-    start(directory)
+    assert identity() == before
 
 
 def test_a_copied_directory_is_refused_until_its_origin_file_is_deleted(directory: Path, tmp_path: Path) -> None:

@@ -387,8 +387,10 @@ def test_the_log_reuses_free_pages_when_its_memory_map_cannot_grow(
     quick_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log keeps working when its memory map cannot grow, as long as compaction frees enough pages."""
+    attempts: list[object] = []
 
-    def lack(*_arguments: object, **_named: object) -> NoReturn:
+    def lack(*arguments: object, **_named: object) -> NoReturn:
+        attempts.append(arguments)
         raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
 
     with opened(quick_path / "node", LogLimits(map_step_bytes=MIB, journal=False)) as store:
@@ -400,6 +402,8 @@ def test_the_log_reuses_free_pages_when_its_memory_map_cannot_grow(
                 [LogWrite(None, tuple(record(slot, 20_000) for slot in range(first, first + 150)), Slot(first))]
             )
             store.compact(Slot(first), slots_max=1_000)
+        assert store.read(Slot(first + 1), Slot(first + 1), slots_max=1, bytes_max=MIB) == [record(first + 1, 20_000)]
+    assert attempts, "the log never tried to grow its map"
 
 
 def _fill_with_ballast(path: Path, *, leave_bytes: int) -> None:

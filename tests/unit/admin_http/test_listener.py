@@ -10,6 +10,7 @@ from typing import Any
 import attrs
 import pytest
 import trio
+import trio.testing
 
 from replog.admin_http import listener as listener_module
 from replog.admin_http.listener import LINKS_MAX, AdminListener
@@ -46,7 +47,7 @@ class Node:
 
     async def status(self) -> bytes:
         self.asked += 1
-        await trio.sleep(0.01)
+        await trio.testing.wait_all_tasks_blocked()  # so that concurrent requests overlap
         return b"{}"
 
     async def history(self) -> bytes:

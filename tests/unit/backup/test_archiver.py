@@ -6,7 +6,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -17,12 +17,14 @@ from replog import Client, LocalCluster, ask_status, local_cluster
 from replog.backup.archiver import ArchiveOptions, Archiver, Segment, StallDetector
 from replog.backup.create import take_backup
 from replog.backup.restore import RestoreTarget, restore_backup
+from replog.backup.segment_file import scrub_archive
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.state_machine import Command, State, StateMachine
 from replog.storage.datadir.layout import format_directory
 from replog.storage.state.lmdb_store import LmdbStateStore
+from tests.unit.node.in_process_cluster import eventually
 from tests.unit.node.machines import Ledger
 
 from .sample_backups import CLUSTER
@@ -173,17 +175,26 @@ async def test_the_archiver_detects_a_deleted_or_corrupt_segment(tmp_path: Path)
                 await trio.sleep(30)
 
 
-async def test_an_idle_archiver_detects_corruption_in_an_old_segment(tmp_path: Path) -> None:
-    """An idle archiver finds a flipped bit in an old segment."""
+async def test_an_idle_archiver_detects_corruption_in_an_old_segment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An idle archiver finds a flipped bit in an old segment, although its first scrub found that segment intact."""
+    scrubbed: list[Path] = []
+
+    def scrub_and_record(folder: Path) -> Iterator[bool]:
+        yield from scrub_archive(folder)
+        scrubbed.append(folder)
+
     folder = tmp_path / "archive"
     async with local_cluster(state_machine=MACHINE, replicas=1) as cluster, cluster.client() as client:
         async with archived(cluster, folder) as segments:
             for _ in range(100):
                 await client.submit(b"a" * 100)
         old = segments[1].path
+        monkeypatch.setattr("replog.backup.archiver.scrub_archive", scrub_and_record)
         with pytest.RaisesGroup(pytest.RaisesExc(Damaged, match=old.name), flatten_subgroups=True):
             async with archived(cluster, folder, look_every_s=0.01):
-                await trio.sleep(0.5)
+                await eventually(lambda: scrubbed)
                 last = old.read_bytes()[-1]
                 with old.open("r+b") as file:  # in place: the archiver may read it at any moment
                     file.seek(-1, os.SEEK_END)

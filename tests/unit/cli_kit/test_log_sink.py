@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -129,13 +129,25 @@ def test_the_sink_pauses_after_a_write_error(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(log_sink, "_PAUSE_S", 3600.0)
     with open("/dev/full", "wb") as full:
         sink = LogSink(full.fileno())
+        wait_for, checks = sink._changed.wait_for, list[tuple[bool, float]]()
+
+        def pause(is_over: Callable[[], bool], timeout_s: float) -> bool:
+            def check() -> bool:
+                checks.append((is_over(), timeout_s))
+                return checks[-1][0]
+
+            return wait_for(check, timeout_s)
+
+        monkeypatch.setattr(sink._changed, "wait_for", pause)
         before = losses["log_lines_lost"]
         sink.write(LINE)
-        wait_until(lambda: losses["log_lines_lost"] == before + 1)
-        sink.write(LINE)
-        time.sleep(0.2)
+        wait_until(lambda: checks)
+        sink.write(LINE)  # wakes the writer thread, which must keep pausing
+        wait_until(lambda: len(checks) > 1)
+        assert checks == [(False, 3600.0)] * 2
         assert losses["log_lines_lost"] == before + 1
         sink.leave()
+        wait_until(lambda: losses["log_lines_lost"] == before + 2)
 
 
 class _NoThread:

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from typing import Any
 
+import anyio
 import pytest
 import trio
 
@@ -24,7 +25,7 @@ from replog.apply.submission_format import Commands, OpenSession, decode_submiss
 from replog.client import ClientOptions, connect
 from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.paxos.ballot import Slot
-from replog.wire.client_messages import Entries, Follow, LogEntry, Submit
+from replog.wire.client_messages import Entries, Follow, LogEntry, Query, Submit
 
 from .scripted_nodes import ScriptedConnection, ScriptedNode, scripted_nodes
 from .test_finding_the_leader import leads
@@ -254,14 +255,28 @@ async def test_closing_the_client_fails_every_pending_call() -> None:
             async for _ in entries:
                 pass
 
+    received: set[type] = set()
+    has_all_requests = trio.Event()
+
+    async def opens_and_records(connection: ScriptedConnection) -> None:
+        connection.welcome()
+        while True:
+            for message in await connection.receive():
+                request = decode_submission(message.submission) if isinstance(message, Submit) else message
+                received.add(type(request))
+                if isinstance(request, OpenSession):
+                    connection.answer(message)
+            if received >= {Commands, Query, Follow}:
+                has_all_requests.set()
+
     with trio.fail_after(5.0):
-        async with one_node(opens_and_hangs) as node, trio.open_nursery() as nursery:
+        async with one_node(opens_and_records) as node, trio.open_nursery() as nursery:
             async with connect([node.address]) as client, connect(NOBODY) as nowhere:
                 nursery.start_soon(ask, "sent", lambda: client.submit(b"a", timeout=math.inf))
                 nursery.start_soon(ask, "read", lambda: client.query(b"a", timeout=math.inf))
                 nursery.start_soon(ask, "followed", follow)
                 nursery.start_soon(ask, "not sent", lambda: nowhere.submit(b"a", timeout=math.inf))
-                await trio.sleep(0.1)
+                await has_all_requests.wait()
             began_s = trio.current_time()
             for call in (client.submit, client.query):
                 with pytest.raises(Unavailable, match=r"clos(ed|ing)"):
@@ -281,11 +296,11 @@ async def test_closing_the_client_fails_every_pending_call() -> None:
 
 async def test_closing_the_client_fails_a_follow_in_its_handshake() -> None:
     """Closing the client fails a ``follow`` that is still in its handshake and has no connection to close."""
-    is_greeted = trio.Event()
+    has_hello, is_closed = trio.Event(), trio.Event()
 
-    async def greets_late(connection: ScriptedConnection) -> None:
-        is_greeted.set()
-        await trio.sleep(0.1)
+    async def welcomes_late(connection: ScriptedConnection) -> None:
+        has_hello.set()
+        await is_closed.wait()
         connection.welcome()
         await connection.serve()
 
@@ -294,9 +309,11 @@ async def test_closing_the_client_fails_a_follow_in_its_handshake() -> None:
             await anext(client.follow(1))
 
     with trio.fail_after(5.0):
-        async with one_node(greets_late) as node, trio.open_nursery() as nursery, connect([node.address]) as client:
-            nursery.start_soon(follow, client)
-            await is_greeted.wait()
+        async with one_node(welcomes_late) as node, trio.open_nursery() as nursery:
+            async with connect([node.address]) as client:
+                nursery.start_soon(follow, client)
+                await has_hello.wait()
+            is_closed.set()
 
 
 async def test_a_shielded_call_works_in_a_cancelled_connect_block() -> None:
@@ -468,7 +485,7 @@ def test_an_exception_group_in_the_connect_block_propagates_unchanged(is_used: b
     """The ``ExceptionGroup`` of an asyncio task group propagates unchanged, with or without a pending call."""
 
     async def fail() -> None:
-        await asyncio.sleep(0.01)
+        await anyio.wait_all_tasks_blocked()
         raise KeyError("mine")
 
     async def program() -> None:
@@ -476,7 +493,7 @@ def test_an_exception_group_in_the_connect_block_propagates_unchanged(is_used: b
             group.create_task(fail())
             if is_used:
                 group.create_task(client.submit(b"a"))
-            await asyncio.sleep(5.0)
+            await asyncio.Event().wait()
 
     with pytest.raises(ExceptionGroup) as caught:
         asyncio.run(program())

@@ -155,7 +155,8 @@ def test_a_cancelled_serve_leaves_later_frames_unread(run: Run) -> None:
             with anyio.move_on_after(0.01):
                 await link.serve(calls.append)
             far.send(ping(1))
-            await anyio.sleep(0.01)
+            await anyio.lowlevel.checkpoint()  # the event loop polls the socket
+            await anyio.wait_all_tasks_blocked()
             assert len(await link.receive()) == 1
             assert calls == []
 

@@ -7,7 +7,6 @@ import errno
 import os
 import shutil
 import socket
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
@@ -178,8 +177,8 @@ def test_reload_picks_up_changed_files_unless_they_are_unusable(tmp_path: Path) 
     with pytest.raises(Exception, match="not a usable certificate"):
         credentials.reload()
     assert credentials.context(is_server=True) is before
-    time.sleep(0.01)  # so that the file's time differs
     Path(options.certificate).write_bytes(good)
+    os.utime(options.certificate, (0, 0))  # two writes within one clock tick would have the same time
     assert credentials.reload() == "renewed"
     Path(options.ca).write_bytes(Path(options.ca).read_bytes() * 2)
     assert credentials.reload() == "other authorities"

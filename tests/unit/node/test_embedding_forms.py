@@ -152,6 +152,7 @@ def test_a_stale_read_never_sees_a_partially_applied_slot(single: replog.Replica
             while not writing.done():
                 seen.add(await replica.read(b"a", consistency="stale", timeout=DEADLINE_S))
             slots = [receipt.slot for receipt in await writing]
+            assert seen
             assert all(int(reply) == sum(slot <= applied for slot in slots) for reply, applied in seen)
 
     asyncio.run(program())
@@ -291,7 +292,7 @@ def test_a_term_propagates_errors_and_outer_cancellations(run: Run, single: repl
             await anyio.sleep_forever()
         async with term:
             pass
-        await anyio.sleep(0.01)  # No cancellation is left over for the code after the block.
+        await anyio.wait_all_tasks_blocked()  # No cancellation is left over for the code after the block.
         async with replog.open_replica(single, Ledger()) as replica:
             assert (await anext(replica.leadership())).fence > term.fence
 

@@ -376,7 +376,8 @@ async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_pat
         cluster.client() as client,
         trio.open_nursery() as nursery,
     ):
-        state = (await cluster.leader()).state
+        leader, followers = await cluster.leader(), await cluster.followers()
+        state = leader.state
         flush, answered = state.flush, 0
 
         def flush_when_let() -> None:
@@ -392,7 +393,10 @@ async def test_applying_waits_for_a_flush_at_the_limit_of_unflushed_keys(tmp_pat
         state.flush = flush_when_let  # type: ignore[method-assign]
         nursery.start_soon(submit)
         await eventually(lambda: answered >= keys_max and state.unflushed_keys >= keys_max)
-        await trio.sleep(0.1)
+        await eventually(
+            lambda: all(follower.node.applied_through > leader.node.applied_through for follower in followers),
+            "the followers apply a chosen slot that the leader holds back",
+        )
         assert state.unflushed_keys < 2 * keys_max
         assert answered < commands
         gate.set()

@@ -126,7 +126,8 @@ async def test_a_compaction_concurrent_with_an_install_does_not_stop_the_node(tm
             await behind.start()
             jobs = behind.node.driver.jobs
             await eventually(lambda: jobs.chunks_stored and behind.node.replica.compacted_through > 90)
-            await trio.sleep(0.5)
+            installed_through = behind.node.replica.compacted_through
+            await eventually(lambda: behind.node.replica.compacted_through > installed_through + 50 or behind.error)
             nursery.cancel_scope.cancel()
         assert behind.is_running, behind.error
         del behind.log.__dict__["write"]
@@ -171,7 +172,9 @@ async def test_leadership_moves_from_a_full_disk_to_a_follower_that_regains_spac
         for member in cluster.members:
             member.log.is_full = True
         await eventually(lambda: all(member.node.replica.is_storage_full for member in cluster.members))
-        await trio.sleep(0.3)
+        elections = [member.node.replica._election for member in cluster.members]
+        last_round = max(election.round for election in elections) + 6
+        await eventually(lambda: all(election.round >= last_round for election in elections), "heartbeats spread it")
         leader = await cluster.leader()
         spare = next(member for member in cluster.members if member is not leader)
         spare.log.is_full = False

@@ -159,13 +159,21 @@ def test_the_writer_thread_reports_a_stalled_inline_write(log: GatedLog) -> None
     """The writer thread reports a stalled inline write once, because the blocked event loop cannot report it."""
     stalls = list[float]()
     owner = Owner(log, on_stalled=stalls.append, stall_s=0.02)
+    has_stopped_timing = threading.Event()
+
+    class WriteLock(threading.Semaphore):
+        def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+            if stalls and blocking and timeout is None:
+                has_stopped_timing.set()
+            return super().acquire(blocking, timeout)
+
+    owner.writer._write_lock = WriteLock()  # type: ignore[assignment]
     owner.writer.start()
     written = list[bool]()
     caller = threading.Thread(target=lambda: written.append(owner.writer.write_inline(accept(1), is_fast_below_s=10.0)))
     log.gate.clear()
     caller.start()
-    owner.wait_until(lambda: bool(stalls))
-    time.sleep(0.1)
+    assert has_stopped_timing.wait(WAIT_S)
     assert stalls == [0.02]
     assert not written
     log.gate.set()

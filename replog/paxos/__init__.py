@@ -3,6 +3,7 @@
 Where to start reading:
 
 - ``replica``: the entry point. ``Replica.on_message`` dispatches every message, and ``effects`` defines the output.
+  ``status`` defines the value that monitoring reads.
 - An Accept is handled by ``Acceptor.on_accept`` in ``replication/acceptor.py``. The leader counts the votes in
   ``replication/proposer.py``.
 - A dead leader is detected by heartbeat rounds in ``leader/election.py``, or by its closed connection.

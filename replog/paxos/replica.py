@@ -14,8 +14,6 @@ import random as random_module
 from collections.abc import Callable, Collection, Sequence
 from typing import assert_never
 
-import msgspec
-
 from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from .catch_up.requester import CatchUp
 from .catch_up.responder import CatchUpResponder
@@ -64,29 +62,18 @@ from .replication.learner import Learner
 from .replication.log_time import LogTime
 from .replication.proposer import Proposer, Role
 from .replication.read_index import Reads
-from .replication.state_digest_comparison import Contradiction, Divergence
+from .replication.state_digest_comparison import Divergence
 from .shared.local_state import LocalState
-from .shared.outbox import Outbox, Size
+from .shared.outbox import Outbox
 from .shared.peers import Peer, Peers
 from .shared.pending_writes import PendingWrites
+from .status import PeerStatus, ReplicaStatus
 from .values import decode_membership, stamp_of
 
 if not __debug__:
     raise RuntimeError(
         "replog checks its own invariants with assert and refuses to run under python -O or PYTHONOPTIMIZE"
     )
-
-
-class ReplicaStatistics(msgspec.Struct, frozen=True):
-    """Counters since the replica was created, and current queue lengths."""
-
-    ballots_begun: int
-    times_leader: int
-    damaged_received: int
-    slots_in_flight: int
-    submissions_waiting: int
-    batches_held: int
-    """Batches that were delayed to collect more submissions; see ``PaxosOptions.hold_s``."""
 
 
 class Replica:
@@ -124,7 +111,7 @@ class Replica:
         self._divergence = Divergence(outbox, local_state, peers)
         self._log_time = LogTime(options, outbox, local_state, peers, now_s, time_ms)
         self._pending_writes = PendingWrites(node)
-        self.fitness = self._fitness = Fitness(options, outbox, local_state, self._pending_writes)
+        self._fitness = Fitness(options, outbox, local_state, self._pending_writes)
         self._leadership = Leadership(
             options,
             outbox,
@@ -666,9 +653,10 @@ class Replica:
         ``BEFORE_LOG`` means that it must wait. ``installed_through`` is the slot of the last snapshot that this node
         installed from a peer, if any.
         """
-        return floor_for(self._local_state, self._peers, witness, installed_through, is_settled=self.is_settled)
+        is_settled = self._members.is_settled
+        return floor_for(self._local_state, self._peers, witness, installed_through, is_settled=is_settled)
 
-    # --- status ---
+    # --- what the driver reads to make decisions ---
 
     @property
     def membership(self) -> Membership:
@@ -710,10 +698,6 @@ class Replica:
         return self._log_time.seconds_until(time_ms)
 
     @property
-    def is_voting(self) -> bool:
-        return self._local_state.is_voting
-
-    @property
     def problem(self) -> str:
         """Why this node has stopped voting or is stalled; empty if it is healthy."""
         return self._local_state.abstain_reason or self._fitness.problem
@@ -736,39 +720,14 @@ class Replica:
         return self._leadership.leader()
 
     @property
-    def peers_heard(self) -> frozenset[NodeId]:
-        """The peers that recently sent a heartbeat, a reply or part of a large message. For status reports only."""
-        since = max(0, self._election.round - self.options.election_rounds)
-        return frozenset(peer.node for peer in self._peers.values() if peer.is_heard(since=since))
-
-    @property
     def peers_connected(self) -> frozenset[NodeId]:
         """The peers that have answered a heartbeat since their connection opened."""
         return frozenset(peer.node for peer in self._peers.values() if peer.reply is not None)
 
     @property
-    def is_quorum_heard(self) -> bool:
-        """Whether this node is, or follows, a leader that reaches a quorum. Updated in each heartbeat round."""
-        return self._election.is_happy
-
-    def oldest_write_age_s(self, now_s: float) -> float:
-        """Return the age of the oldest log write that is not durable yet, or 0 if there is none."""
-        return self._pending_writes.oldest_age_s(now_s)
-
-    @property
-    def peers_abstaining(self) -> frozenset[NodeId]:
-        """The members that distrust their disks and have stopped voting. To vote, each must rejoin under a new id."""
-        return frozenset(peer.node for peer in self._peers.values() if peer.reply and peer.reply.is_abstaining)
-
-    @property
     def fetched_bytes(self) -> int | None:
         """The bytes received of the snapshot that is being fetched, or None if no transfer is running."""
         return self._catch_up.fetched_bytes
-
-    @property
-    def is_settled(self) -> bool:
-        """Whether this node leads and knows that the cluster no longer needs any removed member (M9)."""
-        return self._members.is_settled
 
     @property
     def is_own_change_chosen(self) -> bool:
@@ -820,37 +779,8 @@ class Replica:
         return self._learner.undecided_values
 
     @property
-    def contradiction(self) -> Contradiction | None:
-        """The voters whose state digest differs from this node's; None if none does or a majority shares ours."""
-        return self._divergence.contradiction
-
-    @property
-    def agreed_through(self) -> Slot:
-        """The last slot at which a quorum is known to have the same state digest as this node."""
-        return self._divergence.agreed_through
-
-    @property
-    def clock_offset_ms(self) -> int | None:
-        """How far this node's wall clock is ahead of the quorum clock, or None if that is unknown (P11)."""
-        return self._log_time.offset_ms
-
-    @property
-    def is_clock_astray(self) -> bool:
-        return self.node in self._log_time.astray
-
-    @property
-    def log_time_ahead_ms(self) -> int:
-        """How far log time is ahead of the quorum clock; 0 unless the lead exceeds ``clock_offset_max_s``."""
-        return self._log_time.ahead_ms if self._log_time.is_ahead else 0
-
-    @property
     def compacted_through(self) -> Slot:
         return self._local_state.compacted_through
-
-    @property
-    def goal(self) -> Slot:
-        """The catch-up target: the highest slot that this node or any peer has reported as chosen."""
-        return self._catch_up.goal
 
     @property
     def role(self) -> Role:
@@ -861,21 +791,49 @@ class Replica:
         """The number of queued submissions that have no slot yet."""
         return len(self._waiting.queue)
 
-    def statistics(self) -> ReplicaStatistics:
-        receivers = (self._acceptor, self._proposer, self._learner, self._catch_up)
-        return ReplicaStatistics(
+    # --- what observers read ---
+
+    def status(self) -> ReplicaStatus:
+        """Return a copy of the replica's state. Call it once per observation, and not in every turn."""
+        local_state, catch_up, log_time = self._local_state, self._catch_up, self._log_time
+        inflight, writes = self._proposer.inflight, self._pending_writes.queue
+        heard_since = max(0, self._election.round - self.options.election_rounds)
+        receivers = (self._acceptor, self._proposer, self._learner, catch_up)
+        bounded = (self._acceptor, inflight, self._waiting, self._learner, catch_up, self._reads, self._follower_reads)
+        return ReplicaStatus(
+            role=self.role,
+            leader=self.leader,
+            promise=self.promise,
+            is_quorum_heard=self._election.is_happy,
+            membership=local_state.membership,
+            peers={node: PeerStatus.of(peer, heard_since=heard_since) for node, peer in self._peers.items()},
+            is_voting=local_state.is_voting,
+            is_witness=local_state.is_witness,
+            awaited_peers=local_state.awaited_peers,
+            is_settled=self._members.is_settled,
+            chosen_through=local_state.chosen_through,
+            compacted_through=local_state.compacted_through,
+            goal=catch_up.goal,
+            is_left_behind=catch_up.goal - local_state.chosen_through > self.options.accept_ahead_slots_max,
+            fetched_bytes=catch_up.fetched_bytes,
+            contradiction=self._divergence.contradiction,
+            agreed_through=self._divergence.agreed_through,
+            is_storage_full=self._fitness.is_full,
+            is_disk_stuck=self._fitness.is_disk_stuck,
+            oldest_write_at_s=writes[0].asked_at_s if writes else None,
+            clock_offset_ms=log_time.offset_ms,
+            is_clock_astray=self.node in log_time.astray,
+            log_time_ahead_ms=log_time.ahead_ms if log_time.is_ahead else 0,
+            slots_in_flight=len(inflight.proposals),
+            submissions_waiting=len(self._waiting),
+            sizes=tuple(size for role in bounded for size in role.sizes()),
             ballots_begun=self._leadership.ballots_begun,
             times_leader=self._leadership.times_leader,
             damaged_received=sum(role.damaged_received_count for role in receivers),
-            slots_in_flight=len(self._proposer.inflight.values_in_flight),
-            submissions_waiting=len(self._waiting),
             batches_held=self._waiting.batches_held,
         )
 
-    def sizes(self) -> list[Size]:
-        """Return the size and limit of each in-memory collection. The limits depend only on the options."""
-        roles = (self._acceptor, self._proposer.inflight, self._waiting, self._learner, self._catch_up, self._reads)
-        return [size for role in (*roles, self._follower_reads) for size in role.sizes()]
+    # --- invariants ---
 
     def _check_between_inputs(self) -> None:
         """Check the invariants between the events of a driver iteration. ``take_effects`` checks after the last."""

@@ -105,7 +105,7 @@ class SlotTimes:
     def oldest_proposal_s(self) -> float:
         """How long this node's oldest proposal has been waiting to be chosen; 0 if none is waiting."""
         replica = self._replica
-        if not replica.statistics().slots_in_flight:
+        if not replica.status().slots_in_flight:
             return 0.0
         slot = self._open.get(Slot(replica.chosen_through + 1))  # slots have no gaps (P4)
         return self._stopwatch() - slot.proposed_s if slot else 0.0

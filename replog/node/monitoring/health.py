@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from replog.paxos.member_labels import label_hash
+from replog.paxos.status import ReplicaStatus
 
 from .node_view import NodeView
 
@@ -32,7 +33,7 @@ class Check:
 
 def live_checks(node: NodeView) -> Iterator[Check]:
     """Yield the liveness checks. A failure means that the process should be restarted."""
-    age_s = 0.0 if node.log_port.is_full else node.replica.oldest_write_age_s(trio.current_time())
+    age_s = 0.0 if node.log_port.is_full else node.replica.status().oldest_write_age_s(trio.current_time())
     hangs = age_s > STALLS_MAX * node.config.paxos.disk_stall_s
     yield Check("disk", f"a write to the log has been hanging for {age_s:.0f} s" if hangs else "")
 
@@ -43,11 +44,11 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     With ``is_strict``, the leader must also have reached a quorum in the last heartbeat round, and this node's
     proposals must be getting votes: a peer that answers heartbeats may still have a full or hung disk.
     """
-    driver, replica, behind_s = node.driver, node.replica, node.sampler.behind_s
+    driver, replica, behind_s = node.driver, node.replica.status(), node.sampler.behind_s
     yield Check("leader", "" if replica.leader else "it knows of no leader")
     is_silent = replica.membership.is_voter(node.node) and not replica.is_voting
     yield Check("vote", (driver.peer_handler.problem or "it has stopped voting") if is_silent else "")
-    yield Check("code", driver.verifier.problem or _unverified(node))
+    yield Check("code", driver.verifier.problem or _unverified(node, replica))
     if node.config.bootstrap.is_enabled and label_hash(node.identity.incarnation):
         # An orchestrator must not stop the next node before this one has restored the number of working voters.
         yield Check("bootstrap", "" if replica.membership.is_voter(node.node) else "it is not a voter yet")
@@ -56,7 +57,7 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
     yield Check(
         "applied", f"committed slots have waited {behind_s:.0f} s to be applied" if behind_s > BEHIND_S_MAX else ""
     )
-    lacking = node.sampler.slots_to_catch_up
+    lacking = node.sampler.slots_to_catch_up(replica.goal)
     yield Check("caught_up", f"it is catching up; slots left: {lacking:,}" if lacking else "")
     yield Check("member", "it was removed from the cluster" if replica.membership.was_removed(node.node) else "")
     yield Check("agreed", "its state differs from another node's" if replica.contradiction is not None else "")
@@ -71,14 +72,14 @@ def ready_checks(node: NodeView, *, is_strict: bool = False) -> Iterator[Check]:
         yield Check("chosen", f"its proposals have waited {waits_s:.0f} s for votes" if waits_s > BEHIND_S_MAX else "")
 
 
-def _unverified(node: NodeView) -> str:
+def _unverified(node: NodeView, replica: ReplicaStatus) -> str:
     """Return why a voter is not ready if it applied slots with new code and no one has confirmed the results yet.
 
     The text is empty otherwise. This happens only after a restart with new code. The node must not pass its first
     readiness probe before its digests are compared with the other replicas'.
     """
     applier, state = node.applier, node.applier.code_state
-    if state is None or applier.is_bare or not node.replica.membership.is_voter(node.node):
+    if state is None or applier.is_bare or not replica.membership.is_voter(node.node):
         return ""
     chain = applier.digest_chain(())
     if chain.trusted_through >= chain.unguarded_through:

@@ -19,7 +19,7 @@ from replog.net.tls.credentials import Credentials
 from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import Refusal
-from replog.paxos.replica import Replica, ReplicaStatistics
+from replog.paxos.status import ReplicaStatus
 from replog.process.operating_system import resident_bytes
 from replog.process.resource_limits import losses
 from replog.storage.log.writer import WriterStatistics
@@ -42,10 +42,9 @@ class Look:
     def __init__(self, node: NodeView) -> None:
         self.node: NodeId = node.node
         self.driver: Driver = node.driver
-        self.replica: Replica = node.replica
+        self.replica: ReplicaStatus = node.replica.status()
         self.applier: Applier = node.applier
         self.counted: Mapping[str, int] = node.driver.apply_queue.counts()
-        self.core: ReplicaStatistics = node.replica.statistics()
         self.log: WriterStatistics = node.log_port.statistics()
         self.events: dict[str, int] = dict(node.log.counts)
         self.event_times_ms: Mapping[str, int] = node.log.last_ms
@@ -112,8 +111,7 @@ def _members(look: Look) -> dict[str, One]:
 
 
 def _connected(look: Look) -> dict[str, One]:
-    heard = look.replica.peers_heard
-    return {node_name(peer): int(peer in heard) for peer in look.replica.membership.members if peer != look.node}
+    return {node_name(node): int(peer.is_heard) for node, peer in look.replica.peers.items()}
 
 
 def _submissions(look: Look) -> dict[str, One]:
@@ -145,7 +143,7 @@ def _fetched_s(look: Look) -> dict[str, One]:
 
 
 def _queue_bytes(look: Look) -> int:
-    return next(size.count for size in look.replica.sizes() if size.what == "queued bytes")
+    return next(size.count for size in look.replica.sizes if size.what == "queued bytes")
 
 
 def _clock_offset_s(look: Look) -> float:
@@ -187,9 +185,9 @@ METRICS: Final = (
         lambda look: int(look.replica.membership.is_voter(look.node) and not look.replica.is_voting),
     ),
     Metric(
-        "replog_ballots_started_total", "Elections that the node has started.", lambda look: look.core.ballots_begun
+        "replog_ballots_started_total", "Elections that the node has started.", lambda look: look.replica.ballots_begun
     ),
-    Metric("replog_ballots_won_total", "Elections that the node has won.", lambda look: look.core.times_leader),
+    Metric("replog_ballots_won_total", "Elections that the node has won.", lambda look: look.replica.times_leader),
     Metric(
         "replog_leader_changes_total",
         "Leader changes that the node has seen, including to itself.",
@@ -240,7 +238,7 @@ METRICS: Final = (
     Metric(
         "replog_window_slots",
         "Slots that this node has proposed and that are not committed yet.",
-        lambda look: look.core.slots_in_flight,
+        lambda look: look.replica.slots_in_flight,
     ),
     Metric(
         "replog_oldest_proposal_seconds",
@@ -248,13 +246,13 @@ METRICS: Final = (
         lambda look: look.driver.times.oldest_proposal_s,
     ),
     Metric(
-        "replog_queue_submissions", "Submissions waiting to be proposed.", lambda look: look.core.submissions_waiting
+        "replog_queue_submissions", "Submissions waiting to be proposed.", lambda look: look.replica.submissions_waiting
     ),
     Metric("replog_queue_bytes", "Total size of the submissions waiting to be proposed.", _queue_bytes),
     Metric(
         "replog_batches_held_total",
         "Batches that were delayed by up to `hold_s` to collect more commands.",
-        lambda look: look.core.batches_held,
+        lambda look: look.replica.batches_held,
     ),
     # peers
     Metric("replog_peer_connected", "1 if the peer answers this node's heartbeats.", _connected, "node"),

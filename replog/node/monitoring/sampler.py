@@ -121,12 +121,12 @@ class Sampler:
 
     def _sample_apply_lag(self, now_s: float) -> None:
         """Check whether the slots that were chosen at the previous sample have been applied."""
-        replica = self._replica
+        replica = self._replica.status()
         if self._driver.applied_through >= self._goal:
             self._behind_since_s = None
         elif self._behind_since_s is None:
             self._behind_since_s = self._goal_at_s
-        self._goal, self._goal_at_s = max(replica.goal, replica.chosen_through), now_s
+        self._goal, self._goal_at_s = replica.goal, now_s
         if replica.leader:
             self._catch_up.observe(now_s, self._goal)
 
@@ -140,10 +140,11 @@ class Sampler:
 
     async def _sample_log_age(self) -> None:
         """Read the timestamp of the oldest log entry, in a thread because its page may not be cached."""
-        first = Slot(self._replica.compacted_through + 1)
-        if first == self._first_slot or first > self._replica.chosen_through:
+        replica = self._replica.status()
+        first = Slot(replica.compacted_through + 1)
+        if first == self._first_slot or first > replica.chosen_through:
             return
-        last = min(Slot(first + STAMPLESS_MAX), self._replica.chosen_through)
+        last = min(Slot(first + STAMPLESS_MAX), replica.chosen_through)
         read = partial(self._log_port.read, first, last, slots_max=STAMPLESS_MAX, bytes_max=2**16)
         with suppress(StorageError):  # the code that needs these slots reports the error
             stamps = [stamp_of(record.value) for record in await in_thread(read, limiter=self._limiter)]
@@ -155,10 +156,9 @@ class Sampler:
         """How long chosen slots have been waiting to be applied; 0 if none has waited for half a second."""
         return 0.0 if self._behind_since_s is None else trio.current_time() - self._behind_since_s
 
-    @property
-    def slots_to_catch_up(self) -> int:
-        """How many committed slots the node must still apply to count as caught up; 0 if it keeps up."""
-        return self._catch_up.slots_behind(trio.current_time(), self._replica.goal, self._driver.applied_through)
+    def slots_to_catch_up(self, goal: Slot) -> int:
+        """Return how many slots up to ``goal`` the node must still apply to count as caught up; 0 if it keeps up."""
+        return self._catch_up.slots_behind(trio.current_time(), goal, self._driver.applied_through)
 
     @property
     def sync_ms(self) -> tuple[float, float] | tuple[None, None]:
@@ -211,5 +211,5 @@ class Sampler:
             sync_p99_ms=commits.at(0.99) / 1000,
             busy=round((after.busy_s - before.busy_s) / seconds, 3) if seconds else 0.0,
             late_ms=round(1000 * self._late_s, 1),
-            lag_slots=max(0, max(self._replica.goal, self._replica.chosen_through) - self._driver.applied_through),
+            lag_slots=max(0, self._replica.status().goal - self._driver.applied_through),
         )

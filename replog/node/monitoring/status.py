@@ -16,8 +16,8 @@ from replog.node.second_founding import second_founding_warning
 from replog.paxos.ballot import BEFORE_LOG, NodeId, node_name
 from replog.paxos.member_labels import retired_members
 from replog.paxos.membership import Member
-from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
+from replog.paxos.status import ReplicaStatus
 from replog.process.resource_limits import MEMORY_PROBE_INTERVAL_S, losses, small_limits
 from replog.wire.status import CompactionStatus, NodeStatus, NodeVersions, RestoredFrom, format_span
 from replog.wire.version_negotiation import RELEASE
@@ -46,21 +46,21 @@ UNVERIFIED_SHOWN_MS = 3_600_000
 
 def report(node: NodeView) -> NodeStatus:
     """Return the node's current status."""
-    driver, replica, applier, membership = node.driver, node.replica, node.applier, node.replica.membership
+    driver, replica, applier = node.driver, node.replica.status(), node.applier
     leader, leader_address = driver.position.leader_address()
     checkpoint_slot, checkpoint_digest = applier.checkpoint()
     # Archives and backups rely on these digests, so only verified ones are reported.
     verified_through = driver.position.verified_through
     if checkpoint_slot > verified_through:
         checkpoint_slot, checkpoint_digest = BEFORE_LOG, b""
-    is_voter = membership.is_voter(node.node)
+    is_voter = replica.membership.is_voter(node.node)
     status = NodeStatus(
         node=node_name(node.node),
         cluster_id=node.identity.cluster.hex(),
         incarnation=node.identity.incarnation.hex(),
         label=node.config.bootstrap.own_label if node.config.bootstrap.is_enabled else "",
         genesis=applier.genesis.hex(),
-        role=_role(driver, is_voter=is_voter),
+        role=_role(driver, replica, is_voter=is_voter),
         ballot=str(replica.promise),
         leader=node_name(leader) if leader else "",
         leader_address=leader_address,
@@ -76,15 +76,15 @@ def report(node: NodeView) -> NodeStatus:
         has_quorum=replica.is_quorum_heard,
         is_doubted=bool(driver.peer_handler.suspected_rollbacks),
         is_reformatted=driver.identity_check.is_reformatted,
-        awaited_peers=[node_name(peer) for peer in replica.local_state.awaited_peers],
+        awaited_peers=[node_name(peer) for peer in replica.awaited_peers],
         is_storage_full=replica.is_storage_full,
         is_quota_full=replica.is_storage_full and _is_log_at_quota(node),
         is_address_space_full=driver.jobs.is_full and driver.jobs.is_address_space_full,
         is_contradicted=replica.contradiction is not None,
         is_clock_right=not replica.is_clock_astray,
-        is_disk_stalled=replica.fitness.is_disk_stuck,
-        is_left_behind=replica.goal - replica.chosen_through > replica.options.accept_ahead_slots_max,
-        problem="; ".join(_problems(driver)),
+        is_disk_stalled=replica.is_disk_stuck,
+        is_left_behind=replica.is_left_behind,
+        problem="; ".join(_problems(driver, replica)),
         clock_offset_ms=replica.clock_offset_ms,
         log_time_ms=applier.log_time_ms,
         log_time_ahead_ms=replica.log_time_ahead_ms,
@@ -101,14 +101,14 @@ def report(node: NodeView) -> NodeStatus:
         versions=_versions(driver),
         uptime_s=round(node.uptime_s, 3),
         **_fetched(replica),
-        links=_links(node),
+        links=_links(node, replica),
         restored_from=_restored_from(applier.restored),
         backup_time_ms=driver.jobs.backup_time_ms,
         archived_through=applier.safe.archived_at(applier.applied_through),
         sessions_open=applier.sessions_open,
         lacks=_lacks(node),
-        warnings=list(_warnings(node)),
-        counters=_counters(node),
+        warnings=list(_warnings(node, replica)),
+        counters=_counters(node, replica),
         leader_since_ms=node.log.last_ms.get("leader_changed", 0) if leader else 0,
         admin_address=node.admin_address,
         activity=node.sampler.activity,
@@ -116,7 +116,7 @@ def report(node: NodeView) -> NodeStatus:
         slow=driver.times.slowest.slots(driver.times.time_ms),
         events=node.log.newest(EVENTS_SHOWN),
     )
-    return _with_members(status, driver, node.link_handler.handshake.memory)
+    return _with_members(status, driver, replica, node.link_handler.handshake.memory)
 
 
 def _compaction(node: NodeView) -> CompactionStatus:
@@ -161,15 +161,15 @@ def _versions(driver: Driver) -> NodeVersions:
     )
 
 
-def _role(driver: Driver, *, is_voter: bool) -> str:
-    if driver.applier.is_bare or driver.replica.local_state.is_witness:
+def _role(driver: Driver, replica: ReplicaStatus, *, is_voter: bool) -> str:
+    if driver.applier.is_bare or replica.is_witness:
         return "witness"
-    return _ROLE_NAMES[driver.replica.role] if is_voter else "learner"
+    return _ROLE_NAMES[replica.role] if is_voter else "learner"
 
 
-def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> NodeStatus:
+def _with_members(status: NodeStatus, driver: Driver, replica: ReplicaStatus, memory: PeerMemory) -> NodeStatus:
     """Return ``status`` with the membership fields filled in from the log."""
-    replica, membership = driver.replica, driver.replica.membership
+    membership = replica.membership
     known = [Member(node, incarnation=incarnation) for node, incarnation in sorted(memory.incarnations.items())]
     return attrs.evolve(
         status,
@@ -183,7 +183,7 @@ def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> Nod
         met={node_name(one): met.hex() for one in membership.members if (met := memory.incarnation_of(one))},
         retired={node_name(one.node): one.incarnation.hex() for one in retired_members(membership, known)},
         addressed=[node_name(one.node) for one in membership.described if one.address],
-        abstaining=sorted(map(node_name, replica.peers_abstaining)),
+        abstaining=sorted(node_name(one) for one, peer in replica.peers.items() if peer.is_abstaining),
         removed=[node_name(member) for member in membership.removed(REMOVED_SHOWN_MAX)],
         may_wipe_removed=replica.is_settled,
         agreed_through=replica.agreed_through,
@@ -192,21 +192,21 @@ def _with_members(status: NodeStatus, driver: Driver, memory: PeerMemory) -> Nod
         learners_behind={
             node_name(one): behind
             for one, behind in slots_behind(replica).items()
-            if one in membership.learners and replica.peers[one].reply
+            if one in membership.learners and replica.peers[one].is_connected
         },
     )
 
 
-def heard(replica: Replica) -> dict[str, Any]:
+def heard(replica: ReplicaStatus) -> dict[str, Any]:
     """Return the ``NodeStatus`` fields that hold the log position and promise that each peer has reported."""
-    remembered = {node_name(one): peer.remembered(b"") for one, peer in replica.peers.items()}
+    remembered = {node_name(one): peer.watermark for one, peer in replica.peers.items()}
     return {
         "heard": {name: memory.log_through for name, memory in remembered.items()},
         "promised": {name: str(memory.promise) for name, memory in remembered.items()},
     }
 
 
-def _fetched(replica: Replica) -> dict[str, Any]:
+def _fetched(replica: ReplicaStatus) -> dict[str, Any]:
     """Return the ``NodeStatus`` fields that describe an incoming snapshot transfer."""
     return {"is_fetching": replica.fetched_bytes is not None, "fetched_bytes": replica.fetched_bytes or 0}
 
@@ -217,16 +217,15 @@ def _restored_from(restored: Restored | None) -> RestoredFrom | None:
     return RestoredFrom(cluster_id=restored.cluster.hex(), slot=restored.slot, log_time_ms=restored.log_time_ms)
 
 
-def slots_behind(replica: Replica) -> dict[NodeId, int]:
+def slots_behind(replica: ReplicaStatus) -> dict[NodeId, int]:
     """Return each peer's apply lag in slots, from its last report. The peer may have disconnected since."""
-    reported = {peer.node: peer.applied_through for peer in replica.peers.values()}
+    reported = {node: peer.applied_through for node, peer in replica.peers.items()}
     return {node: max(0, replica.chosen_through - through) for node, through in reported.items() if through is not None}
 
 
-def answer_times(replica: Replica) -> dict[NodeId, float]:
+def answer_times(replica: ReplicaStatus) -> dict[NodeId, float]:
     """Return the latest heartbeat round-trip time of each responsive peer, in seconds."""
-    heard = [replica.peers[peer] for peer in sorted(replica.peers_heard)]
-    return {peer.node: peer.answered_in_s for peer in heard if peer.reply is not None}
+    return {node: peer.round_trip_s for node, peer in replica.peers.items() if peer.is_heard and peer.is_connected}
 
 
 def _is_log_at_quota(node: NodeView) -> bool:
@@ -237,14 +236,9 @@ def _is_log_at_quota(node: NodeView) -> bool:
     return quota - node.log_store.file_bytes < node.sampler.disk_free_bytes
 
 
-def _links(node: NodeView) -> dict[str, str]:
-    replica, transport = node.replica, node.transport
-    heard = replica.peers_heard
-    return {
-        node_name(peer): "" if peer in heard else transport.problem_with(peer)
-        for peer in replica.membership.members
-        if peer != node.node
-    }
+def _links(node: NodeView, replica: ReplicaStatus) -> dict[str, str]:
+    problem_with = node.transport.problem_with
+    return {node_name(one): "" if peer.is_heard else problem_with(one) for one, peer in replica.peers.items()}
 
 
 def _lacks(node: NodeView) -> list[str]:
@@ -257,11 +251,11 @@ def _lacks(node: NodeView) -> list[str]:
     return list(filter(None, lacks))
 
 
-def _warnings(node: NodeView) -> Iterator[str]:
+def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
     """Yield what the operator should know although the node works."""
     if node.code_doubt and not node.applier.is_bare:
         yield f"its code fingerprint is unsure, so replies are guarded, which is slower: {node.code_doubt.rstrip('.')}."
-    if warning := second_founding_warning(node.config, node.replica.membership):
+    if warning := second_founding_warning(node.config, replica.membership):
         yield warning
     at_ms = node.log.last_ms.get("slots_unverified")
     if at_ms is not None and node.driver.times.time_ms < at_ms + UNVERIFIED_SHOWN_MS:
@@ -271,9 +265,8 @@ def _warnings(node: NodeView) -> Iterator[str]:
         )
 
 
-def _problems(driver: Driver) -> Iterator[str]:
+def _problems(driver: Driver, replica: ReplicaStatus) -> Iterator[str]:
     """Yield a description of each problem that the node currently has."""
-    replica = driver.replica
     if driver.peer_handler.problem:
         yield driver.peer_handler.problem
     if driver.verifier.problem:
@@ -289,10 +282,10 @@ def _problems(driver: Driver) -> Iterator[str]:
         yield f"log time is {format_span(replica.log_time_ahead_ms)} ahead"
 
 
-def _counters(node: NodeView) -> dict[str, int]:
+def _counters(node: NodeView, replica: ReplicaStatus) -> dict[str, int]:
     """Return the node's counters since it started."""
     driver = node.driver
-    counted, commits, replica = driver.apply_queue.counts(), node.log_port.statistics(), driver.replica.statistics()
+    counted, commits = driver.apply_queue.counts(), node.log_port.statistics()
     return {
         "turns": driver.turns,
         "submissions": driver.dispatcher.submissions,

@@ -33,7 +33,7 @@ def told(node: NodeView, part: str) -> bytes:
             return _json(_debug(node))
         case "memory":
             who = {"node": node_name(node.node), "cluster_id": node.identity.cluster.hex()}
-            return _json({**who, "uptime_s": node.uptime_s, **heard(node.replica)})
+            return _json({**who, "uptime_s": node.uptime_s, **heard(node.replica.status())})
     return encode_status(node.status())
 
 

@@ -53,10 +53,12 @@ class MemberFaults:
             return False
         leader = self._random.choice(leading)
         assert leader.replica is not None
-        current = leader.replica.membership
+        status = leader.replica.status()
+        current = status.membership
+        abstaining = {node for node, peer in status.peers.items() if peer.is_abstaining}
         lost = self._target.intersection(self._disks.lost)
         is_over = not self._tries_left or self._target == set(current.voters)
-        if is_over or not self._can_join(current, self._target) or lost - leader.replica.peers_abstaining:
+        if is_over or not self._can_join(current, self._target) or lost - abstaining:
             self._draw_target(current)  # a leader cannot know yet about a disk that was just lost (M10)
         self._tries_left -= 1
         newcomers = self._target.difference(current.members)

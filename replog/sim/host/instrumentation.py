@@ -247,8 +247,8 @@ class TraceLog:
 
 def sizes_of(driver: Driver) -> list[Size]:
     """Return the current size and the limit of each in-memory collection of the core and the driver."""
-    parts = (driver.replica, driver.peer_sender, driver.apply_queue, driver.jobs, driver.clients, driver.dispatcher)
-    return [size for part in (*parts, driver.watchers) for size in part.sizes()]
+    parts = (driver.peer_sender, driver.apply_queue, driver.jobs, driver.clients, driver.dispatcher, driver.watchers)
+    return [*driver.replica.status().sizes, *(size for part in parts for size in part.sizes())]
 
 
 class TurnWatch:

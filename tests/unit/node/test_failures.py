@@ -187,7 +187,7 @@ async def test_a_node_behind_the_compaction_point_catches_up_from_a_snapshot(tmp
             await client.submit(b"more%d" % number, timeout=DEADLINE_S)
         await cluster.wait_until_converged()
         assert behind.node.driver.jobs.chunks_stored >= 1
-        assert behind.node.replica.is_voting
+        assert behind.node.replica.status().is_voting
         async with cluster.client(behind.number) as reader:
             assert await reader.query(b"59", consistency="stale") == b"1"
 

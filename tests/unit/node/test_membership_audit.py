@@ -39,7 +39,7 @@ def test_a_dropped_change_is_not_audited_as_done() -> None:
         request = ChangeMembersRequest(1, tuple(node.number for node in others), (old.number,))
         old.is_partitioned = True
         old.request(request)
-        cluster.until(lambda: not old.is_leading and any(node.driver.replica.is_settled for node in others))
+        cluster.until(lambda: not old.is_leading and any(node.driver.replica.status().is_settled for node in others))
         assert [(answer.version, answer.code) for answer in old.received(ChangeMembersAnswer)] == [(2, "")]
         assert audited(lines, "audit_done") == []
         next(node for node in others if node.is_leading).request(request)

@@ -213,7 +213,39 @@ def test_all_replicas_commit_a_submission_in_the_same_slot() -> None:
     logs = [[(one.slot, one.value) for one in released] for released in trio.released.values()]
     assert logs[0] == logs[1] == logs[2]
     assert len(logs[0]) == 2
-    assert replica.statistics().times_leader == 1
+    assert replica.status().times_leader == 1
+
+
+def test_a_status_does_not_change_with_later_events() -> None:
+    """A status shares no mutable state with the replica, so an observer may keep it."""
+    trio = ThreeReplicas()
+    trio.run(1.0)
+    replica = trio.replicas[trio.leader()]
+    before = replica.status()
+    text = repr(before)
+    lost, kept = before.peers
+    trio.down.add(lost)
+    replica.on_link_closed(lost)
+    assert replica.submit(b"order") is None
+    trio.run(1.0)
+    after = replica.status()
+    assert repr(before) == text
+    assert after.chosen_through == before.chosen_through + 1
+    assert [node for node, peer in before.peers.items() if peer.is_heard and peer.is_connected] == [lost, kept]
+    assert [node for node, peer in after.peers.items() if peer.is_heard or peer.is_connected] == [kept]
+
+
+def test_a_status_gives_the_age_of_a_hanging_log_write() -> None:
+    """The age counts up to the observer's clock, because a replica with a hanging disk may not have ticked since."""
+    trio = ThreeReplicas()
+    trio.run(1.0)
+    leader = trio.leader()
+    replica = trio.replicas[leader]
+    assert replica.status().oldest_write_age_s(trio.now_s + 5) == 0
+    trio.stalled.add(leader)
+    assert replica.submit(b"order") is None
+    trio.take(leader)
+    assert replica.status().oldest_write_age_s(trio.now_s + 5) == pytest.approx(5)
 
 
 def test_a_follower_refuses_submissions_and_reads() -> None:
@@ -517,13 +549,13 @@ def test_a_snapshot_install_advances_chosen_through_and_compaction_point() -> No
     assert [piece.is_last for piece in replica.take_effects().chunks_received] == [True]
     replica.on_state_installed(Slot(50))
     replica.on_compacted(Slot(50))
-    assert (replica.chosen_through, replica.compacted_through, replica.goal) == (50, 50, 60)
+    assert (replica.chosen_through, replica.compacted_through, replica.status().goal) == (50, 50, 60)
 
 
 def test_a_corrupt_slot_is_requested_and_abstention_is_reported() -> None:
     """P10: the replica requests a corrupt chosen slot from a peer, and reports in its replies that it abstains."""
     replica = single_replica(recovered(chosen_through=9, damaged_reason="the promise record is damaged"))
-    assert not replica.is_voting
+    assert not replica.status().is_voting
     replica.on_slot_damaged(Slot(4))
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(9)))
     effects = replica.take_effects()
@@ -543,7 +575,7 @@ def test_a_newer_membership_in_the_log_is_adopted() -> None:
     replica.on_message(N2, Heartbeat(1, ballot(1, 2), Slot(1)))
     notices = [notice.kind for notice in replica.take_effects().notices]
     assert NoticeKind.MEMBERSHIP_CHANGED in notices
-    assert (replica.membership, replica.is_voting) == (wider, False)
+    assert (replica.membership, replica.status().is_voting) == (wider, False)
 
 
 def test_a_node_reports_divergence_if_a_quorum_has_another_digest() -> None:

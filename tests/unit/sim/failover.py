@@ -69,7 +69,7 @@ def crash_a_leader(seed: int, *, replicas: int, delay_s: float) -> Failover:
 
 
 def _ballots(hosts: list[Host]) -> int:
-    return sum(host.replica.statistics().ballots_begun for host in hosts if host.replica is not None)
+    return sum(host.replica.status().ballots_begun for host in hosts if host.replica is not None)
 
 
 def measure(seeds: range, *, replicas: int, delay_s: float) -> list[Failover]:

@@ -89,7 +89,9 @@ def test_only_the_divergent_node_stops_despite_faults(seed: int, fingerprint: st
     assert "state_diverged" in told[NodeId(2)]
     replicas = {node: host.replica for node, host in hosts.items()}
     assert replicas.pop(NodeId(2)) is None
-    assert [replica is not None and replica.contradiction for replica in replicas.values()] == [None] * len(replicas)
+    assert [replica is not None and replica.status().contradiction for replica in replicas.values()] == [None] * len(
+        replicas
+    )
 
 
 @pytest.mark.parametrize("fingerprint", ["", "same"])
@@ -100,4 +102,4 @@ def test_three_way_divergence_is_reported_and_stops_no_node_despite_faults(seed:
     assert all("state_contradicted" in told[NodeId(node)] for node in (1, 2, 3))
     up = [replica for node in (1, 2, 3) if (replica := hosts[NodeId(node)].replica) is not None]
     assert len(up) == 3
-    assert all(replica.contradiction is not None for replica in up)
+    assert all(replica.status().contradiction is not None for replica in up)

@@ -557,7 +557,7 @@ class ScenarioInterpreter:
     def is_contradicted(self, words: list[str]) -> bool:
         """``contradicted n1,n2``: exactly these nodes report a digest mismatch without a majority."""
         up = {node: host.replica for node, host in self.hosts.items() if host.replica is not None}
-        return {node for node, replica in up.items() if replica.contradiction} == set(self._nodes(words[0]))
+        return {node for node, replica in up.items() if replica.status().contradiction} == set(self._nodes(words[0]))
 
     def is_ahead(self, words: list[str]) -> bool:
         """``ahead 3600 s``: the newest batch's log time is that far ahead of the true time, within a second."""
@@ -725,7 +725,7 @@ class ScenarioInterpreter:
 
     def is_voting(self, words: list[str]) -> bool:
         replica = self._host(words[0]).replica
-        return replica is not None and replica.is_voting
+        return replica is not None and replica.status().is_voting
 
     # --- inspection ---
 
@@ -746,9 +746,10 @@ class ScenarioInterpreter:
     def _role(self, node: NodeId, host: Host) -> str:
         if host.replica is None:
             return f"{node_name(node)} is down, promise {host.disk.promise}"
+        status = host.replica.status()
         return (
-            f"{node_name(node)} {host.replica.role.value}, promise {host.replica.promise}, "
-            f"chosen through {host.replica.chosen_through}, applied through {host.applied_through}"
+            f"{node_name(node)} {status.role.value}, promise {status.promise}, "
+            f"chosen through {status.chosen_through}, applied through {host.applied_through}"
         )
 
     def _host(self, name: str) -> Host:

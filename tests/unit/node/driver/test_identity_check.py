@@ -58,9 +58,9 @@ class Founder:
 def test_a_node_with_an_empty_log_votes_once_every_founder_has_answered() -> None:
     node = Founder()
     node.hears(N3)
-    assert not node.replica.is_voting
+    assert not node.replica.status().is_voting
     node.hears(N1, incarnation=b"new")
-    assert node.replica.is_voting
+    assert node.replica.status().is_voting
 
 
 @pytest.mark.parametrize(("is_listening", "wait_s"), [(False, UNREACHABLE_WAIT_S), (True, UNRESPONSIVE_WAIT_S)])
@@ -68,9 +68,9 @@ def test_a_silent_founder_is_tried_for_a_bounded_time(is_listening: bool, wait_s
     node = Founder()
     node.hears(N3)
     node.check.on_unanswered(IdentityUnanswered(N1, is_listening), wait_s - 0.1)
-    assert not node.replica.is_voting
+    assert not node.replica.status().is_voting
     node.check.on_unanswered(IdentityUnanswered(N1, is_listening), wait_s)
-    assert node.replica.is_voting
+    assert node.replica.status().is_voting
 
 
 @pytest.mark.parametrize(
@@ -80,10 +80,10 @@ def test_a_confirmed_reformatting_survives_a_restart(facts: dict[str, Any]) -> N
     node = Founder()
     node.hears(N3)
     node.hears(N1, **facts)
-    assert not node.replica.is_voting
+    assert not node.replica.status().is_voting
     node.start()
     assert node.check.is_reformatted
-    assert not node.replica.is_voting
+    assert not node.replica.status().is_voting
 
 
 def test_a_refusal_that_the_peer_does_not_confirm_changes_nothing() -> None:
@@ -91,9 +91,9 @@ def test_a_refusal_that_the_peer_does_not_confirm_changes_nothing() -> None:
     node.is_refused_by(N1)
     node.is_refused_by(N4)
     assert {peer: inquiry.addresses for peer, inquiry in node.check.inquiries.items()} == {N1: ("n1:1",)}
-    assert node.replica.is_voting
+    assert node.replica.status().is_voting
     node.hears(N1, incarnation=b"new", genesis=b"ours")
-    assert node.replica.is_voting
+    assert node.replica.status().is_voting
     assert not node.check.inquiries
 
 
@@ -102,7 +102,7 @@ def test_only_a_peer_with_the_same_history_stops_a_node_with_data(genesis: bytes
     node = Founder(has_voted=True)
     node.is_refused_by(N1)
     node.hears(N1, incarnation=b"old", genesis=genesis, uptime_s=100.0)
-    assert node.replica.is_voting is votes
+    assert node.replica.status().is_voting is votes
 
 
 @pytest.mark.parametrize(("uptime_s", "votes"), [(100.0, False), (1.0, True)])
@@ -113,7 +113,7 @@ def test_a_peer_that_ran_before_the_empty_start_stops_a_new_history(uptime_s: fl
     node.genesis = b"ours"
     node.is_refused_by(N1)
     node.hears(N1, incarnation=b"old", genesis=b"theirs", uptime_s=uptime_s)
-    assert node.replica.is_voting is votes
+    assert node.replica.status().is_voting is votes
 
 
 @pytest.mark.parametrize(

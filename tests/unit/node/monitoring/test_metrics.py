@@ -26,7 +26,7 @@ from replog.node.monitoring.metrics import METRICS
 from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
 from replog.node.monitoring.status_provider import metrics, told
 from replog.paxos.effects import LogWrite
-from replog.paxos.replica import ReplicaStatistics
+from replog.paxos.status import PeerStatus, ReplicaStatus
 from replog.process import operating_system
 from replog.storage.log.group_commit import WriterStatistics
 from replog.wire.status import Activity
@@ -46,7 +46,8 @@ def test_every_core_and_log_statistic_is_exposed() -> None:
     """Every statistic of the Paxos core and the log writer is exposed in the metrics or in the node's status."""
     modules = (ast.parse(inspect.getsource(module)) for module in (metrics_module, report_module))
     read = {node.attr for module in modules for node in ast.walk(module) if isinstance(node, ast.Attribute)}
-    assert {*ReplicaStatistics.__struct_fields__, *WriterStatistics.__struct_fields__} <= read
+    fields = {name for kind in (ReplicaStatus, PeerStatus, WriterStatistics) for name in kind.__struct_fields__}
+    assert fields - read == {"goal", "oldest_write_at_s"}  # exposed as `is_left_behind` and `oldest_write_age_s`
 
 
 async def test_every_metric_is_exported_in_valid_syntax(tmp_path: Path) -> None:
@@ -158,7 +159,7 @@ async def test_a_crashed_peers_reported_lag_keeps_growing(tmp_path: Path) -> Non
         await gone.crash()
         for payload in (b"a", b"b", b"c"):
             await client.submit(payload)
-        await eventually(lambda: gone.number not in leader.node.replica.peers_heard, "it is missed")
+        await eventually(lambda: not leader.node.replica.status().peers[gone.number].is_heard, "it is missed")
         assert sample(leader, lag) >= 3
 
 

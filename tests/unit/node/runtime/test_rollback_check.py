@@ -59,17 +59,17 @@ def test_a_node_with_a_suspected_rollback_does_not_vote_until_cleared() -> None:
     leader.submit(b"a")
     cluster.settle()
     assert leader.driver.replica.chosen_through == chosen_through
-    assert (silent.driver.replica.is_voting, silent.driver.peer_handler.problem) == (
+    assert (silent.driver.replica.status().is_voting, silent.driver.peer_handler.problem) == (
         False,
         f"it may have lost data that it acknowledged to n{other.number}, and is verifying that",
     )
     cluster.clock.now_s += 1.0
     silent.driver.put(Remembered(other.number, silent.driver.replica.memory, uptime_s=0.0))
     cluster.settle()
-    assert not silent.driver.replica.is_voting  # the peer has restarted, so it has forgotten its claim
+    assert not silent.driver.replica.status().is_voting  # the peer has restarted, so it has forgotten its claim
     silent.driver.put(Remembered(other.number, silent.driver.replica.memory, LONG_S))
     cluster.until(lambda: leader.driver.replica.chosen_through > chosen_through)
-    assert (silent.driver.replica.is_voting, silent.driver.peer_handler.problem) == (True, "")
+    assert (silent.driver.replica.status().is_voting, silent.driver.peer_handler.problem) == (True, "")
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -91,7 +91,7 @@ def test_a_leader_with_a_suspected_rollback_steps_down(count: int) -> None:
     assert not leader.is_leading
     leader.driver.put(Remembered(NodeId(9), leader.driver.peer_handler.suspected_rollbacks[NodeId(9)].had, LONG_S))
     cluster.wait_for_leader()
-    assert leader.driver.replica.is_voting
+    assert leader.driver.replica.status().is_voting
 
 
 def test_a_rollback_claim_is_compared_with_the_log_at_startup() -> None:

@@ -57,7 +57,7 @@ def test_a_removed_witness_gets_an_empty_snapshot_and_a_full_member_the_state(is
     leader.submit(b"a")
     leader.request(ChangeMembersRequest(1, (leader.number, stays.number), ()))
     cluster.until(lambda: leader.driver.replica.membership.version == stays.driver.replica.membership.version == 2)
-    cluster.until(lambda: leader.driver.replica.is_settled)
+    cluster.until(lambda: leader.driver.replica.status().is_settled)
     leader.driver.jobs.stop()  # stopping flushes the state
     cluster.settle()
     leader.driver.put(PeerMessages(gone.number, [FetchSnapshot(b"", 0, is_witness)]))

@@ -298,7 +298,7 @@ def test_submissions_queue_during_a_change_and_are_proposed_after_it() -> None:
     values = [one.value for one in trio.released[second]]
     assert any(b"queued" in value for value in values), values
     assert (NodeId(leader.node), NoticeKind.STEPPED_DOWN) not in trio.notices
-    assert not trio.replicas[first].is_voting
+    assert not trio.replicas[first].status().is_voting
 
 
 def test_a_held_batch_sets_no_expired_deadline_during_a_change() -> None:
@@ -426,7 +426,7 @@ def test_a_non_member_of_the_same_epoch_is_ignored() -> None:
     ):
         replica.on_message(N5, message)
     effects = replica.take_effects()
-    assert (effects.send, effects.write, effects.slot_reads, replica.goal) == ([], None, [], 0)
+    assert (effects.send, effects.write, effects.slot_reads, replica.status().goal) == ([], None, [], 0)
 
 
 def test_a_removed_node_gets_heartbeat_replies_but_its_ballots_are_nacked() -> None:
@@ -462,7 +462,7 @@ def test_removed_is_sent_only_after_a_quorum_has_voted_in_the_new_epoch() -> Non
     trio.down.clear()
     trio.run(1.0)
     leader = trio.replicas[trio.leader()]
-    assert leader.is_settled
+    assert leader.status().is_settled
     assert is_told_removed(trio, leader, second)
     assert not is_told_removed(trio, leader, N5)
 

@@ -38,7 +38,7 @@ def test_a_chosen_membership_survives_a_restart_of_the_whole_cluster() -> None:
         starts[node] = disk.recover()
     restarted = ThreeReplicas(starts)
     assert {replica.membership for replica in restarted.replicas.values()} == {LATER}
-    assert [replica.is_voting for replica in restarted.replicas.values()] == [True, True, False]
+    assert [replica.status().is_voting for replica in restarted.replicas.values()] == [True, True, False]
 
 
 def test_a_chosen_membership_is_written_immediately() -> None:

@@ -194,11 +194,11 @@ def test_a_removed_node_is_needed_until_every_full_voter_stores_the_change() -> 
     trio.down.add(N2)
     trio.run(2.0)
     leader = trio.replicas[N1]
-    assert (leader.is_leading, leader.is_settled) == (True, False)
+    assert (leader.is_leading, leader.status().is_settled) == (True, False)
     assert leader.floor_for(N4, Slot(0)) == BEFORE_LOG
     trio.down.clear()
     trio.run(1.0)
-    assert (leader.is_leading, leader.is_settled) == (True, True)
+    assert (leader.is_leading, leader.status().is_settled) == (True, True)
     assert leader.floor_for(N4, Slot(0)) == leader.local_state.chosen_through
 
 
@@ -210,10 +210,10 @@ def test_a_settled_membership_stays_settled_under_the_next_leader() -> None:
     assert leader.change_members(WITNESSED.voters, (N4,)) is None
     trio.run(1.0)
     first = trio.leader()
-    assert trio.replicas[first].is_settled
+    assert trio.replicas[first].status().is_settled
     trio.down.add(first)
     trio.run(2.0)
-    assert trio.replicas[trio.leader()].is_settled
+    assert trio.replicas[trio.leader()].status().is_settled
 
 
 def test_a_witness_never_leads() -> None:

@@ -116,7 +116,7 @@ def test_the_core_sets_a_deadline_for_a_held_batch() -> None:
     effects = replica.take_effects()
     assert effects.write is not None
     assert effects.deadline_s > trio.now_s + HOLD_S
-    assert replica.statistics().batches_held == 1
+    assert replica.status().batches_held == 1
 
 
 def test_a_delayed_batch_waits_until_its_deadline_unless_it_is_urgent() -> None:

@@ -7,8 +7,8 @@ situations:
 - It starts as a founding member with an empty log. It does not vote until it has tried every other founder.
 - A peer refuses a connection. Without TLS anybody can send a refusal, so a refusal is only a reason to ask.
 
-This module makes the decisions and does no I/O. ``identity_requester`` sends the requests in production, and
-``sim.host.peer_connections`` sends them in the simulator.
+This module makes the decisions and does no I/O. ``node.runtime.wiped_disk_probe`` sends the requests in production,
+and ``sim.host.peer_connections`` sends them in the simulator.
 """
 
 from __future__ import annotations

@@ -93,8 +93,8 @@ def roles_of(principal: Principal, rules: Rules) -> frozenset[Role]:
     """Return the union of the roles of all patterns that match the principal's name.
 
     A node has all roles, because it holds the whole state and writes the log anyway. A certificate that names a label
-    lacks the admin role, and may change only that label's members (``label_changes``). If plaintext connections are
-    allowed, an unauthenticated caller may be a node, so it also has the peer role.
+    lacks the admin role, and may change only that label's members (``member_change_permissions``). If plaintext
+    connections are allowed, an unauthenticated caller may be a node, so it also has the peer role.
     """
     if principal.kind == "node":
         return ALL_ROLES - {Role.ADMIN} if principal.label else ALL_ROLES

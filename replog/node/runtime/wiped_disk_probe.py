@@ -1,7 +1,7 @@
 """Ask peers whether this node's disk was reformatted, and convert each result to a driver event.
 
-``identity_check`` decides whom to ask. The request is an ordinary status request, so peers of earlier releases answer
-it too.
+``node.driver.wiped_disk_detection`` decides whom to ask. The request is an ordinary status request, so peers of earlier
+releases answer it too.
 """
 
 from __future__ import annotations

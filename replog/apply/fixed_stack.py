@@ -194,11 +194,6 @@ def in_thread(work: Callable[[], _T]) -> _T:
         return _thread.call(work)  # type: ignore[return-value]
 
 
-def call_in_thread(call: Callable[..., _T], *arguments: Any, context: Context | None = None) -> _T:
-    """Call a function on the dedicated apply thread, with exactly ``FRAMES`` stack frames available."""
-    return in_thread(lambda: call_with_moved_limit(call, *arguments, context=context))
-
-
 class _Place(threading.local):
     """The per-thread choice of where state machine commands run: on the caller's stack, or on the apply thread."""
 

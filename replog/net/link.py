@@ -123,7 +123,6 @@ class Link:
         self.profile = BASE_PROFILE
         """The release and the versions that the other end last reported."""
         self.is_closed = False
-        self.frames_dropped = 0
         self._bytes_sent = 0
         self._bytes_received = 0
         own(self)
@@ -219,7 +218,6 @@ class Link:
             return False
         if self._unsent:
             if self.unsent_bytes + len(frame) > self.write_buffer_bytes_max:
-                self.frames_dropped += 1
                 return False
             self._buffer(frame)
             return not self.is_closed

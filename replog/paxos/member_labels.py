@@ -63,11 +63,6 @@ def has_label(label: str, incarnation: bytes, addresses: Iterable[str] = ()) -> 
     return bool(label) and any(host_label(address) == label for address in addresses)
 
 
-def members_with_label(label: str, membership: Membership) -> tuple[Member, ...]:
-    """Return the members that have ``label``. There are two while one replaces the other."""
-    return tuple(one for one in membership.described if has_label(label, one.incarnation, [one.address]))
-
-
 def retired_members(membership: Membership, known: Iterable[Member]) -> tuple[Member, ...]:
     """Return the removed members whose label no member has now: the newest one for each label.
 

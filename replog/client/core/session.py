@@ -198,10 +198,6 @@ class ClientSession:
         return self._pending.first
 
     @property
-    def commands_in_flight(self) -> int:
-        return len(self._pending.calls)
-
-    @property
     def deadline_s(self) -> float:
         """When ``take_submissions`` must be called next if no event arrives; infinity if no retry is scheduled."""
         if not self.is_accepting:

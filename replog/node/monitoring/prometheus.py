@@ -9,8 +9,6 @@ import attrs
 
 from replog.histogram import Quantiles
 
-CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-
 BOUNDS_US: Final = [bound for power in range(6, 25) for bound in (1 << power, 3 << power - 1)]
 """The histogram bucket bounds: 64 us to 25 s, two per power of two."""
 _BOUNDS: Final = [f"{bound / 1e6:g}" for bound in BOUNDS_US]

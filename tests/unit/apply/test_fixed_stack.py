@@ -14,10 +14,16 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from replog.apply import fixed_stack
-from replog.apply.fixed_stack import FRAMES, call_in_thread, call_with_moved_limit, depth
+from replog.apply.fixed_stack import FRAMES, call_with_moved_limit, depth, in_thread
 from replog.state_machine import Command, State
 
 from .harness import Run
+
+
+def call_in_thread(call: Callable[..., int], *arguments: object) -> int:
+    """Call a function on the apply thread, with exactly ``FRAMES`` stack frames available."""
+    return in_thread(lambda: call_with_moved_limit(call, *arguments))
+
 
 CALLS: dict[str, Callable[..., int]] = {"thread": call_in_thread}
 if sys.version_info < (3, 12):

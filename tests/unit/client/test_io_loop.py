@@ -99,7 +99,7 @@ def test_the_client_stops_sending_while_the_socket_is_backed_up(run: Run) -> Non
                 await anyio.sleep(0.01)
             callers.start_soon(client.submit, b"last")
             await anyio.wait_all_tasks_blocked()
-            assert session.commands_in_flight == 48
+            assert len(session._pending.calls) == 48
             may_read.set()
 
     with node_in_thread(reads_late) as node:

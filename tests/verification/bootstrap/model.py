@@ -35,10 +35,15 @@ from replog.bootstrap.decision import (
     shows_cluster,
 )
 from replog.paxos.ballot import NodeId
-from replog.paxos.member_labels import labelled_incarnation, members_with_label, retired_members
+from replog.paxos.member_labels import has_label, labelled_incarnation, retired_members
 from replog.paxos.membership import Member, Membership, merge_member_info
 
 SILENCE = NoAnswer("timed out")
+
+
+def members_with_label(label: str, membership: Membership) -> tuple[Member, ...]:
+    """Return the members that have ``label``. There are two while one replaces the other."""
+    return tuple(one for one in membership.described if has_label(label, one.incarnation, [one.address]))
 
 
 class Violation(AssertionError):

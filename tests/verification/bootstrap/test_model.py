@@ -9,9 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from replog.bootstrap.decision import Answer, Candidate, Format, Join, Placement, Running, Wait, decide
-from replog.paxos.member_labels import members_with_label
 
-from .model import Faults, Model, Violation
+from .model import Faults, Model, Violation, members_with_label
 
 STEP_COUNT = 600
 LARGE = [

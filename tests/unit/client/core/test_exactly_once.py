@@ -154,7 +154,7 @@ class Scenario:
 
     def check(self) -> None:
         self.check_told()
-        assert self.harness.session.commands_in_flight == 0
+        assert len(self.harness.session._pending.calls) == 0
         for call in self.calls:
             counts = [self.harness.count(payload) for payload in call.payloads]
             assert max(counts) <= 1, (call.payloads, counts)

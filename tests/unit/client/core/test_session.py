@@ -255,12 +255,12 @@ def test_commands_beyond_the_in_flight_limit_wait(opened: SessionHarness) -> Non
     for _ in range(3):
         opened.call(*[b""] * OPTIONS.in_flight_commands_max)
     messages = opened.take()
-    assert opened.session.commands_in_flight == OPTIONS.in_flight_commands_max
+    assert len(opened.session._pending.calls) == OPTIONS.in_flight_commands_max
     assert opened.take() == []
     opened.commit(*messages)
     opened.deliver_replies()
     opened.take()
-    assert opened.session.commands_in_flight == OPTIONS.in_flight_commands_max
+    assert len(opened.session._pending.calls) == OPTIONS.in_flight_commands_max
 
 
 def test_a_full_queue_raises_overloaded_at_once() -> None:
@@ -456,7 +456,7 @@ def test_an_abandoned_call_that_was_sent_is_resent_until_answered(opened: Sessio
     opened.run()
     opened.commit(again)
     opened.deliver_replies()
-    assert opened.session.commands_in_flight == 0
+    assert len(opened.session._pending.calls) == 0
     assert opened.count(b"b") == 1
 
 
@@ -826,7 +826,7 @@ def test_the_session_closes_if_all_callers_of_refused_resends_timed_out(opened: 
     opened.wait_for_backoff()
     (closing,) = opened.take()
     assert is_closing(closing)
-    assert opened.session.commands_in_flight == 0
+    assert len(opened.session._pending.calls) == 0
     call = opened.call(b"next")
     opened.run()
     assert call.results[0] is not None
@@ -850,7 +850,7 @@ def test_resends_back_off_if_a_self_declared_leader_accepts_nothing(opened: Sess
     assert len(counts) < 20
     opened.session.on_connected(NODE)
     opened.run()
-    assert opened.session.commands_in_flight == 0
+    assert len(opened.session._pending.calls) == 0
     assert [opened.count(b"%03d" % number) for number in (0, 50, 99)] == [1, 1, 1]
 
 

@@ -6,13 +6,16 @@ backups, it also holds ``saved.backup`` and ``archive/``.
 
 from __future__ import annotations
 
+import copy
 import json
+import time
 from pathlib import Path
 from typing import Any
 
 import attrs
 
 from replog.apply.versions import NEWEST_CLUSTER_VERSION
+from shop_sm.order_status import Status
 
 from . import catalog_data
 from .cluster import MACHINES, WAIT_S_MAX, Cluster
@@ -161,6 +164,23 @@ def _check_shop(state: dict[str, Any], expected: Expected) -> None:
         assert state[f"order/{name}"]["total_minor"] == total_minor
 
 
+def _after_expiry(state: dict[str, Any]) -> dict[str, Any]:
+    """Return what a dump of the shop must become when the load's overdue orders have expired."""
+    state = copy.deepcopy(state)
+    totals = next(row for row in state["totals"]["currencies"] if row["currency"] == "USD")
+    for key, order in state.items():
+        if key.startswith("order/") and order["status"] == Status.PLACED and order["due_ms"] <= time.time() * 1000:
+            order["status"] = Status.EXPIRED
+            del order["closed_ms"]
+            for stock in (state["stock/load"], state["product/load"]):
+                stock["reserved"] -= 1
+                stock["on_hand"] += 1
+            totals["reserved_units"] -= 1
+            totals["by_status"][Status.PLACED] -= 1
+            totals["by_status"][Status.EXPIRED] += 1
+    return state
+
+
 def _contains(new: Any, old: Any) -> bool:
     """Return whether two JSON values are equal, except for keys that were added."""
     if isinstance(old, dict) and isinstance(new, dict):
@@ -176,6 +196,9 @@ def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> No
     if cluster.machine == "catalog":
         catalog_data.wait_for_pending_work(cluster)
         expected = attrs.evolve(expected, state=catalog_data.after_timers(expected.state))
+    if cluster.machine == "shop" and release.has_services:  # a timer is closing the overdue orders of an old fixture
+        expected = attrs.evolve(expected, state=_after_expiry(expected.state))
+        TODAY.run(*cluster.workload("expire"))
     state = dump_state(TODAY, cluster)
     check_state(cluster.machine, state, expected)
     if cluster.machine == "shop":  # Any command may expire the unpaid orders of an old fixture, so expire them first.

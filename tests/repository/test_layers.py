@@ -35,7 +35,7 @@ INNER_LAYERS = {
     "replog.storage": (("files",), ("lmdb",), ("log", "state"), ("datadir",)),
     "replog.node": (
         ("interface", "event_log"), ("settings",), ("clients",), ("state_jobs", "transport"), ("driver",),
-        ("runtime",), ("monitoring",), ("recording",), ("assembly",), ("server",),
+        ("handshake_decision",), ("runtime",), ("monitoring",), ("recording",), ("assembly",), ("server",),
     ),
     "replog.client": (
         ("waiters", "options"), ("pending_submits",), ("core",), ("io_loop", "admin"),

@@ -85,7 +85,7 @@ class LinkHandler:
     # --- ``transport.Handler`` ---
 
     def admit(self, hello: Hello) -> str:
-        return self.handshake.refusal_of(hello)
+        return self.handshake.admit(hello)
 
     def welcome(self, refusal: str, principal: Principal = ANONYMOUS, node: int = 0) -> Welcome:
         return self.handshake.welcome(refusal, principal, node)
@@ -105,7 +105,7 @@ class LinkHandler:
         address = dict(welcome.members).get(peer, "")[:ADDRESS_CHARACTERS_MAX]
         self._put(RefusedByPeer(peer, address, is_about_incarnation))
         # Release 0.1 refuses a newer one without naming either release.
-        return self.handshake.release_refusal(peer, welcome.profile) or welcome.refusal
+        return self.handshake.decision().release_refusal(peer, welcome.profile) or welcome.refusal
 
     def on_peer_messages(self, peer: NodeId, messages: list[Message]) -> None:
         """Deliver a peer's messages. If one is invalid, raise ``FrameError`` and discard the whole frame."""
@@ -158,9 +158,8 @@ class LinkHandler:
             self._note_genesis()
         self._profile = self._driver.upgrades.profile
         for peer, link in tuple(self._transport.peer_links.items()):
-            refusal = self.handshake.release_refusal(peer, link.profile) or self.handshake.lineage_refusal(
-                peer, link.lineage
-            )
+            decision = self.handshake.decision()
+            refusal = decision.release_refusal(peer, link.profile) or decision.lineage_refusal(peer, link.lineage)
             link.write(encode_frame(Kind.WELCOME, self.welcome(refusal, node=peer)))
             if refusal:
                 self._transport.reset(peer)

@@ -248,16 +248,11 @@ class Host:
         return self.disk.identity.incarnation != self.first_incarnation
 
     def incarnation_of(self, peer: NodeId) -> bytes:
-        """Return the data directory id (incarnation) that this node expects of ``peer``. It refuses any other."""
+        """Return the data directory id (incarnation) that this node has stored for ``peer``, as in ``KnownPeers``."""
         other = self.peers[peer]
         if self.disk.identity.incarnation == other.disk.identity.incarnation == REFORMATTED_INCARNATION:
             return REFORMATTED_INCARNATION
         return other.first_incarnation
-
-    def knows(self, peer: NodeId, incarnation: bytes) -> bool:
-        """Return whether this node and ``peer`` accept each other's data directory ids (incarnations)."""
-        is_admitted = self.peers[peer].incarnation_of(self.node) == self.disk.identity.incarnation
-        return is_admitted and self.incarnation_of(peer) == incarnation
 
     def trace_line(self, words: Callable[[], str]) -> None:
         if self.scheduler.trace is not None:
@@ -502,7 +497,7 @@ class Host:
         """Deliver a peer's message, unless the sender was reformatted and so has another data directory id (P9)."""
         if not self.is_up or run_number != self.run_number or self.network.is_cut(sender, self.node):
             return
-        if not self.knows(sender, incarnation):
+        if self.peer_links.is_either_reformatted(sender, incarnation):
             self.count["incarnation_refused"] += 1
             return
         on_arrival = self.checker.arrivals.get(type(message))

@@ -4,7 +4,8 @@ A connection stays open until one end closes it. The other end is notified unles
 that case it finds out when one of its messages next gets through, as with a TCP reset, or through its own timeout.
 
 The node that is responsible for connecting (see ``node.interface.address_book``) retries until packets flow in both
-directions, the peer is running at the expected address, and neither end refuses the handshake.
+directions, the peer is running at the expected address, and neither end refuses the handshake. Both ends run the
+production ``HandshakeDecision``.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from replog.node.driver.wiped_disk_detection import RETRY_INTERVAL_S
+from replog.node.handshake_decision import HandshakeDecision, incarnation_refusal, own_hello
 from replog.node.interface.address_book import Route
 from replog.node.interface.events import (
     IdentityAnswered,
@@ -29,11 +31,11 @@ from replog.node.interface.events import (
 )
 from replog.node.interface.validation import BallotBound
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.cluster_identity import Lineage
 from replog.paxos.disk_rollback import Watermark
 from replog.paxos.messages import HeartbeatReply, Message
 from replog.sim.network import ARRIVING_S, Network
-from replog.wire.version_negotiation import BASE_PROFILE, Profile, peer_refusal
+from replog.wire.codec import Hello
+from replog.wire.version_negotiation import BASE_PROFILE, Profile
 
 from .context import HostContext
 
@@ -57,8 +59,6 @@ class PeerHost(HostContext, Protocol):
 
     def incarnation_of(self, peer: NodeId) -> bytes: ...
 
-    def knows(self, peer: NodeId, incarnation: bytes) -> bool: ...
-
     def receive(self, run_number: int, sender: NodeId, incarnation: bytes, message: Message) -> None: ...
 
     def on_link_opened(self, peer: NodeId) -> None: ...
@@ -70,15 +70,18 @@ def _profile(host: PeerHost) -> Profile:
     return BASE_PROFILE if host.release.is_previous else host.driver.upgrades.profile
 
 
+def _hello(host: PeerHost) -> Hello:
+    """Return what ``host`` says about itself in a handshake.
+
+    It announces its first session options even if it runs with ``sessions_later``. So nodes with different limits stay
+    connected, which is harsher than production and tests that only the limits in the log take effect.
+    """
+    return own_hello(host.disk.identity, host.options.sessions, host.driver, _profile(host))
+
+
 def _without_read_index(message: Message) -> Message:
     """Return ``message`` as it would be sent by an older release that does not support follower reads."""
     return replace(message, serves_read_index=False) if isinstance(message, HeartbeatReply) else message
-
-
-def _are_incompatible(one: PeerHost, other: PeerHost) -> bool:
-    """Return whether the releases of two nodes refuse each other."""
-    is_mixed = one.release.is_previous != other.release.is_previous
-    return is_mixed and bool(peer_refusal("", _profile(one), "", _profile(other)))
 
 
 class SimPeers:
@@ -159,6 +162,43 @@ class SimPeers:
             self._received[sender] += 1
             self._host.put(PeerArriving(sender))
 
+    # --- the handshake ---
+
+    def _decision(self, incarnations: Mapping[NodeId, bytes]) -> HandshakeDecision:
+        host = self._host
+        connected = (host.peers[peer] for peer in self._handshaken if peer not in self._closed)
+        return HandshakeDecision(
+            own=_hello(host),
+            address_book=host.driver.peer_handler.address_book,
+            restored=host.driver.applier.restored,
+            incarnations=incarnations,
+            lineages={far.node: _hello(far).lineage for far in connected if far.is_up},
+        )
+
+    def _would_connect(self, far: PeerHost, *, checks_incarnations: bool = True) -> bool:
+        """Return whether one of the two nodes connects to the other and neither refuses the handshake."""
+        host = self._host
+        if far.node not in self._routes and host.node not in far.peer_links._routes:
+            return False
+        for one, other in ((host, far), (far, host)):
+            incarnations = {other.node: one.incarnation_of(other.node)} if checks_incarnations else {}
+            if one.peer_links._decision(incarnations).refusal_of(_hello(other)):
+                return False
+        return True
+
+    def _refuses_release_of(self, peer: NodeId) -> bool:
+        return bool(self._decision({}).release_refusal(peer, self.profile_of(peer)))
+
+    def is_either_reformatted(self, peer: NodeId, incarnation: bytes) -> bool:
+        """Return whether this node refuses ``incarnation`` as the id of ``peer``, or ``peer`` refuses this node's."""
+        host = self._host
+        return bool(
+            incarnation_refusal(peer, incarnation, host.incarnation_of(peer))
+            or incarnation_refusal(
+                host.node, host.disk.identity.incarnation, host.peers[peer].incarnation_of(host.node)
+            )
+        )
+
     # --- closing and reconnecting ---
 
     def _notify_closed(self, peer: NodeId) -> None:
@@ -197,47 +237,32 @@ class SimPeers:
         self._host.later(delay_s, self._dial, peer)
 
     def connect_all(self) -> None:
-        """At startup, connect to every running peer with which a handshake would succeed."""
+        """At startup, connect to every running peer with which a handshake would succeed.
+
+        A reformatted node is connected too. ``Host.receive`` checks the incarnations of every message instead.
+        """
         host = self._host
         for peer in host.peers.values():
             if not peer.is_up:
                 continue
-            if self.would_connect(peer):
+            if self._would_connect(peer, checks_incarnations=False):
                 host.later(host.network.faults.delay_s, host.on_link_opened, peer.node)
                 peer.later(host.network.faults.delay_s, peer.on_link_opened, host.node)
             else:
                 self.mark_disconnected(peer.node)
                 peer.peer_links.mark_disconnected(host.node)
 
-    def would_connect(self, far: PeerHost) -> bool:
-        """Return whether one of the two nodes connects to the other and neither refuses the handshake."""
-        host = self._host
-        is_wanted = far.node in self._routes or far.peer_links.dials(host.node)
-        return is_wanted and not self.refuses(far) and not far.peer_links.refuses(host)
-
-    def dials(self, peer: NodeId) -> bool:
-        return peer in self._routes
-
-    def refuses(self, far: PeerHost) -> bool:
-        own, version = self._host, far.driver.peer_handler.address_book.version
-        lineage, theirs = (Lineage.of(one.driver.applier.genesis, one.driver.replica.membership) for one in (own, far))
-        return bool(
-            own.driver.peer_handler.address_book.refusal_of(far.node, far.disk.identity.incarnation, version)
-            or lineage.refusal_of(own.node, far.node, theirs)
-            or _are_incompatible(own, far)
-        )
-
     def _dial(self, peer: NodeId) -> None:
         host, far = self._host, self._host.peers[peer]
         if peer not in self._closed or peer not in self._routes:
             return
         is_there = far.is_up and not far.is_paused and far.address in self._routes[peer].addresses
-        is_answered = is_there and host.network.can_connect(host.node, peer) and self.would_connect(far)
+        is_answered = is_there and host.network.can_connect(host.node, peer) and self._would_connect(far)
         if is_there and not host.is_paused and host.network.can_connect(host.node, peer):
             for one, other in ((host, far), (far, host)):
-                if other.incarnation_of(one.node) != one.disk.identity.incarnation:
+                if incarnation_refusal(one.node, one.disk.identity.incarnation, other.incarnation_of(one.node)):
                     one.put(RefusedByPeer(other.node, other.address, is_about_incarnation=True))
-        if not is_answered or host.is_paused or not host.knows(peer, far.disk.identity.incarnation):
+        if not is_answered or host.is_paused:
             self._dial_later(peer)
             return
         host.trace_line(lambda: f"-- {node_name(host.node)} dials {node_name(peer)}")
@@ -256,7 +281,7 @@ class SimPeers:
         if profile is not self._announced and not host.release.is_previous:
             self._announced = profile
             for far in host.peers.values():
-                if far.is_up and not self.has_closed(far.node) and _are_incompatible(host, far):
+                if far.is_up and not self.has_closed(far.node) and self._refuses_release_of(far.node):
                     self.reset(far.node)
                 far.later(host.network.faults.delay_s, self._deliver_profile, far, host.run_number)
 
@@ -320,6 +345,6 @@ class SimPeers:
         """Record that a new connection to ``peer`` is open."""
         self._closed.discard(peer)
         self._handshaken[peer] = self._host.peers[peer].run_number
-        if _are_incompatible(self._host, self._host.peers[peer]):  # the profile changed during the simulated handshake
+        if self._refuses_release_of(peer):  # the profile changed during the simulated handshake
             self.reset(peer)
         self._host.network.renew(self._host.node, peer)

@@ -42,26 +42,18 @@ class KnownPeers:
         settle(self._path)
         self._incarnations = self._read()
 
-    def refusal_of(self, node: NodeId, incarnation: bytes) -> str:
-        """Check a connecting peer's data directory id. Return the reason to refuse the peer, or ``""`` to accept it.
+    def remember(self, node: NodeId, incarnation: bytes) -> str:
+        """Durably store the data directory id of a new peer. The id of a known peer stays as it is.
 
-        A new peer's id is stored durably. The peer is refused while a lack of disk space or another resource prevents
-        that. Raises ``StorageError`` if the disk fails.
+        Return the reason to refuse the peer while a lack of disk space or another resource prevents that, and otherwise
+        ``""``. Raises ``StorageError`` if the disk fails.
         """
-        known = self._incarnations.get(node)
-        if known is None:
-            try:
-                self.record({node: incarnation})
-            except Lacking as error:
-                return (
-                    f"the data directory id of the new peer {node_name(node)} can't be stored at this moment: {error}"
-                )
-        elif known != incarnation:
-            return (
-                f"{node_name(node)} has another incarnation ({incarnation.hex()[:8]}) than the one this cluster knows "
-                f"({known.hex()[:8]}): its data directory was reformatted, so it has lost its promises and votes. "
-                'Use `replog join --replace` instead; see "replace a dead node" in docs/operate/membership.md'
-            )
+        if node in self._incarnations:
+            return ""
+        try:
+            self.record({node: incarnation})
+        except Lacking as error:
+            return f"the data directory id of the new peer {node_name(node)} can't be stored at this moment: {error}"
         return ""
 
     def record(self, incarnations: Mapping[NodeId, bytes]) -> None:

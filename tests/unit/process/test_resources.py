@@ -151,9 +151,9 @@ def test_a_new_peer_is_refused_until_it_can_be_persisted(tmp_path: Path, monkeyp
     peers = KnownPeers(tmp_path)
     with monkeypatch.context() as broken:
         broken_open(broken, errno.EMFILE)
-        assert "can't be stored at this moment" in peers.refusal_of(NodeId(2), b"2" * 16)
-    assert peers.refusal_of(NodeId(2), b"2" * 16) == ""
-    assert "another incarnation" in KnownPeers(tmp_path).refusal_of(NodeId(2), b"3" * 16)
+        assert "can't be stored at this moment" in peers.remember(NodeId(2), b"2" * 16)
+    assert peers.remember(NodeId(2), b"2" * 16) == ""
+    assert KnownPeers(tmp_path).incarnation_of(NodeId(2)) == b"2" * 16
 
 
 def test_a_first_start_on_a_full_disk_fails_with_a_retryable_error(tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ def test_a_first_start_on_a_full_disk_fails_with_a_retryable_error(tmp_path: Pat
         try:
             with pytest.raises(ReplogError) as raised:
                 opened()
-            refusal = peers.refusal_of(NodeId(2), b"2" * 16)
+            refusal = peers.remember(NodeId(2), b"2" * 16)
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
         assert "free some space" in checked_message(raised.value)

@@ -111,10 +111,10 @@ def test_the_peers_file_survives_a_power_cut(disk: PowerCut) -> None:
 
     Otherwise a wiped node could vote (P9).
     """
-    without_syncs(disk, lambda: KnownPeers(disk.node).refusal_of(NodeId(2), b"first incarnation"))
-    assert KnownPeers(disk.node).refusal_of(NodeId(2), b"other incarnation")
+    without_syncs(disk, lambda: KnownPeers(disk.node).remember(NodeId(2), b"first incarnation"))
+    assert KnownPeers(disk.node).incarnation_of(NodeId(2)) == b"first incarnation"
     cut(disk, None)
-    assert KnownPeers(disk.node).refusal_of(NodeId(2), b"other incarnation")
+    assert KnownPeers(disk.node).incarnation_of(NodeId(2)) == b"first incarnation"
 
 
 @pytest.mark.power_cut
@@ -160,7 +160,7 @@ def test_an_fsync_failure_on_open_prevents_startup_and_gives_advice(
 ) -> None:
     """A node does not start if it cannot fsync one of its files. The error names the file and the next step."""
     directory = formatted(quick_path / "node")
-    KnownPeers(directory).refusal_of(NodeId(2), b"incarnation 0001")
+    KnownPeers(directory).remember(NodeId(2), b"incarnation 0001")
     sync, fails = os.fsync, (directory / name).stat().st_ino
 
     def failing(descriptor: int) -> None:

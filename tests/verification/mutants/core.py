@@ -429,13 +429,23 @@ MUTANTS = (
     Mutant(
         "peers accept a wiped node under its old id",
         19,
+        (Change("node/handshake_decision.py", "if known is None or known == incarnation:", "if True:"),),
+    ),
+    Mutant(
+        "the handshake ignores the membership",
+        0,
         (
             Change(
-                "sim/host/host.py",
-                "if not self.knows(sender, incarnation):",
-                "if False:",
+                "node/handshake_decision.py",
+                "            or self.address_book.refusal_of(peer, hello.incarnation, hello.version)\n",
+                "",
             ),
         ),
+    ),
+    Mutant(
+        "the handshake refuses a peer that has prepared another cluster version",
+        0,
+        (Change("node/handshake_decision.py", "[] if theirs == BASE_PROFILE else [CLUSTER_VERSION_LABEL]", "[]"),),
     ),
     Mutant(
         "a node with an empty log votes before it has asked the founders about its identity",

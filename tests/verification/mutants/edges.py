@@ -42,7 +42,7 @@ SHOWN = Target("cli_kit/console.py", ("tests/unit/cli_kit/test_printing.py",))
 HOSTS = Target("cli/node/config_check.py", ("tests/unit/cli/node/test_config_check.py",))
 SUBMITTED = Target("wire/client_messages.py", ("tests/unit/wire/test_submissions.py",))
 NOTES = Target("node/transport/connection_failure_log.py", ("tests/unit/node/transport/test_link_log.py",))
-ADMISSION = Target("node/runtime/handshake.py", ("tests/unit/node/test_cluster_identity.py",))
+ADMISSION = Target("node/handshake_decision.py", ("tests/unit/node/test_cluster_identity.py",))
 FOLLOWED = Target("client/log_subscription.py", ("tests/unit/client/test_follow.py",))
 IDENTITY = Target("node/driver/wiped_disk_detection.py", ("tests/unit/node/driver/test_identity_check.py",))
 SURVEY = Target("client/admin/status_poll.py", ("tests/unit/cli/test_reformatted_majority.py",))
@@ -296,7 +296,7 @@ MUTANTS = (
     _mutant(
         ADMISSION,
         "a node without a genesis accepts peers of two clusters with the same name",
-        "        if not self._lineage.genesis:\n",
+        "        if not self.own.lineage.genesis:\n",
         "        if False:\n",
     ),
     _mutant(

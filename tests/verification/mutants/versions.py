@@ -142,7 +142,7 @@ MUTANTS = (
     _mutant(
         "a node prepared for the new cluster version stays connected to the previous release",
         "node/runtime/incoming_message_handler.py",
-        "self.handshake.release_refusal(peer, link.profile) or ",
+        "decision.release_refusal(peer, link.profile) or ",
         "",
         NODE_TESTS,
     ),

@@ -1,0 +1,63 @@
+"""The handshake decision, without a node: which check refuses whom, and in which order."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import pytest
+from msgspec.structs import replace
+
+from replog.apply.compatibility_parameters import compatibility_parameters
+from replog.apply.sessions import SessionOptions
+from replog.node.handshake_decision import HandshakeDecision
+from replog.node.interface.address_book import AddressBook
+from replog.paxos.ballot import NodeId
+from replog.paxos.cluster_identity import UNKNOWN, Lineage
+from replog.paxos.membership import Membership
+from replog.wire.codec import Hello
+from replog.wire.version_negotiation import Profile
+
+N1, N2, N3 = NodeId(1), NodeId(2), NodeId(3)
+OWN = Hello(b"cluster", N1, b"first", terms=compatibility_parameters(SessionOptions()), lineage=Lineage(b"genesis"))
+PEER = replace(OWN, node=N2, incarnation=b"second")
+DECISION = HandshakeDecision(
+    own=OWN,
+    address_book=AddressBook(N1, {}, Membership(1, (N1, N2, N3))),
+    restored=None,
+    incarnations={N2: b"second"},
+    lineages={},
+)
+FUTURE = Profile(wire_min=99, wire_max=99)
+FAULTS: tuple[tuple[str, Any, str], ...] = (
+    ("cluster", b"other", "belongs to cluster"),
+    ("node", 9, "not another member"),
+    ("profile", FUTURE, "upgrade n1"),
+    ("terms", compatibility_parameters(SessionOptions(sessions_max=7)), "sessions_max"),
+    ("lineage", Lineage(b"other"), "two clusters"),
+    ("incarnation", b"reformatted", "replog join --replace"),
+)
+"""In the order of the checks: a field of ``Hello``, a value that is refused, and words of the refusal."""
+
+
+@pytest.mark.parametrize("first", range(len(FAULTS)), ids=[field for field, _, _ in FAULTS])
+def test_the_first_check_that_fails_supplies_the_refusal(first: int) -> None:
+    hello = replace(PEER, **{field: value for field, value, _ in FAULTS[first:]})
+    assert FAULTS[first][2] in DECISION.refusal_of(hello)
+
+
+def test_a_known_peer_and_a_new_peer_are_accepted() -> None:
+    assert DECISION.refusal_of(PEER) == ""
+    assert DECISION.refusal_of(replace(PEER, node=N3, incarnation=b"third")) == ""
+
+
+def test_a_client_needs_a_common_wire_version_and_names_this_cluster_or_none() -> None:
+    assert DECISION.refusal_of(Hello(b"", 0, b"")) == DECISION.refusal_of(Hello(OWN.cluster, 0, b"")) == ""
+    assert "create a new client" in DECISION.refusal_of(Hello(b"other", 0, b""))
+    assert "upgrade n1" in DECISION.refusal_of(Hello(b"other", 0, b"", profile=FUTURE))
+
+
+def test_a_node_without_a_genesis_compares_a_peer_with_its_other_connections() -> None:
+    empty = attrs.evolve(DECISION, own=replace(OWN, lineage=UNKNOWN))
+    assert attrs.evolve(empty, lineages={N3: Lineage(b"other")}).refusal_of(PEER)
+    assert attrs.evolve(empty, lineages={N2: Lineage(b"other")}).refusal_of(PEER) == ""

@@ -72,7 +72,7 @@ def test_a_power_cut_during_journal_recovery_loses_nothing(
     """The power fails, and then fails again at each storage call of the next start (J13)."""
     formatted(power_cut)
     assert work(power_cut, 23, "--journal", "--killed").returncode == 0
-    before = Acknowledged.read(power_cut.said.read_text())
+    before = Acknowledged.read(power_cut.acknowledgements.read_text())
     power_cut.command(cut=seed)
     power_cut.command(on=True)
     power_cut.command(watch="/node", into=str(quick_path), count=40, stride=1)

@@ -26,7 +26,15 @@ MOMENTS_MIN = 20
 
 
 def work(disk: PowerCut, slots: int, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "tests.system.faults.workload", str(disk.node), str(disk.said), str(slots), *words]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.system.faults.workload",
+        str(disk.node),
+        str(disk.acknowledgements),
+        str(slots),
+        *words,
+    ]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 

@@ -60,7 +60,7 @@ def test_state_and_position_agree_after_a_power_cut_at_any_moment(
 ) -> None:
     """Every crash image has all acknowledged flushes, and its rows and records match its position."""
     power_cut.command(watch="/node", into=str(quick_path), count=160, stride=2)
-    write(node / "state", power_cut.said, 40)
+    write(node / "state", power_cut.acknowledgements, 40)
     seen = set()
     for state, said in crash_images(power_cut, quick_path):
         check(state, said)
@@ -73,7 +73,7 @@ def test_a_snapshot_install_is_atomic_across_a_power_cut(
 ) -> None:
     """No crash image mixes the two states. Once the install has returned, every image has the new state."""
     power_cut.command(watch="/node", into=str(quick_path), count=400, stride=1)
-    write(node / "state", power_cut.said, 3, source)
+    write(node / "state", power_cut.acknowledgements, 3, source)
     found: dict[bool, list[int]] = {False: [], True: []}
     for state, said in crash_images(power_cut, quick_path):
         found[bool(said.installed)].append(check(state, said))
@@ -89,8 +89,8 @@ def test_an_installed_state_survives_a_power_cut_right_after_it(
     power_cut: PowerCut, node: Path, source: Path, seed: int | None
 ) -> None:
     """The state must be durable when the install returns, because the node then deletes the log below it."""
-    write(node / "state", power_cut.said, 0, source)
-    said = Acknowledged.read(power_cut.said.read_text())
+    write(node / "state", power_cut.acknowledgements, 0, source)
+    said = Acknowledged.read(power_cut.acknowledgements.read_text())
     assert said.installed == NEW
     power_cut.command(cut=seed)
     power_cut.command(on=True)
@@ -99,8 +99,8 @@ def test_an_installed_state_survives_a_power_cut_right_after_it(
 
 def test_the_harness_detects_a_state_store_without_fsync(power_cut: PowerCut, node: Path, source: Path) -> None:
     """The harness detects a lost or corrupt state when fsync is disabled."""
-    write(node / "state", power_cut.said, 5, source, "--careless")
-    said = Acknowledged.read(power_cut.said.read_text())
+    write(node / "state", power_cut.acknowledgements, 5, source, "--careless")
+    said = Acknowledged.read(power_cut.acknowledgements.read_text())
     power_cut.command(cut=None)
     power_cut.command(on=True)
     with pytest.raises((AssertionError, ReplogError)):

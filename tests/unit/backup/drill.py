@@ -103,7 +103,7 @@ class Customers:
                 await Loader(ShopClient(client), imported, outstanding=16, watch=self._watch).load()
                 self._before, self._progress = self.placed, Progress(0)
 
-    async def go_on(self) -> None:
+    async def wait_for_more_orders(self) -> None:
         """Wait until another third of the sample is placed."""
         goal = self.placed + len(self._purchases) // 3
         with trio.fail_after(DEADLINE_S):
@@ -123,13 +123,13 @@ async def drill(folder: Path, *, orders: int | None = None, say: Callable[[str],
         customers = Customers(cluster, orders)
         async with archived(cluster, folder / "archive"), trio.open_nursery() as nursery:
             nursery.start_soon(customers.buy)
-            await customers.go_on()
+            await customers.wait_for_more_orders()
             say(f"{customers.placed:,} orders placed so far; taking a backup")
             backup = await replog("backup", "create", folder, "--endpoints", ",".join(cluster.endpoints))
-            await customers.go_on()
+            await customers.wait_for_more_orders()
             expected = await count(cluster)
             say(f"counted the money at slot {expected.slot:,}; the backup is at slot {backup['slot']:,}")
-            await customers.go_on()
+            await customers.wait_for_more_orders()
             nursery.cancel_scope.cancel()
         later = await count(cluster)
     shutil.rmtree(folder / "shop")

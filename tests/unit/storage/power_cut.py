@@ -45,7 +45,7 @@ class PowerCut:
         return self.mount / "node"
 
     @property
-    def said(self) -> Path:
+    def acknowledgements(self) -> Path:
         """The path of the file in which the workload records its acknowledged writes."""
         return self.mount / "acknowledged"
 
@@ -77,7 +77,7 @@ def mounted(folder: Path) -> Iterator[PowerCut]:
             assert time.monotonic() < deadline, "the file system was not mounted in time"
             time.sleep(0.01)
         disk = PowerCut(folder, process)
-        disk.said.touch()
+        disk.acknowledgements.touch()
         yield disk
     finally:
         # Unmount unconditionally: after a power cut, even checking for the mount fails.

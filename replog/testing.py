@@ -253,7 +253,7 @@ class Sandbox(BlockingCalls):
                     checked = applier.timers_fired
                     self._check_invariants()
         finally:
-            if applier.is_inside_slot and applier.failure is None:  # keep the sandbox usable after a violation
+            if applier.is_inside_slot and not applier.has_failed:  # keep the sandbox usable after a violation
                 applier.run(never)
             self._record_timer_failures()
         if applier.timers_fired > checked:

@@ -112,6 +112,16 @@ class ReadRunner:
 
 
 BYTES_A_KEY = 1024
+_COUNTERS = (
+    "commands_applied",
+    "commands_failed",
+    "commands_repeated",
+    "sessions_expired",
+    "slots_malformed",
+    "submissions_malformed",
+    "timers_failed",
+    "timers_fired",
+)
 
 log = Logger(__name__)
 
@@ -218,13 +228,16 @@ class Applier:
         self._ledger.is_record_binding = self.versions.cluster >= CLUSTER_VERSION_11
 
     @property
-    def failure(self) -> StorageError | None:
-        """The error that makes this state unsafe to use or flush, or None."""
-        return self._reads.failure if self._failure is None else _half_applied(self.applied_through, self._failure)
+    def has_failed(self) -> bool:
+        """Whether an error has made this state unsafe to use or flush."""
+        return self._failure is not None or self._reads.failure is not None
 
-    def _refuse_after_failure(self) -> None:
-        if (failure := self.failure) is not None:
-            raise failure from self._failure
+    def raise_failure(self) -> None:
+        """Raise the ``StorageError`` that makes this state unsafe to use or flush, if there is one."""
+        if self._failure is not None:
+            raise _half_applied(self.applied_through, self._failure) from self._failure
+        if self._reads.failure is not None:
+            raise self._reads.failure
 
     # --- slots ---
 
@@ -241,7 +254,7 @@ class Applier:
     def begin(self, slot: Slot, value: bytes) -> None:
         """Start the next chosen slot. Call ``run`` to execute it."""
         if self._failure is not None or self._reads.failure is not None:
-            self._refuse_after_failure()
+            self.raise_failure()
         assert slot == self.applied_through + 1, (slot, self.applied_through)  # P7
         assert self._current_steps is None, slot
         self._current_steps = self._steps(slot, value)
@@ -260,7 +273,7 @@ class Applier:
                 half applied in memory, so the state can no longer be read or flushed and the process must exit.
         """
         if self._failure is not None or self._reads.failure is not None:
-            self._refuse_after_failure()
+            self.raise_failure()
         self._pace.is_time_over = is_over
         try:
             if is_raising_warnings():
@@ -444,6 +457,10 @@ class Applier:
         """Turn this replica into a witness that keeps no state. The change persists across restarts."""
         self.is_bare, self._checkpoint = True, (BEFORE_LOG, b"")
 
+    def inherit_genesis(self, genesis: bytes) -> None:
+        """Adopt the id of the log's first batch from the previous state, if a snapshot of an older release lacks it."""
+        self.genesis = self.genesis or genesis
+
     def _begin_timeline(self, first_batch: bytes, time_ms: int) -> None:
         """Store the hash of the first batch, which identifies a new or restored cluster.
 
@@ -452,6 +469,10 @@ class Applier:
         if self.restored is not None:
             self._sessions.resume(time_ms)
         self.genesis, self.restored = record_genesis(self._store, self.restored, first_batch)
+
+    def counts(self) -> dict[str, int]:
+        """Return the counters since this applier was created, by name."""
+        return {name: getattr(self, name) for name in _COUNTERS}
 
     @property
     def commands_repeated(self) -> int:
@@ -492,7 +513,7 @@ class Applier:
     def query(self, request: bytes) -> bytes:
         """Run a query on the current state. Exceptions from the state machine propagate to the caller."""
         if self._failure is not None or self._reads.failure is not None:
-            self._refuse_after_failure()
+            self.raise_failure()
         assert self._current_steps is None, "a read inside a slot would see a part of it"
         limit = fixed_stack.get_limit()
         try:
@@ -505,7 +526,7 @@ class Applier:
 
     def estimate_space(self, submission: Commands) -> SpaceEstimate:
         """Run a submission's commands on trial, without effect, and return how they would change the state's size."""
-        self._refuse_after_failure()
+        self.raise_failure()
         if self.is_bare or self.refutation is not None:
             return SpaceEstimate()
         slot, time_ms, version = Slot(self.applied_through + 1), self.log_time_ms, self.versions.machine
@@ -616,7 +637,7 @@ class Applier:
         Raises:
             StorageError: A failure has left a slot half applied, and no part of it may become durable.
         """
-        self._refuse_after_failure()
+        self.raise_failure()
         if self._is_flushing or self._current_steps is not None:
             return False
         if self.is_bare:

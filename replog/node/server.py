@@ -48,6 +48,7 @@ from .driver.driver import Driver
 from .driver.stage_latency import LONG_TURN_S
 from .driver.startup_reconciliation import reconcile
 from .event_log import EventMemory, SteadyLog
+from .interface.applier_port import ApplierPort
 from .interface.events import (
     Event,
     HandOver,
@@ -447,7 +448,7 @@ class Node:
         return self.driver.replica
 
     @property
-    def applier(self) -> Applier:
+    def applier(self) -> ApplierPort:
         return self.driver.applier
 
     @property

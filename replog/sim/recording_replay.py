@@ -27,9 +27,10 @@ from replog.node.interface.io_ports import Ports
 from replog.node.interface.state_store_jobs import CompactState, Job, OpenSnapshot, ReadChunk, Scrub
 from replog.node.recording.event_formatting import event_line, stands_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
-from replog.node.recording.interceptors import DriverDependencies, Jobs, WatchedValue, intercepted
+from replog.node.recording.interceptors import DriverDependencies, Jobs, intercepted
 from replog.node.recording.recorder import NEWEST, OLDER
 from replog.node.recording.redaction import Contents
+from replog.node.recording.tape import WatchedValue, unchanged
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.options import PaxosOptions
@@ -120,10 +121,6 @@ class _Snapshot:
         """Do nothing, because the stand-in holds no resources."""
 
 
-def _as_it_is(answer: Any) -> Any:
-    return answer
-
-
 class _ReadingTape:
     """A ``Tape`` that checks each call against the next recorded call and returns the recorded result."""
 
@@ -135,7 +132,8 @@ class _ReadingTape:
         self.put: Callable[[RecordedEvent], None]
         self.differs: _Differs | None = None
         self._say = say
-        self._known: dict[str, int] = {}
+        self._changed: dict[str, msgspec.Raw] = {}
+        """The recorded values that the driver has not read yet, by name."""
         self._readings = 0
         self._over_at = 0
         self.begin(beginning.entries, 0)
@@ -145,9 +143,7 @@ class _ReadingTape:
         self._entries = deque(entries)
         self._readings, self._over_at = 0, over_at
 
-    def call(
-        self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = lambda answer: answer
-    ) -> _T:
+    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
         call = self._next_call()
         if call is None or call.line != line:
             self.differ(_NOTHING if call is None else call.line, line)
@@ -160,7 +156,7 @@ class _ReadingTape:
         while self._entries:
             match self._entries.popleft():
                 case Seen(name, value):
-                    self._known[name] = value
+                    self._changed[name] = value
                 case Put(event):
                     self.put(event)
                 case call:
@@ -178,14 +174,16 @@ class _ReadingTape:
         self.differs = self.differs or _Differs(recorded, here)
         raise self.differs
 
-    def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
+    def seen(self, watched: WatchedValue, read: Callable[[], _T]) -> _T:
         entry = self._entries[0] if self._entries else None
-        if isinstance(entry, Seen) and entry.name == sight.name:
+        if isinstance(entry, Seen) and entry.name == watched.name:
             self._entries.popleft()
-            self._known[entry.name] = entry.value
-        if sight.name not in self._known:
-            self.differ(entry.line if isinstance(entry, Call) else _NOTHING, f"looks at what {sight.name} is")
-        return self._known[sight.name]
+            self._changed[entry.name] = entry.value
+        if watched.name in self._changed:
+            watched.value = msgspec.msgpack.decode(self._changed.pop(watched.name), type=watched.kind)
+        if watched.value is msgspec.UNSET:
+            self.differ(entry.line if isinstance(entry, Call) else _NOTHING, f"reads {watched.name}")
+        return cast(_T, watched.value)
 
     def reading(self, clock: Callable[[], float]) -> float:
         self._readings += 1
@@ -321,7 +319,7 @@ def replay_record(path: Path, say: Say) -> RecordReplay:
     """Replay a recording up to its end or its first difference, passing each output line to ``say``.
 
     Raises:
-        ConfigError: The file is not a recording.
+        ConfigError: The file is not a recording of this release.
     """
     frames = read_frames(path)
     beginning = next(frames, None)
@@ -332,7 +330,7 @@ def replay_record(path: Path, say: Say) -> RecordReplay:
         )
     recovered = beginning.recovered
     say(
-        f"{node_name(beginning.node)} of release {beginning.release or 'unknown'} begins with promise "
+        f"{node_name(beginning.node)} of release {beginning.release} begins with promise "
         f"{recovered.promise}, chosen through {recovered.chosen_through}"
     )
     difference: RecordedDifference | None = None

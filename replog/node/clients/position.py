@@ -1,22 +1,40 @@
-"""The node's position in the log, as reported to clients."""
+"""The owner of the node's applier, and the node's position in the log as reported to clients."""
 
 from __future__ import annotations
 
-from replog.apply.applier import Applier
+from collections.abc import Callable
+
 from replog.apply.metadata import Restored
 from replog.node.interface.address_book import AddressBook
+from replog.node.interface.applier_port import ApplierPort
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.replica import Replica
 
 
 class NodePosition:
-    """Reports how far the node has applied and compacted its log, and which node is the leader."""
+    """Owns the applier. Reports how far the node has applied and compacted its log, and which node is the leader.
 
-    def __init__(self, replica: Replica, address_book: AddressBook, applier: Applier) -> None:
+    Args:
+        make_applier: Creates an applier on the stored state.
+    """
+
+    def __init__(self, replica: Replica, address_book: AddressBook, make_applier: Callable[[], ApplierPort]) -> None:
         self._replica = replica
         self._address_book = address_book
-        self.applier = applier
-        """The current applier. The driver replaces it when a snapshot is installed, so do not cache it."""
+        self._make_applier = make_applier
+        self.applier = make_applier()
+        """The applier of the current state. ``reopen_state`` replaces it, so no other object may keep it."""
+        self._counted_before: dict[str, int] = {}
+
+    def reopen_state(self) -> None:
+        """Create a new applier, because a snapshot has just replaced the state."""
+        self._counted_before, genesis = self.counts(), self.applier.genesis
+        self.applier = self._make_applier()
+        self.applier.inherit_genesis(genesis)
+
+    def counts(self) -> dict[str, int]:
+        """Return the counters of all appliers since the node started, such as the commands applied."""
+        return {name: count + self._counted_before.get(name, 0) for name, count in self.applier.counts().items()}
 
     @property
     def applied_through(self) -> Slot:

@@ -9,7 +9,7 @@ import trio
 
 from replog.apply import fixed_stack
 from replog.apply.fixed_stack import get_limit, set_limit
-from replog.errors import StorageError, error_text
+from replog.errors import error_text
 
 ANSWER_BYTES_MAX = 32 * 2**20
 
@@ -17,8 +17,7 @@ ANSWER_BYTES_MAX = 32 * 2**20
 class Queried(Protocol):
     """The part of ``Applier`` that runs queries."""
 
-    @property
-    def failure(self) -> StorageError | None: ...
+    def raise_failure(self) -> None: ...
 
     def query(self, request: bytes) -> bytes: ...
 
@@ -58,6 +57,5 @@ def answer_query(state: Queried, request: bytes, passed_on: tuple[type[BaseExcep
             answer, is_failed = error_text(error), True
         if get_limit() != limit:
             set_limit(limit)
-    if state.failure is not None:
-        raise state.failure
+    state.raise_failure()
     return answer, is_failed

@@ -21,8 +21,9 @@ from typing import Final
 
 import attrs
 
-from replog.apply.change_feed import WRITE_OVERHEAD_BYTES, ChangeFeed, Page, Position, Write
+from replog.apply.change_feed import WRITE_OVERHEAD_BYTES, Page, Position, Write
 from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import ChangeFeedPort
 from replog.node.interface.client_link import ClientLink, SendToClient
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -143,7 +144,7 @@ class Watchers:
         ]
 
     @property
-    def _feed(self) -> ChangeFeed:
+    def _feed(self) -> ChangeFeedPort:
         return self._position.applier.feed
 
     # --- requests ---

@@ -8,12 +8,12 @@ installed.
 from __future__ import annotations
 
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Collection
 from typing import Final
 
-from replog.apply.applier import Applier
 from replog.apply.executor import Outcome
+from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients
 from replog.node.clients.watchers import Watchers
 from replog.node.settings import NodeOptions
@@ -88,18 +88,6 @@ RELEASED_SLOTS_MAX = 1024
 """The maximum number of chosen slots buffered in memory. Further slots are read back from the log to be applied."""
 RELEASED_BYTES_MAX = 16 * 2**20
 
-COUNTED = (
-    "commands_applied",
-    "commands_failed",
-    "commands_repeated",
-    "sessions_expired",
-    "slots_malformed",
-    "submissions_malformed",
-    "timers_failed",
-    "timers_fired",
-)
-"""The names of the ``Applier`` counters. They restart at 0 when a snapshot is installed."""
-
 ReadLog = Callable[[Slot, Slot, int], list[AcceptedSlot]]
 
 
@@ -107,8 +95,6 @@ class ApplyQueue:
     """Buffers the slots that are chosen but not yet applied, and passes them to the ``Applier``.
 
     Args:
-        applier: The applier of the current state.
-        make_applier: Creates a new applier after a snapshot is installed.
         clients: The connected clients, which may be waiting for the state.
         watchers: The clients' watches, which may be waiting for a snapshot.
         jobs: The state store's background jobs. Applying waits for a flush that is behind, and for an installation.
@@ -120,8 +106,7 @@ class ApplyQueue:
 
     def __init__(
         self,
-        applier: Applier,
-        make_applier: Callable[[], Applier],
+        position: NodePosition,
         replica: Replica,
         options: NodeOptions,
         clients: Clients,
@@ -138,7 +123,7 @@ class ApplyQueue:
         self._on_outcomes = on_outcomes
         self._is_over = is_over
         self._is_founding = is_founding
-        self._make_applier = make_applier
+        self._position = position
         self._replica = replica
         self._standing = replica.local_state
         self._options = options
@@ -148,9 +133,6 @@ class ApplyQueue:
         self._now_s = 0.0
         self.deadline_s = math.inf
         """The time at which delayed slots are due; infinity if there are none."""
-        self.applier = applier
-        self._counted_before: Counter[str] = Counter()
-        """The counter totals of the previous appliers."""
         self._released: deque[AcceptedSlot] = deque()
         self._released_bytes = 0
         self._is_stopped = False
@@ -165,21 +147,10 @@ class ApplyQueue:
     def sizes(self) -> list[Size]:
         return [Size("released slots", len(self._released), RELEASED_SLOTS_MAX + self._options.apply_slots_max)]
 
-    def on_snapshot_installed(self) -> None:
-        """Create a new applier for the state that a snapshot has just replaced.
-
-        The id of the log's first batch (``genesis``) is carried over, because snapshots of older releases lack it.
-        """
-        self._counted_before = self.counts()
-        genesis = self.applier.genesis
-        self.applier = self._make_applier()
-        self.applier.genesis = self.applier.genesis or genesis
+    def on_state_replaced(self) -> None:
+        """Drop the buffered slots, which a snapshot may have covered."""
         self._released.clear()
         self._released_bytes = 0
-
-    def counts(self) -> Counter[str]:
-        """Return the applier's counters, such as commands applied, since the node started. All are zero in a replay."""
-        return self._counted_before + Counter({name: getattr(self.applier, name, 0) for name in COUNTED})
 
     def keep(self, released: list[AcceptedSlot]) -> None:
         """Buffer newly chosen slots. Slots that exceed the memory bound are read from the log later."""
@@ -213,7 +184,7 @@ class ApplyQueue:
 
     def tell(self) -> None:
         """Report the state machine's progress to the Paxos core."""
-        applier = self.applier
+        applier = self._position.applier
         slot, digest = applier.checkpoint()
         if slot > applier.verified_through:
             slot, digest = BEFORE_LOG, b""  # different code may explain a difference there
@@ -228,13 +199,13 @@ class ApplyQueue:
         if self._has_begun and (self._is_late or self._is_over()):
             return True
         was_late, self._has_begun, self._is_late = self._is_late, True, False
-        if not self.applier.is_inside_slot and (
-            self._jobs.is_installing or self.applier.applied_through >= self._standing.chosen_through
+        if not self._position.applier.is_inside_slot and (
+            self._jobs.is_installing or self._position.applier.applied_through >= self._standing.chosen_through
         ):
             return False
-        if self.applier.refutation is not None:
+        if self._position.applier.refutation is not None:
             return False
-        is_urgent = was_late or self.applier.applied_through < self._urgent_through
+        is_urgent = was_late or self._position.applier.applied_through < self._urgent_through
         if not is_urgent and self._delay.goes_on(self._released_bytes, self._now_s):
             self.deadline_s = self._delay.deadline_s
             return False
@@ -251,17 +222,20 @@ class ApplyQueue:
         replica, established_at = self._replica, self._replica.established_at
         if established_at is None:
             self._has_proposed_settings = False
-        elif not self._has_proposed_settings and self.applier.applied_through >= established_at:
+        elif not self._has_proposed_settings and self._position.applier.applied_through >= established_at:
             if self._is_founding():
                 return False  # only the first batch of the log can set its versions
-            settings = self.applier.settings_to_tell()
+            settings = self._position.applier.settings_to_tell()
             self._has_proposed_settings = not settings or replica.submit(settings) is None
             return bool(settings) and self._has_proposed_settings
         return False
 
     def _apply(self) -> bool:
         jobs = self._jobs
-        applier, goal = self.applier, self._delay.through if self._is_stopped else self._standing.chosen_through
+        applier, goal = (
+            self._position.applier,
+            self._delay.through if self._is_stopped else self._standing.chosen_through,
+        )
         if applier.is_inside_slot:
             if not self._finish():
                 return True
@@ -292,7 +266,7 @@ class ApplyQueue:
 
     def _finish(self) -> bool:
         """Continue applying the current slot, and return whether it is complete."""
-        outcomes = self.applier.run(self._is_over)
+        outcomes = self._position.applier.run(self._is_over)
         if outcomes is None:
             return False
         self._on_outcomes(outcomes)

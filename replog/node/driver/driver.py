@@ -21,7 +21,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from replog.apply.applier import Applier
 from replog.errors import Damaged, MemberRemoved
 from replog.node.clients.position import NodePosition
 from replog.node.clients.queries import answer_query
@@ -29,6 +28,7 @@ from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
 from replog.node.clients.watchers import Watchers
 from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import ApplierPort, StateStorePort
 from replog.node.interface.events import (
     ChangeMembers,
     ClientClosed,
@@ -67,7 +67,6 @@ from replog.paxos.effects import Effects, LogWrite, Notice, NoticeKind, Refusal
 from replog.paxos.membership import newest
 from replog.paxos.messages import AcceptedSlot, SnapshotChunk
 from replog.paxos.replica import Replica
-from replog.storage.state.interface import StateStore
 from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
@@ -152,8 +151,8 @@ class Driver:
         seeds: Mapping[NodeId, str],
         options: NodeOptions,
         replica: Replica,
-        make_applier: Callable[[], Applier],
-        state_store: StateStore,
+        make_applier: Callable[[], ApplierPort],
+        state_store: StateStorePort,
         ports: Ports,
         clock: Callable[[], float],
         stopwatch: Callable[[], float],
@@ -165,8 +164,7 @@ class Driver:
         self.replica = replica
         self.peer_sender = PeerSender(replica, ports.peers, options)
         self.peer_handler = PeerHandler(replica, seeds, ports.peers, self.peer_sender)
-        self.applier = make_applier()
-        self.position = NodePosition(replica, self.peer_handler.address_book, self.applier)
+        self.position = NodePosition(replica, self.peer_handler.address_book, make_applier)
         quota = MemoryQuota(options.inbox_bytes_max, options.inbox_submissions_max)
         self.clients = Clients(self.position, log, quota, options.clients_bytes_max)
         self.watchers = Watchers(
@@ -226,8 +224,7 @@ class Driver:
             is_newer_state_known=self.upgrades.is_newer_state_known,
         )
         self.apply_queue: ApplyQueue = ApplyQueue(
-            self.applier,
-            make_applier,
+            self.position,
             replica,
             options,
             self.clients,
@@ -350,7 +347,7 @@ class Driver:
             self.watchers.deadline_s,
             self.verifier.deadline_s,
         )
-        if (due_ms := self.applier.next_timer_ms) is not None and not self.verifier.is_paused:
+        if (due_ms := self.position.applier.next_timer_ms) is not None and not self.verifier.is_paused:
             tick_at_s = propose_tick(self.replica, due_ms, now_s)
             self.is_due, self.deadline_s = self.is_due or tick_at_s <= now_s, min(self.deadline_s, tick_at_s)
 
@@ -409,8 +406,10 @@ class Driver:
             self.is_due = True
         if effects.reads_refused:
             self._refuse_reads(effects.reads_refused)
-        if self.clients.reads.are_ready() and not self.applier.is_inside_slot:
-            self.is_due = self.clients.reads.answer(partial(answer_query, self.applier), self._is_over) or self.is_due
+        if self.clients.reads.are_ready() and not self.position.applier.is_inside_slot:
+            self.is_due = (
+                self.clients.reads.answer(partial(answer_query, self.position.applier), self._is_over) or self.is_due
+            )
         if effects.slot_reads or effects.chunks_to_send or effects.chunks_received:
             self._serve_catch_up(effects)
         self._core_deadline_s = effects.deadline_s
@@ -490,7 +489,7 @@ class Driver:
 
         Nothing is sent between installing a snapshot and dropping the log entries that it replaces.
         """
-        is_whole = self.applier.applied_through <= self.replica.local_state.chosen_through
+        is_whole = self.position.applier.applied_through <= self.replica.local_state.chosen_through
         self.is_due = (is_whole and self.clients.subscriptions.feed(self.read_log, self._is_over)) or self.is_due
 
     def _serve_watchers(self) -> None:
@@ -546,13 +545,13 @@ class Driver:
 
     def _compactable_through(self) -> Slot:
         """Return the last slot that the durable state includes and that no other member depends on."""
-        through = min(self.applier.durable_through, self.replica.spared_through)
+        through = min(self.position.applier.durable_through, self.replica.spared_through)
         return Slot(through)
 
     def _shrink_log(self) -> None:
         """Return the log's space to the disk, but retain the slots that the state, peers or the archive still need."""
         through = self.jobs.unneeded_through(self._compactable_through(), self.now_s)
-        self._log_port.shrink(self.applier.archived_limit(through, self.replica.compacted_through))
+        self._log_port.shrink(self.position.applier.archived_limit(through, self.replica.compacted_through))
 
     def _on_swapped(self, applied_through: Slot) -> None:
         """Switch to a snapshot received from a peer, and start dropping the log entries that the snapshot replaces.
@@ -560,29 +559,33 @@ class Driver:
         The driver reports the finished installation to the Paxos core only after the log has been updated (P6).
         """
         self.watchers.before_state_replaced()
-        self.apply_queue.on_snapshot_installed()
-        self.applier = self.position.applier = self.apply_queue.applier
+        self.position.reopen_state()
+        self.apply_queue.on_state_replaced()
         self.replica.on_state_replaced()
         self.verifier.on_state_replaced()
         self.clients.request_resend()
-        self._log_port.install_floor(applied_through, newest(self.replica.membership, self.applier.membership))
+        self._log_port.install_floor(applied_through, newest(self.replica.membership, self.position.applier.membership))
 
     def _on_floor_installed(self, event: FloorInstalled) -> None:
         self._log.info("state_installed", applied_through=event.through)
         self.jobs.on_floor_installed()
         self.apply_queue.tell()
-        self.replica.on_state_installed(event.through, self.applier.membership)
+        self.replica.on_state_installed(event.through, self.position.applier.membership)
         self.verifier.on_state_installed()
 
     # --- position ---
 
     @property
+    def applier(self) -> ApplierPort:
+        return self.position.applier
+
+    @property
     def applied_through(self) -> Slot:
-        return self.applier.applied_through
+        return self.position.applier.applied_through
 
     @property
     def genesis(self) -> bytes:
-        return self.applier.genesis
+        return self.position.applier.genesis
 
 
 def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:

@@ -22,7 +22,6 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.apply.applier import Applier
 from replog.apply.submission_format import (
     ActivateCluster,
     ActivateMachine,
@@ -42,6 +41,7 @@ from replog.apply.versions import (
 from replog.errors import UnsupportedVersion
 from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import ApplierPort
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
@@ -58,7 +58,7 @@ _Plan = tuple[UpgradeState, str, VersionEntry | None]
 """How far a request has come, the reason to report, and the entry to propose."""
 
 
-def own_profile(applier: Applier) -> Profile:
+def own_profile(applier: ApplierPort) -> Profile:
     """Return the release and supported versions that this node announces to its peers and clients."""
     local = applier.local_versions
     return msgspec.structs.replace(
@@ -75,17 +75,17 @@ def own_profile(applier: Applier) -> Profile:
     )
 
 
-def _is_empty(applier: Applier) -> bool:
+def _is_empty(applier: ApplierPort) -> bool:
     """Return whether this node has applied no batch of commands yet, so that its cluster version may still be unset."""
     return not applier.log_time_ms and applier.versions.cluster == BASE_CLUSTER_VERSION
 
 
-def _is_outdated(applier: Applier) -> bool:
+def _is_outdated(applier: ApplierPort) -> bool:
     """Return whether the applier has stopped because its state needs a machine version that the code has dropped."""
     return applier.refutation is not None and applier.refutation.is_outdated
 
 
-def _too_new(applier: Applier) -> UnsupportedVersion:
+def _too_new(applier: ApplierPort) -> UnsupportedVersion:
     return unsupported_machine(applier.local_versions, applier.versions, applier.applied_through + 1)
 
 
@@ -161,7 +161,7 @@ class Upgrades:
         """Return whether a connected member's state needs no machine version that this node's code has dropped."""
         return any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values())
 
-    def _await_snapshot(self, applier: Applier, now_s: float) -> None:
+    def _await_snapshot(self, applier: ApplierPort, now_s: float) -> None:
         """Wait for a peer's snapshot, because this node's state machine code is too new for its own state.
 
         Raises ``UnsupportedVersion`` if no member has a state that this code can run, once all members have connected
@@ -174,7 +174,7 @@ class Upgrades:
         if now_s >= self._give_up_at_s or all(self._profiles_of(self._replica.membership.members).values()):
             raise _too_new(applier)
 
-    def _follow(self, applier: Applier) -> None:
+    def _follow(self, applier: ApplierPort) -> None:
         """React to a change of the applier's versions: log it, schedule a flush and update the advertised versions."""
         before, versions, local = self._versions, applier.versions, applier.local_versions
         is_switched = (before.machine, before.oldest_machine) != (versions.machine, versions.oldest_machine)

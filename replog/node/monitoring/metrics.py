@@ -13,10 +13,10 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from replog.apply.applier import Applier
 from replog.net.link import Link
 from replog.net.tls.credentials import Credentials
 from replog.node.driver.driver import Driver
+from replog.node.interface.applier_port import ApplierPort
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.effects import Refusal
 from replog.paxos.status import ReplicaStatus
@@ -43,8 +43,8 @@ class Look:
         self.node: NodeId = node.node
         self.driver: Driver = node.driver
         self.replica: ReplicaStatus = node.replica.status()
-        self.applier: Applier = node.applier
-        self.counted: Mapping[str, int] = node.driver.apply_queue.counts()
+        self.applier: ApplierPort = node.applier
+        self.counted: Mapping[str, int] = node.driver.position.counts()
         self.log: WriterStatistics = node.log_port.statistics()
         self.events: dict[str, int] = dict(node.log.counts)
         self.event_times_ms: Mapping[str, int] = node.log.last_ms

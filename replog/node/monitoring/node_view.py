@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from replog.apply.applier import Applier
 from replog.node.driver.driver import Driver
 from replog.node.event_log import EventMemory
+from replog.node.interface.applier_port import ApplierPort
 from replog.node.runtime.incoming_message_handler import LinkHandler
 from replog.node.runtime.log_worker import LogPort
 from replog.node.settings import ReplicaConfig
@@ -47,7 +47,7 @@ class NodeView(Protocol):
     def applied_through(self) -> int: ...
 
     @property
-    def applier(self) -> Applier: ...
+    def applier(self) -> ApplierPort: ...
 
     @property
     def uptime_s(self) -> float: ...

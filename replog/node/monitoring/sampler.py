@@ -180,7 +180,7 @@ class Sampler:
         dispatcher, times = self._driver.dispatcher, self._driver.times
         return _Counts(
             now_s=trio.current_time(),
-            commands=self._driver.apply_queue.counts()["commands_applied"],
+            commands=self._driver.position.counts()["commands_applied"],
             reads=dispatcher.reads + dispatcher.reads_stale,
             busy_s=self._long_turns.total_s,
             commits=self._log_port.statistics().latencies_us,

@@ -9,7 +9,6 @@ import attrs
 
 from replog.apply.metadata import Restored
 from replog.apply.verified_results import CodeState
-from replog.node.driver.apply_queue import COUNTED
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory
 from replog.node.second_founding import second_founding_warning
@@ -285,12 +284,12 @@ def _problems(driver: Driver, replica: ReplicaStatus) -> Iterator[str]:
 def _counters(node: NodeView, replica: ReplicaStatus) -> dict[str, int]:
     """Return the node's counters since it started."""
     driver = node.driver
-    counted, commits = driver.apply_queue.counts(), node.log_port.statistics()
+    counted, commits = driver.position.counts(), node.log_port.statistics()
     return {
         "turns": driver.turns,
         "submissions": driver.dispatcher.submissions,
         "submissions_refused": driver.dispatcher.refusals.total(),
-        **{name: counted[name] for name in COUNTED},
+        **counted,
         "commits": commits.commits,
         "writes": commits.writes,
         "records": commits.records,

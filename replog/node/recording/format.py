@@ -5,7 +5,10 @@ call that it made. So the run can be replayed without disks, peers or clients, a
 
 The file starts with ``MAGIC``. Each frame has the content's length (4 bytes, big-endian), its crc32c (4 bytes) and the
 content: a zlib-compressed, msgpack-encoded ``Beginning`` or ``Turn``. A crash may truncate the file anywhere, so data
-after the last complete frame is ignored. The class names are tags in this format and must not change.
+after the last complete frame is ignored.
+
+A recording belongs to the release that wrote it, because another release's driver makes other calls. Only the framing
+and the position of the release in ``Beginning`` are fixed, so that any release can name the writer.
 """
 
 from __future__ import annotations
@@ -14,15 +17,11 @@ import struct
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import crc32c
 import msgspec
 
-from replog.apply.executor import Outcome
-from replog.apply.metadata import Restored
-from replog.apply.verified_results import CodeState, Refutation
-from replog.apply.versions import LocalVersions, Versions
 from replog.errors import ConfigError
 from replog.node.interface.events import (
     ChangeMembers,
@@ -51,11 +50,11 @@ from replog.node.interface.events import (
     StopApplying,
     Written,
 )
-from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
-from replog.paxos.membership import Membership
+from replog.paxos.ballot import NodeId
 from replog.paxos.recovered_state import Recovered
+from replog.wire.version_negotiation import RELEASE
 
-RECORD_VERSION = 3
+RECORD_VERSION = 4
 RECORD_BEGINNING = b"replog record "
 MAGIC = b"%s%d\n" % (RECORD_BEGINNING, RECORD_VERSION)
 RECORD_FRAME_BYTES_MAX = 512 * 2**20
@@ -108,10 +107,10 @@ class Call(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class Seen(msgspec.Struct, array_like=True, frozen=True, tag=True):
-    """A recording entry: the new value of something that the driver polls, such as a byte counter."""
+    """A recording entry: the new, msgpack-encoded value of something that the driver polls, such as a byte counter."""
 
     name: str
-    value: int
+    value: msgspec.Raw
 
 
 class Put(msgspec.Struct, array_like=True, frozen=True, tag=True):
@@ -165,47 +164,6 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
     error: str
 
 
-class Applied(msgspec.Struct, array_like=True, frozen=True):
-    """The recorded result of applying a slot, and the applier's position afterwards.
-
-    Attributes:
-        outcomes: The outcomes for clients connected to this node; None if the slot is not finished.
-        genesis: The id of the log's first batch if this slot changed it, and otherwise empty.
-        versions, local_versions, code_state: The applier's new values if this slot changed them, and otherwise None.
-    """
-
-    outcomes: list[Outcome] | None
-    log_time_ms: int
-    checkpoint_slot: Slot
-    checkpoint_digest: bytes
-    genesis: bytes = b""
-    versions: Versions | None = None
-    local_versions: LocalVersions | None = None
-    verified_through: Slot = BEFORE_LOG
-    code_state: CodeState | None = None
-    refutation: Refutation | None = None
-    next_timer_ms: int | None = None
-
-
-class AppliedSoFar(msgspec.Struct, array_like=True, frozen=True):
-    """The state of an ``Applier`` when it was created, recorded so that a replay starts from the same position."""
-
-    applied_through: Slot
-    log_time_ms: int
-    checkpoint_slot: Slot
-    checkpoint_digest: bytes
-    membership: Membership | None = None
-    is_bare: bool = False
-    genesis: bytes = b""
-    restored: Restored | None = None
-    versions: Versions = Versions()
-    local_versions: LocalVersions = LocalVersions()
-    refutation: Refutation | None = None
-    code: str = ""
-    code_state: CodeState | None = None
-    next_timer_ms: int | None = None
-
-
 class LinkFacts(msgspec.Struct, array_like=True, frozen=True):
     """The constant properties of a client connection."""
 
@@ -227,21 +185,39 @@ def read_frames(path: Path) -> Iterator[Beginning | Turn]:
     """Yield the complete frames of a recording, in order.
 
     Raises:
-        ConfigError: The file is unreadable, is not a recording, or has another format version.
+        ConfigError: The file is unreadable, is not a recording, or was written by another release.
     """
     try:
         with path.open("rb") as file:
-            if file.read(len(MAGIC)) != MAGIC:
-                raise ConfigError(f"{path} is not a recording in this release's format (version {RECORD_VERSION}).")
-            while len(header := file.read(_FRAME.size)) == _FRAME.size:
-                length, crc = _FRAME.unpack(header)
-                if length > RECORD_FRAME_BYTES_MAX:
-                    return
-                packed = file.read(length)
-                if len(packed) < length or crc32c.crc32c(packed) != crc:
-                    return
-                yield _decoder.decode(zlib.decompress(packed))
+            first_line = file.readline(2 * len(MAGIC))
+            if not first_line.startswith(RECORD_BEGINNING):
+                raise ConfigError(f"{path} is not a recording; `replog serve --record FILE` writes one.")
+            for number, content in enumerate(_contents(file)):
+                if number == 0:
+                    _check_release(path, content, is_same_format=first_line == MAGIC)
+                yield _decoder.decode(content)
     except OSError as error:
         raise ConfigError(f"{path} can't be read: {error.strerror}.") from error
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"the recording {path} can't be decoded; another release wrote it: {error}.") from error
+    except (msgspec.DecodeError, UnicodeDecodeError, zlib.error) as error:
+        raise ConfigError(f"the recording {path} can't be decoded; other code than this wrote it: {error}.") from error
+
+
+def _contents(file: BinaryIO) -> Iterator[bytes]:
+    while len(header := file.read(_FRAME.size)) == _FRAME.size:
+        length, crc = _FRAME.unpack(header)
+        if length > RECORD_FRAME_BYTES_MAX:
+            return
+        packed = file.read(length)
+        if len(packed) < length or crc32c.crc32c(packed) != crc:
+            return
+        yield zlib.decompress(packed)
+
+
+def _check_release(path: Path, first_frame: bytes, *, is_same_format: bool) -> None:
+    """Refuse a recording of another release. The files that hold a recording's newest turns name no release."""
+    match msgspec.msgpack.decode(first_frame):
+        case [Beginning.__name__, str(release), *_] if release != RELEASE or not is_same_format:
+            raise ConfigError(
+                f"{path} was recorded by replog {release or 'of an unknown release'}, and this is {RELEASE}. Replay it "
+                "with the code that recorded it."
+            )

@@ -1,52 +1,44 @@
 """Intercept all of a driver's outgoing calls and route them through a ``Tape``, for recording and replay.
 
 A recording tape performs each call and stores the call and its result. A replaying tape performs nothing: it compares
-the call with the stored one and returns the stored result. The interceptors never change a result, and are installed
-only when a run is recorded or replayed. Replay compares the strings in this module, so they must not change.
+the call with the stored one and returns the stored result. The interceptors are installed
+only when a run is recorded or replayed. A replay compares the strings in this module with the recorded ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypedDict, TypeVar, cast
+from collections.abc import Callable, Mapping
+from typing import Any, TypedDict
 
 import attrs
-import msgspec
+from msgspec.structs import replace
 
-from replog.apply.applier import Applier
-from replog.apply.change_feed import Changes, Page, Position
+from replog.apply.change_feed import Changes, Page
 from replog.apply.executor import Outcome
-from replog.apply.metadata import Safe
-from replog.apply.space_estimate import SpaceEstimate
-from replog.apply.submission_format import Commands
-from replog.apply.versions import LocalVersions
-from replog.errors import StorageError
 from replog.node.clients.queries import checked
-from replog.node.driver.apply_queue import COUNTED
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import Route
+from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort, StateStorePort
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.io_ports import ClientPort, LogPort, PeerPort, Ports, StatePort
 from replog.node.interface.state_store_jobs import Job
-from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
+from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
 from replog.paxos.message_formatting import describe_message, describe_write
-from replog.paxos.messages import AcceptedSlot, CommandResult, DigestChain, Message, Revealed
-from replog.storage.state.interface import StateStore
+from replog.paxos.messages import AcceptedSlot, CommandResult, Message
 
 from .event_formatting import frame_line, job_line, log_line
-from .format import Applied, AppliedSoFar, LinkFacts
-from .redaction import Contents
-
-_T = TypeVar("_T")
+from .format import LinkFacts
+from .tape import Tape, WatchedValue
+from .taped_interface import Redaction, redaction, taped
 
 
 class DriverDependencies(TypedDict):
     """The I/O interfaces, stores and clocks that a ``Driver`` is constructed with."""
 
-    make_applier: Callable[[], Applier]
-    state_store: StateStore
+    make_applier: Callable[[], ApplierPort]
+    state_store: StateStorePort
     ports: Ports
     clock: Callable[[], float]
     stopwatch: Callable[[], float]
@@ -54,55 +46,12 @@ class DriverDependencies(TypedDict):
     status: Callable[[str], bytes]
 
 
-class Tape(Protocol):
-    """Records a driver's calls, or replays them from a recording."""
-
-    node: NodeId
-    contents: Contents
-
-    @property
-    def is_driver_asking(self) -> bool:
-        """Whether the code now running is the driver's own, so that the external values it reads must be recorded.
-
-        This is true during a driver iteration, except inside an intercepted call.
-        """
-
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = ...) -> _T:
-        """Perform or replay a call, and return its result.
-
-        Args:
-            line: The text that describes the call.
-            kind: The type of the recorded result.
-            act: Performs the call.
-            hide: Redacts the result for the recording.
-        """
-
-    def seen(self, sight: WatchedValue, look: Callable[[], int]) -> int:
-        """Return a value that the driver polls. Recording calls ``look`` and stores the result; replay returns the
-        stored one.
-        """
-
-    def reading(self, clock: Callable[[], float]) -> float:
-        """Return a real or replayed clock reading."""
-
-    def concerns(self, outcome: Outcome) -> bool:
-        """Return whether a connected client is waiting for ``outcome``."""
-
-
-@attrs.define
-class WatchedValue:
-    """A named value that changes outside the driver, and its last observed value."""
-
-    name: str
-    value: int | None = None
-
-
 def intercepted(tape: Tape, dependencies: DriverDependencies) -> DriverDependencies:
     """Return the dependencies wrapped in interceptors that call ``tape``."""
     ports = dependencies["ports"]
     return DriverDependencies(
-        make_applier=lambda: cast(Applier, _Applier(tape, dependencies["make_applier"])),
-        state_store=cast(StateStore, _Store(tape, dependencies["state_store"])),
+        make_applier=lambda: _taped_applier(tape, dependencies["make_applier"]),
+        state_store=taped(tape, "store", StateStorePort, dependencies["state_store"]),
         ports=Ports(
             log=_Log(tape, ports.log),
             state=Jobs(tape, ports.state),
@@ -219,7 +168,7 @@ class _Clients:
         facts = self._tape.call(f"meets client {client}", LinkFacts | None, find)
         if facts is None:
             return None
-        return cast(ClientLink, _Link(self._tape, found[0] if found else None, client, facts))
+        return _Link(self._tape, found[0] if found else None, client, facts)
 
 
 class _Link:
@@ -232,20 +181,20 @@ class _Link:
         self.write_buffer_bytes_max = facts.write_buffer_bytes_max
         self.peer_address = facts.peer_address
         self._received = WatchedValue(f"bytes received from client {client}")
-        self._closed = WatchedValue(f"client {client} is closed")
+        self._closed = WatchedValue(f"client {client} is closed", bool)
         self._unsent = WatchedValue(f"bytes unsent to client {client}")
 
     @property
     def bytes_received(self) -> int:
-        return self._tape.seen(self._received, lambda: self._inner.bytes_received)
+        return self._tape.seen(self._received, lambda: int(self._inner.bytes_received))
 
     @property
     def is_closed(self) -> bool:
-        return bool(self._tape.seen(self._closed, lambda: self._inner.is_closed))
+        return self._tape.seen(self._closed, lambda: bool(self._inner.is_closed))
 
     @property
     def unsent_bytes(self) -> int:
-        return self._tape.seen(self._unsent, lambda: self._inner.unsent_bytes)
+        return self._tape.seen(self._unsent, lambda: int(self._inner.unsent_bytes))
 
     def write(self, frame: bytes) -> bool:
         return self._tape.call(frame_line(self.number, frame), bool, lambda: bool(self._inner.write(frame)))
@@ -254,291 +203,41 @@ class _Link:
         self._tape.call(f"closes client {self.number}", None, lambda: self._inner.close())
 
 
-class _Store:
-    """Intercepts the ``StateStore`` methods that the driver calls directly."""
-
-    def __init__(self, tape: Tape, inner: StateStore) -> None:
-        self._tape = tape
-        self._inner = inner
-        self._durable = WatchedValue("the stored state is durable through")
-        self._installed = WatchedValue("the stored state was received at")
-        self._available = WatchedValue("the space available to the state")
-        self._reserve = WatchedValue("the reserve of the state")
-        self._bloated = WatchedValue("a reader has bloated the state")
-
-    @property
-    def available_bytes(self) -> int:
-        return self._tape.seen(self._available, lambda: self._inner.available_bytes)
-
-    @property
-    def reserve_bytes(self) -> int:
-        return self._tape.seen(self._reserve, lambda: self._inner.reserve_bytes)
-
-    @property
-    def is_bloated_by_reader(self) -> bool:
-        return bool(self._tape.seen(self._bloated, lambda: self._inner.is_bloated_by_reader))
-
-    @property
-    def durable_through(self) -> int:
-        return self._tape.seen(self._durable, lambda: self._inner.durable_through)
-
-    @property
-    def installed_through(self) -> int:
-        return self._tape.seen(self._installed, lambda: self._inner.installed_through)
-
-    def get_record(self, key: bytes) -> bytes | None:
-        return self._tape.call(f"reads the record {key.decode()}", bytes | None, lambda: self._inner.get_record(key))
-
-    def bare_state(self, applied_through: Slot, records: Mapping[bytes, bytes]) -> tuple[bytes, bytes]:
-        line = f"makes a state without rows at slot {applied_through}"
-        return self._tape.call(line, tuple[bytes, bytes], lambda: self._inner.bare_state(applied_through, records))
-
-    def finish_install(self, applied_through: Slot) -> None:
-        line = f"swaps in the state at slot {applied_through}"
-        self._tape.call(line, None, lambda: self._inner.finish_install(applied_through))
+def _taped_applier(tape: Tape, make: Callable[[], ApplierPort]) -> ApplierPort:
+    made: list[ApplierPort] = []
+    tape.call("opens the state", None, lambda: made.append(make()))
+    return taped(tape, "applier", ApplierPort, made[0] if made else None, applier_redactions(tape))
 
 
-class _Feed:
-    """Intercepts the ``ChangeFeed`` methods. Its counters pass through, for monitoring."""
+def applier_redactions(tape: Tape) -> list[Redaction]:
+    """Return a redaction for each member of the applier whose result can hold application data."""
+    contents = tape.contents
 
-    def __init__(self, tape: Tape, inner: Any) -> None:
-        self._tape = tape
-        self._inner = inner
+    def outcomes(found: list[Outcome] | None) -> list[Outcome] | None:
+        return found and [contents.outcome(outcome) for outcome in found if tape.concerns(outcome)]
 
-    def __getattr__(self, name: str) -> Any:
-        assert not self._tape.is_driver_asking, f"the driver reads {name}, which is not recorded"
-        return getattr(self._inner, name)
+    def changes(found: Changes | None) -> Changes | None:
+        return found and replace(found, by_prefix=list(map(contents.writes, found.by_prefix)))
 
-    def retain(self, bytes_max: int, applied_through: Slot, is_inside_slot: bool) -> None:
-        line = f"retains {bytes_max} bytes of changes"
-        self._tape.call(line, None, lambda: self._inner.retain(bytes_max, applied_through, is_inside_slot))
+    def page(found: Page) -> Page:
+        return replace(found, rows=contents.writes(found.rows))
 
-    def changes(self, after: Position, through: Slot, prefixes: Sequence[bytes]) -> Changes | None:
-        def hide(found: Changes | None) -> Changes | None:
-            writes = self._tape.contents.writes
-            return found and msgspec.structs.replace(found, by_prefix=list(map(writes, found.by_prefix)))
+    def only_page(found: Page | None) -> Page | None:
+        return found and page(found)
 
-        line = f"reads the changes of slots {after.slot + 1}..{through} for {len(prefixes)} watchers"
-        found: Changes | None = self._tape.call(
-            line, Changes | None, lambda: self._inner.changes(after, through, prefixes), hide
-        )
-        return found
+    def result(found: CommandResult | None) -> CommandResult | None:
+        return found and contents.result(found)
 
-    def only_page(self, prefix: bytes, applied_through: Slot, page_bytes: int) -> Page | None:
-        line = f"reads a prefix of {len(prefix)} bytes"
-        page: Page | None = self._tape.call(
-            line, Page | None, lambda: self._inner.only_page(prefix, applied_through, page_bytes), self._hide
-        )
-        return page
-
-    def open_snapshot(self, number: int, prefix: bytes, applied_through: Slot) -> bool:
-        line = f"opens watch snapshot {number}"
-        return self._tape.call(line, bool, lambda: bool(self._inner.open_snapshot(number, prefix, applied_through)))
-
-    def next_page(self, number: int, page_bytes: int) -> Page:
-        line = f"reads a page of watch snapshot {number}"
-        page: Page = self._tape.call(line, Page, lambda: self._inner.next_page(number, page_bytes), self._hide)
-        return page
-
-    def close_snapshot(self, number: int) -> None:
-        self._tape.call(f"closes watch snapshot {number}", None, lambda: self._inner.close_snapshot(number))
-
-    def _hide(self, page: Page | None) -> Page | None:
-        return page and msgspec.structs.replace(page, rows=self._tape.contents.writes(page.rows))
-
-
-class _Applier:
-    """Intercepts the ``Applier`` members that the driver uses. Others pass through, for monitoring."""
-
-    def __init__(self, tape: Tape, make: Callable[[], Applier]) -> None:
-        self._tape = tape
-        made: list[Applier] = []
-
-        def begin() -> AppliedSoFar:
-            made.append(make())
-            one = made[0]
-            return AppliedSoFar(
-                one.applied_through,
-                one.log_time_ms,
-                *one.checkpoint(),
-                one.membership,
-                one.is_bare,
-                one.genesis,
-                one.restored,
-                tape.contents.versions(one.versions),
-                one.local_versions,
-                one.refutation,
-                one.code,
-                one.code_state,
-                next_timer_ms=one.next_timer_ms,
-            )
-
-        begun = tape.call("opens the state", AppliedSoFar, begin)
-        self._inner: Any = made[0] if made else None
-        self.applied_through = begun.applied_through
-        self.log_time_ms = begun.log_time_ms
-        self._checkpoint = begun.checkpoint_slot, begun.checkpoint_digest
-        self.membership = begun.membership
-        self.is_bare = begun.is_bare
-        self.genesis = begun.genesis
-        self.restored = begun.restored
-        self.next_timer_ms = begun.next_timer_ms
-        self.versions, self.local_versions = begun.versions, begun.local_versions
-        self.code, self.code_state, self.verified_through = begun.code, begun.code_state, begun.applied_through
-        self.refutation = begun.refutation
-        self.feed = _Feed(tape, made[0].feed if made else None)
-        self.is_inside_slot = False
-        self._unflushed = WatchedValue("unflushed keys")
-        self._durable = WatchedValue("the state is durable through")
-        self._flushed = WatchedValue("everything is on the disk")
-        self._failed = WatchedValue("the state has failed")
-
-    def __getattr__(self, name: str) -> Any:
-        assert name in COUNTED or not self._tape.is_driver_asking, f"the driver goes by {name}, which is in no record"
-        return getattr(self._inner, name)
-
-    def begin(self, slot: Slot, value: bytes) -> None:
-        text = self._tape.contents.fingerprint(self._tape.contents.value(value))
-        self._tape.call(f"begins slot {slot} {text}", None, lambda: self._inner.begin(slot, value))
-        self.is_inside_slot = True
-
-    def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
-        """Continue applying the current slot, through the recording or replaying tape.
-
-        The slot's progress is recorded, but not the applier's individual clock readings.
-        """
-        tape, contents, inner, slot = self._tape, self._tape.contents, self._inner, Slot(self.applied_through + 1)
-
-        def act() -> Applied:
-            outcomes = inner.run(is_over)
-            checkpoint_slot, checkpoint_digest = inner.checkpoint()
-            genesis = b"" if inner.genesis == self.genesis else inner.genesis
-            versions, local = contents.versions(inner.versions), inner.local_versions
-            return Applied(
-                outcomes,
-                inner.log_time_ms,
-                checkpoint_slot,
-                checkpoint_digest,
-                genesis,
-                None if versions == self.versions else versions,
-                None if local == self.local_versions else local,
-                inner.verified_through,
-                None if inner.code_state == self.code_state else inner.code_state,
-                inner.refutation,
-                next_timer_ms=inner.next_timer_ms,
-            )
-
-        def hide(applied: Applied) -> Applied:
-            if applied.outcomes is None:
-                return applied
-            text = [contents.outcome(outcome) for outcome in applied.outcomes if tape.concerns(outcome)]
-            return msgspec.structs.replace(applied, outcomes=text)
-
-        applied = tape.call(f"applies slot {slot}", Applied, act, hide)
-        self.versions = applied.versions or self.versions
-        self.local_versions = applied.local_versions or self.local_versions
-        if applied.outcomes is not None:
-            self.is_inside_slot = False
-            self.applied_through = slot
-            self.verified_through, self.refutation = applied.verified_through, applied.refutation
-            self.code_state = applied.code_state or self.code_state
-            self.log_time_ms = applied.log_time_ms
-            self.next_timer_ms = applied.next_timer_ms
-            self._checkpoint = applied.checkpoint_slot, applied.checkpoint_digest
-            self.genesis = applied.genesis or self.genesis
-        return applied.outcomes
-
-    def checkpoint(self) -> tuple[Slot, bytes]:
-        return self._checkpoint
-
-    @property
-    def is_refuted(self) -> bool:
-        return self.refutation is not None
-
-    def digest_chain(self, slots: Iterable[Slot]) -> DigestChain:
-        return self._tape.call("lists its digests", DigestChain, lambda: cast(Applier, self._inner).digest_chain(slots))
-
-    def hold_results(self, through: Slot, chosen_through: Slot) -> Revealed:
-        line = f"holds results through slot {through}"
-        return self._tape.call(line, Revealed, lambda: cast(Applier, self._inner).hold_results(through, chosen_through))
-
-    def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
-        line = f"hashes the results of slots {first}..{last}"
-        return self._tape.call(line, dict[Slot, bytes], lambda: dict(self._inner.command_hashes(first, last)))
-
-    def first_difference(self, hashes: Mapping[Slot, bytes]) -> CommandResult | None:
-        return self._result("looks for the first result that differs", lambda: self._inner.first_difference(hashes))
-
-    def command_result(self, slot: Slot, offset: int) -> CommandResult | None:
-        return self._result(
-            f"looks up command {offset} of slot {slot}", lambda: self._inner.command_result(slot, offset)
-        )
-
-    def _result(self, line: str, act: Callable[[], CommandResult | None]) -> CommandResult | None:
-        contents = self._tape.contents
-        found: CommandResult | None = self._tape.call(
-            line, CommandResult | None, act, lambda one: one and contents.result(one)
-        )
-        return found
-
-    def strip(self) -> None:
-        self._tape.call("keeps no state from here on", None, lambda: self._inner.strip())
-        self.is_bare, self._checkpoint = True, (BEFORE_LOG, b"")
-
-    def settings_to_tell(self) -> bytes:
-        line = "says which settings of sessions the log does not know"
-        return self._tape.call(line, bytes, lambda: bytes(self._inner.settings_to_tell()))
-
-    def is_open(self, session: int, key: bytes) -> bool | None:
-        line = f"looks for session {session}"
-        is_open: bool | None = self._tape.call(line, bool | None, lambda: self._inner.is_open(session, key))
-        return is_open
-
-    def query(self, request: bytes) -> bytes:
-        line = f"answers a read of {len(request)} bytes"
-        return self._tape.call(line, bytes, lambda: checked(self._inner.query(request)), self._tape.contents.data)
-
-    @property
-    def failure(self) -> StorageError | None:
-        if not self._tape.seen(self._failed, lambda: self._inner.failure is not None):
-            return None
-        return StorageError("the state has failed") if self._inner is None else self._inner.failure
-
-    @property
-    def unflushed_keys(self) -> int:
-        return self._tape.seen(self._unflushed, lambda: self._inner.unflushed_keys)
-
-    @property
-    def durable_through(self) -> int:
-        return self._tape.seen(self._durable, lambda: self._inner.durable_through)
-
-    @property
-    def is_flushed(self) -> bool:
-        return bool(self._tape.seen(self._flushed, lambda: self._inner.is_flushed))
-
-    def begin_flush(self) -> bool:
-        return self._tape.call("sets aside what is to be flushed", bool, lambda: bool(self._inner.begin_flush()))
-
-    def merge_refused_flush(self) -> None:
-        self._tape.call("merges the refused flush", None, lambda: self._inner.merge_refused_flush())
-
-    def estimate_space(self, submission: Commands) -> SpaceEstimate:
-        line = f"runs {len(submission.payloads)} commands on trial"
-        return self._tape.call(line, SpaceEstimate, lambda: cast(Applier, self._inner).estimate_space(submission))
-
-    def archived_limit(self, through: Slot, compacted_through: Slot) -> Slot:
-        line = f"asks which slots up to {through} the archive has"
-        return self._tape.call(line, Slot, lambda: Slot(self._inner.archived_limit(through, compacted_through)))
-
-    def note_safe(self, safe: Safe) -> None:
-        self._tape.call(f"notes {safe}", None, lambda: self._inner.note_safe(safe))
-
-    def end_flush(self) -> None:
-        def act() -> LocalVersions:
-            self._inner.end_flush()
-            return cast(LocalVersions, self._inner.local_versions)
-
-        self.local_versions = self._tape.call("lets go of what was flushed", LocalVersions, act)
+    return [
+        redaction(ApplierPort.run, outcomes),
+        redaction(ApplierPort.query, lambda answer: contents.data(checked(answer))),
+        redaction(ApplierPort.versions, contents.versions),
+        redaction(ApplierPort.first_difference, result),
+        redaction(ApplierPort.command_result, result),
+        redaction(ChangeFeedPort.changes, changes),
+        redaction(ChangeFeedPort.only_page, only_page),
+        redaction(ChangeFeedPort.next_page, page),
+    ]
 
 
 @attrs.frozen

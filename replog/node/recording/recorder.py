@@ -14,7 +14,7 @@ import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import attrs
 import msgspec
@@ -53,8 +53,9 @@ from .format import (
     Turn,
     encode_frame,
 )
-from .interceptors import DriverDependencies, WatchedValue, intercepted
+from .interceptors import DriverDependencies, intercepted
 from .redaction import Contents
+from .tape import WatchedValue, unchanged
 
 log = Logger(__name__)
 
@@ -65,10 +66,6 @@ OLDER, NEWEST, BEFORE = ".older", ".newest", ".before"
 """File name suffixes for the two rotating files of recent driver iterations, and for the previous run's recording."""
 
 _encode = msgspec.msgpack.Encoder().encode
-
-
-def _unchanged(answer: Any) -> Any:
-    return answer
 
 
 class Recorder:
@@ -175,44 +172,47 @@ class Recorder:
             failed = type(error).__name__
             raise
         finally:
-            self._is_inside = False
             stands = "" if failed else stands_line(driver)
+            self._is_inside = False
             over_at, entries = self._over_at, self._entries
             turn = Turn(driver.turns, first_event, events, now_s, time_ms, over_at, entries, stands, failed)
             self._files.write(encode_frame(turn))
 
-    # --- ``interceptors.Tape`` ---
+    # --- ``Tape`` ---
 
     @property
     def is_driver_asking(self) -> bool:
         return self._is_inside and not self._is_calling
 
-    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = _unchanged) -> _T:
+    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
         """Perform one of the driver's outgoing calls, and record the call and its result.
 
-        A call outside a driver iteration is performed but not recorded, because replay does not need it.
+        A call outside a driver iteration, or inside another call, is only performed. Replay does not need it.
         """
-        if not self._is_inside:
+        if not self.is_driver_asking:
             return act()
         self._is_calling = True
         try:
             answer = act()
+            hidden = hide(answer)
         except BaseException as error:
             error_length = msgspec.Raw(_encode(len(error_text(error))))
             self._entries.append(Call(line, error_length, type(error).__name__))
             raise
         finally:
             self._is_calling = False
-        self._entries.append(Call(line, msgspec.Raw(_encode(hide(answer)))))
+        self._entries.append(Call(line, msgspec.Raw(_encode(hidden))))
         return answer
 
-    def seen(self, watched: WatchedValue, read: Callable[[], int]) -> int:
+    def seen(self, watched: WatchedValue, read: Callable[[], _T]) -> _T:
         """Read an external value, and record it if it has changed."""
-        value = int(read())
-        if self._is_inside and value != watched.value:
+        value = read()
+        if not self.is_driver_asking:
+            return value
+        if value != watched.value:
             watched.value = value
-            self._entries.append(Seen(watched.name, value))
-        return value
+            self._entries.append(Seen(watched.name, msgspec.Raw(_encode(value))))
+        return cast(_T, watched.value)
 
     def reading(self, clock: Callable[[], float]) -> float:
         """Read the clock for the driver, and record the first reading that is past the current iteration's deadline.

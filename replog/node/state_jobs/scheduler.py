@@ -21,6 +21,7 @@ from replog.apply.submission_format import CloseSession
 from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import StateStorePort
 from replog.node.interface.client_link import SendToClient
 from replog.node.interface.state_store_jobs import (
     Asked,
@@ -43,7 +44,7 @@ from replog.paxos.messages import SnapshotChunk
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
 from replog.paxos.shared.peers import GUESTS_MAX
-from replog.storage.state.interface import StateSnapshot, StateStore
+from replog.storage.state.interface import StateSnapshot
 from replog.wire.client_messages import StatePiece
 
 from .compaction import CompactionSchedule
@@ -71,7 +72,7 @@ class StateJobs:
 
     def __init__(
         self,
-        store: StateStore,
+        store: StateStorePort,
         options: NodeOptions,
         replica: Replica,
         position: NodePosition,

@@ -19,9 +19,10 @@ from typing import Final
 from replog.apply.limits import SLOT_WRITES_BYTES_MAX
 from replog.apply.submission_format import CloseSession, Commands, Submission
 from replog.node.clients.position import NodePosition
+from replog.node.interface.applier_port import StateStorePort
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica
-from replog.storage.state.interface import UNLIMITED_BYTES, StateStore
+from replog.storage.state.interface import UNLIMITED_BYTES
 
 SHORT_BYTES: Final = 3 * SLOT_WRITES_BYTES_MAX
 """With less than this beyond the reserve, the leader examines submissions. One flush can write this much."""
@@ -39,7 +40,7 @@ class SpaceGuard:
         interval_s: The time between two measurements, apart from those after each flush.
     """
 
-    def __init__(self, store: StateStore, replica: Replica, position: NodePosition, interval_s: float) -> None:
+    def __init__(self, store: StateStorePort, replica: Replica, position: NodePosition, interval_s: float) -> None:
         self._store = store
         self._replica = replica
         self._position = position

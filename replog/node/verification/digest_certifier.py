@@ -17,10 +17,10 @@ from typing import Final
 import attrs
 import msgspec
 
-from replog.apply.applier import Applier
 from replog.apply.submission_format import Certificate, CodeInForce, Guard, VerificationEntry
 from replog.apply.verified_results import Basis, CodeState
 from replog.apply.versions import CLUSTER_VERSION_11
+from replog.node.interface.applier_port import ApplierPort
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import BEFORE_LOG, NodeId
 from replog.paxos.messages import DigestChain, DigestReport, DigestRequest, Outbound, Revealed
@@ -194,7 +194,7 @@ class Certifier:
         if not state.is_guarded and (state.in_force != self._code or self._options.verify_always):
             self._replica.submit(msgspec.msgpack.encode(Guard()), frees_space=True)
 
-    def step(self, applier: Applier, state: CodeState, now_s: float) -> None:
+    def step(self, applier: ApplierPort, state: CodeState, now_s: float) -> None:
         """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
         replica = self._replica
         self.has_proposed = False
@@ -240,7 +240,7 @@ class Certifier:
         """Make the next ``step`` ask all members for their digests."""
         self._tick_at_s = 0.0
 
-    def _take_census(self, applier: Applier, base: Point, now_s: float, *, is_urgent: bool) -> _Census:
+    def _take_census(self, applier: ApplierPort, base: Point, now_s: float, *, is_urgent: bool) -> _Census:
         """Summarize the running members' latest digest reports, and work out how many voters must agree.
 
         A voter whose state was found wrong is expected to recover, so it still counts unless a reply is waiting
@@ -281,7 +281,7 @@ class Certifier:
         chains = {replica.node: applier.digest_chain(slots), **chains}
         return _Census(chains, records, codes, needed, is_complete, is_permanent)
 
-    def _certify(self, census: _Census, applier: Applier, base: Point, now_s: float, *, is_urgent: bool) -> None:
+    def _certify(self, census: _Census, applier: ApplierPort, base: Point, now_s: float, *, is_urgent: bool) -> None:
         """Queue a log entry that declares a state digest correct, if enough voters report it or the wait times out."""
         replica, state, own = self._replica, applier.code_state, census.chains[self._replica.node]
         assert state is not None

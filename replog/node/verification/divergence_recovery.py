@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from replog.apply.applier import Applier
 from replog.apply.divergence_history import describe_difference
 from replog.apply.verified_results import Refutation
 from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import ApplierPort
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.messages import CompareReply, CompareRequest, Outbound
@@ -39,7 +39,7 @@ class Recovery:
         self.times_refuted = 0
         self._is_located = False
         """Whether ``finding`` names a command."""
-        self._refuted: Applier | None = None
+        self._refuted: ApplierPort | None = None
         """The applier whose results are being compared. It outlives its state for that purpose."""
         self._request = CompareRequest({})
         self._attempts = 0
@@ -53,7 +53,7 @@ class Recovery:
         """The latest time for the next ``step``."""
         return min(self._compare_at_s, self._fetch_at_s)
 
-    def on_refuted(self, applier: Applier, refutation: Refutation, now_s: float) -> None:
+    def on_refuted(self, applier: ApplierPort, refutation: Refutation, now_s: float) -> None:
         """Handle a wrong state digest: stop leading, find the command whose result differs, and schedule a snapshot."""
         self._replica.discard_state(applier.applied_through)
         self._is_outdated = refutation.is_outdated

@@ -86,12 +86,11 @@ class Verifier:
         self._options, self._log = options, log
         self._send, self._deliver, self._pause_submissions = send, deliver, pause_submissions
         self._hurry, self._is_newer_state_known = hurry, is_newer_state_known
-        self._applier = position.applier
-        self.code = self._applier.code
+        self.code = self._position.applier.code
         """This node's code fingerprint."""
         self.recovery = Recovery(replica, options, self.code, send, log)
         self._certifier: Certifier | None = None
-        self._state = self._applier.code_state
+        self._state = self._position.applier.code_state
         self._is_refutation_handled = False
         self._withheld: deque[tuple[Slot, Sequence[Outcome]]] = deque()
         self._messages: list[tuple[NodeId, VerificationMessage]] = []
@@ -128,14 +127,14 @@ class Verifier:
     @property
     def problem(self) -> str:
         """Why this node is not ready to serve with its code or its state; empty if it is."""
-        if self.recovery.finding or self._applier.refutation is None:
+        if self.recovery.finding or self._position.applier.refutation is None:
             return self.recovery.finding
         return "its state must be replaced by a snapshot"
 
     @property
     def needed_code(self) -> str:
         """The fingerprint of the code whose revealed results this node's code does not reproduce; empty if unknown."""
-        if (refutation := self._applier.refutation) is not None:
+        if (refutation := self._position.applier.refutation) is not None:
             return refutation.certified_code
         return self._state.in_force if self._state and self.halt and self.halt.contradicted else ""
 
@@ -172,7 +171,7 @@ class Verifier:
 
     def on_applied(self, outcomes: Sequence[Outcome]) -> None:
         """Deliver the outcomes of the slot that was just applied, or hold them until the slot is verified (V3)."""
-        applier = self._applier
+        applier = self._position.applier
         slot = applier.applied_through
         if applier.verified_through == slot and applier.code_state is self._state and not self._is_watching:
             self._deliver(slot, outcomes)
@@ -193,8 +192,7 @@ class Verifier:
 
     def on_state_replaced(self) -> None:
         """Continue with the applier of an installed snapshot. Results of the previous state may have been wrong."""
-        self._applier = self._position.applier
-        self._state = self._applier.code_state
+        self._state = self._position.applier.code_state
         self._is_refutation_handled = True  # the core would forget a request for a snapshot when this one is installed
         self._drop_withheld()
         self.recovery.on_state_replaced()
@@ -211,7 +209,7 @@ class Verifier:
 
     def on_proceed(self, request: ProceedRequest) -> UpgradeAnswer:
         """Stop waiting for the absent members that an operator names, on the leader (V8)."""
-        certifier, halt, applier = self._certifier, self.halt, self._applier
+        certifier, halt, applier = self._certifier, self.halt, self._position.applier
         if certifier is None or halt is None:
             chain, established_at = applier.digest_chain(()), self._replica.established_at
             is_current = established_at is not None and applier.applied_through >= established_at
@@ -227,7 +225,7 @@ class Verifier:
 
     def prepare_to_stop(self) -> None:
         """Prepare for shutdown: on the leader, collect the state digests of the applied slots without delay."""
-        self._stop_slot = self._applier.applied_through
+        self._stop_slot = self._position.applier.applied_through
         if self._certifier is not None:
             self._certifier.ask_now()
         self.wake()
@@ -239,7 +237,7 @@ class Verifier:
         That is so once the slots before ``prepare_to_stop`` are flushed or can be flushed, and this node, if it leads,
         has logged their agreed digest. It is also true if waiting would not help, as without a quorum.
         """
-        applier, replica, state, slot = self._applier, self._replica, self._state, self._stop_slot
+        applier, replica, state, slot = self._position.applier, self._replica, self._state, self._stop_slot
         if not self.code or state is None or applier.refutation is not None or applier.is_bare:
             return True
         if slot is None:
@@ -257,7 +255,7 @@ class Verifier:
 
         A node that has done so before it stops is trusted for all slots that were chosen with its vote.
         """
-        replica, applier = self._replica, self._applier
+        replica, applier = self._replica, self._position.applier
         is_following = replica.leader not in (None, replica.node) and replica.leader in replica.peers_connected
         goal = replica.accepted_through if is_following else BEFORE_LOG
         return applier.refutation is not None or applier.applied_through >= goal
@@ -270,7 +268,7 @@ class Verifier:
         Raises:
             StateDiverged: A quorum that runs this node's code has certified another state.
         """
-        applier, state = self._applier, self._state
+        applier, state = self._position.applier, self._state
         refutation = applier.refutation
         if refutation is not None:
             self._clients.reads.refuse_waiting()
@@ -305,7 +303,7 @@ class Verifier:
     def _meet_leader(self, chosen_through: Slot) -> None:
         """Tell the record where the log ends, so that a new member holds back only the results up to there (V11)."""
         self._has_met_leader = True
-        self._applier.hold_results(BEFORE_LOG, chosen_through)
+        self._position.applier.hold_results(BEFORE_LOG, chosen_through)
 
     def _follow_certifier(self, certifier: Certifier | None) -> None:
         """Pause or resume the leader's proposals, and log a halt."""
@@ -342,9 +340,9 @@ class Verifier:
         if state.in_force != before.in_force:
             self._log.info("code_in_force", code=state.in_force, own_code=self.code)
         if state.is_guarded and not before.is_guarded:
-            self._log.info("guard_on", slot=self._applier.applied_through, code_in_force=state.in_force)
+            self._log.info("guard_on", slot=self._position.applier.applied_through, code_in_force=state.in_force)
         elif before.is_guarded and not state.is_guarded and before.in_force:
-            self._log.info("guard_off", slot=self._applier.applied_through, code_in_force=state.in_force)
+            self._log.info("guard_off", slot=self._position.applier.applied_through, code_in_force=state.in_force)
         if state.basis is Basis.UNVERIFIED and state.certified_slot != before.certified_slot:
             self._log.warning(
                 "slots_unverified",
@@ -360,7 +358,7 @@ class Verifier:
             raise divergence_error(refutation.last_slot, digest, other)
         self._is_refutation_handled = True
         self._drop_withheld()
-        self.recovery.on_refuted(self._applier, refutation, now_s)
+        self.recovery.on_refuted(self._position.applier, refutation, now_s)
 
     def _handle(self, sender: NodeId, message: VerificationMessage, now_s: float) -> None:
         match message:
@@ -377,7 +375,7 @@ class Verifier:
                 if self._certifier is not None:
                     self._certifier.on_report(sender, message, now_s)
             case CompareRequest():
-                applier = self._applier
+                applier = self._position.applier
                 if applier.refutation is None and (result := applier.first_difference(message.hashes)) is not None:
                     self._send([Outbound(sender, CompareReply(self.code, result))])
             case CompareReply():
@@ -388,7 +386,7 @@ class Verifier:
 
         A node that lags also answers when a second request arrives, to show its code and its progress.
         """
-        applier = self._applier
+        applier = self._position.applier
         has_state = not applier.is_bare and applier.refutation is None and not self._replica.local_state.is_witness
         is_final = not has_state or applier.applied_through >= request.chosen_through
         if not (is_final or self._is_report_overdue):

@@ -312,7 +312,8 @@ class Host:
 
     def new_applier(self) -> WatchedApplier:
         """Create an instrumented applier for the current state machine and state store."""
-        return WatchedApplier(self, self.running_code, self.machine, self.findings, self.stack, self.cuts)
+        self._applier = WatchedApplier(self, self.running_code, self.machine, self.findings, self.stack, self.cuts)
+        return self._applier
 
     def open_record(self, recovered: Recovered, applied_through: Slot) -> None:
         """Read the record of revealed results that the previous run left, if any."""
@@ -531,4 +532,4 @@ class Host:
         self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
 
     def violations(self) -> list[str]:
-        return [] if self.driver.applier.is_bare else self.driver.applier.violations()
+        return [] if self._applier.is_bare else self._applier.violations()

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
+from unittest.mock import Mock
 
 import attrs
 import crc32c
 import msgspec
 import pytest
+from msgspec.inspect import type_info
 
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import Commands, decode_submission
@@ -19,11 +22,14 @@ from replog.cli.app import build_app
 from replog.cli_kit import run
 from replog.errors import ConfigError
 from replog.node.driver.apply_queue import ApplyQueue
+from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort
 from replog.node.interface.events import ClientMessages, Event, LogFull, PeerMessages
 from replog.node.recording import recorder as recording
-from replog.node.recording.format import MAGIC, Applied, Beginning, Call, Put, Turn, encode_frame, read_frames
+from replog.node.recording.format import MAGIC, Beginning, Call, Put, Turn, encode_frame, read_frames
+from replog.node.recording.interceptors import applier_redactions
 from replog.node.recording.recorder import Recorder
 from replog.node.recording.redaction import Contents
+from replog.node.recording.taped_interface import member_types
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Promise, SnapshotChunk
@@ -35,6 +41,7 @@ from replog.sim.recording_replay import RecordReplay, replay_record
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
 from replog.wire.client_messages import Query, Submit
+from replog.wire.version_negotiation import RELEASE
 
 _T = TypeVar("_T")
 
@@ -68,10 +75,10 @@ class SensitiveDataCollector(Recorder):
 
     def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = unchanged) -> _T:
         answer = super().call(line, kind, act, hide)
-        if isinstance(answer, Applied):
-            told = [told for key, told, weight in answer.outcomes or () if self.concerns((key, told, weight))]
+        if line.startswith("applier.run("):
+            told = [told for key, told, weight in answer or () if self.concerns((key, told, weight))]
             self.heard.update(*(one.replies for one in told if isinstance(one, Replies)))
-        elif line.startswith("answers a read"):
+        elif line.startswith("applier.query("):
             assert isinstance(answer, bytes)
             self.heard.add(answer)
         return answer
@@ -177,19 +184,24 @@ def test_an_event_queued_during_a_driver_iteration_is_recorded_in_order(
         assert replayed(path).difference is None
 
 
-def test_the_recorder_fails_if_the_driver_reads_an_unrecorded_value(
+def test_the_driver_can_use_every_declared_member_of_the_applier_and_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The recorder fails an assertion if the driver reads a value that a replay could not supply."""
-    settings_to_tell = ApplyQueue._propose_settings
+    """The real driver never reads ``digest``, and yet the replay supplies it."""
+    propose_settings, digests = ApplyQueue._propose_settings, []
 
-    def look_past(applying: ApplyQueue) -> bool:
-        assert applying.applier.digest
-        return settings_to_tell(applying)
+    def read_more(applying: ApplyQueue) -> bool:
+        digests.append(applying._position.applier.digest)
+        assert not hasattr(applying._position.applier, "misuse")
+        return propose_settings(applying)
 
-    monkeypatch.setattr(ApplyQueue, "_propose_settings", look_past)
-    with pytest.raises(AssertionError, match="the driver goes by digest, which is in no record"):
-        record_runs(tmp_path)
+    monkeypatch.setattr(ApplyQueue, "_propose_settings", read_more)
+    path = max(record_runs(tmp_path), key=os.path.getsize)
+    recorded = set(digests)
+    digests.clear()
+    assert replayed(path).difference is None
+    assert len(set(digests)) > 1
+    assert recorded.issuperset(digests)
 
 
 @pytest.mark.parametrize("is_right", [True, False])
@@ -368,3 +380,25 @@ def test_the_replay_command_exits_with_0_if_identical_and_1_if_different(
     words.append("--json")
     assert run(build_app(words), words) == 1
     assert json.loads(capsys.readouterr().out)["difference"]["turn"] == 3
+
+
+@pytest.mark.parametrize(("release", "first_line"), [("0.2.0.dev0", b"replog record 3\n"), ("0.9.1", MAGIC)])
+def test_a_recording_of_another_release_is_refused_by_name(tmp_path: Path, release: str, first_line: bytes) -> None:
+    (path := tmp_path / "other.record").write_bytes(first_line + encode_frame(["Beginning", release, "other fields"]))
+    with pytest.raises(ConfigError, match=f"recorded by replog {release}, and this is {RELEASE}"):
+        replayed(path)
+
+
+WITHOUT_APPLICATION_DATA = {
+    "checkpoint", "code", "code_state", "command_hashes", "counts", "digest", "digest_chain", "genesis", "hold_results",
+    "local_versions", "membership", "refutation", "restored", "settings_to_tell",
+}  # fmt: skip
+"""The members whose bytes and strings are digests, ids, names or settings."""
+
+
+def test_every_result_of_the_applier_that_holds_bytes_or_text_is_redacted_or_known_to_be_safe() -> None:
+    redacted = {getattr(rule.member, "fget", rule.member).__name__ for rule in applier_redactions(Mock())}
+    kinds = member_types(ApplierPort) | member_types(ChangeFeedPort)
+    del kinds["feed"]
+    opaque = {name for name, kind in kinds.items() if re.search("BytesType|StrType|AnyType", repr(type_info(kind)))}
+    assert opaque - redacted == WITHOUT_APPLICATION_DATA

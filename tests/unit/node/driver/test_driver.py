@@ -546,7 +546,7 @@ def test_counters_do_not_decrease_when_a_snapshot_is_installed() -> None:
     before = applying.counts()
     assert before["commands_applied"] == leader.driver.applier.commands_applied == 2
     applying.on_snapshot_installed()
-    assert leader.driver.apply_queue.applier.commands_applied == 0
+    assert leader.driver.applier.commands_applied == 0
     assert applying.counts() == before
 
 

@@ -28,7 +28,7 @@ def test_an_outdated_installed_snapshot_is_replaced_by_another() -> None:
         installed.append(applier)
         return applier
 
-    host.driver.apply_queue._make_applier = first_is_outdated
+    host.driver.position._make_applier = first_is_outdated
     for command in ("submit n1 x1", "until refuted n3", "until verified n3"):
         stage.play(command)
     assert len(installed) == 2

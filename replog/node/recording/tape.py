@@ -1,0 +1,66 @@
+"""``Tape``, the interface that the recorder and the replay both implement."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar
+
+import attrs
+import msgspec
+
+from replog.apply.executor import Outcome
+from replog.paxos.ballot import NodeId
+
+from .redaction import Contents
+
+_T = TypeVar("_T")
+
+
+@attrs.define
+class WatchedValue:
+    """A named value of type ``kind`` that changes outside the driver, and its last observed value."""
+
+    name: str
+    kind: Any = int
+    value: Any = msgspec.UNSET
+
+
+def unchanged(result: _T) -> _T:
+    """Return a result that needs no redaction."""
+    return result
+
+
+class Tape(Protocol):
+    """Records a driver's calls, or replays them from a recording."""
+
+    node: NodeId
+    contents: Contents
+
+    @property
+    def is_driver_asking(self) -> bool:
+        """Whether the code now running is the driver's own, so that the external values it reads must be recorded.
+
+        This is true during a driver iteration, except inside an intercepted call.
+        """
+
+    def call(self, line: str, kind: Any, act: Callable[[], _T], hide: Callable[[_T], Any] = ...) -> _T:
+        """Perform or replay a call, and return its result.
+
+        Args:
+            line: The text that describes the call.
+            kind: The type of the recorded result.
+            act: Performs the call.
+            hide: Redacts the result for the recording.
+        """
+
+    def seen(self, watched: WatchedValue, read: Callable[[], _T]) -> _T:
+        """Return a value that the driver polls. Recording calls ``read`` and stores a changed result for the replay.
+
+        An equal value is returned as the same object each time, because the driver detects changes with ``is``.
+        """
+
+    def reading(self, clock: Callable[[], float]) -> float:
+        """Return a real or replayed clock reading."""
+
+    def concerns(self, outcome: Outcome) -> bool:
+        """Return whether a connected client is waiting for ``outcome``."""

@@ -1,7 +1,7 @@
 """``Applier`` runs chosen slots through the state machine, in order and exactly once.
 
 It owns the applied position, the log time, the session table and the running digest. It stores them in the same
-transaction as the state machine's data, so they cannot disagree after a crash (P7, PITFALLS 25).
+transaction as the state machine's data, so they cannot disagree after a crash (P7).
 
 Any exception from ``apply`` becomes the command's reply, and the command's writes are discarded. Only local failures
 propagate: an unreadable store, or a process that is out of memory. The slot is then half applied in memory, and the

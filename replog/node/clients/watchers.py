@@ -33,6 +33,7 @@ from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import RequestRefused
 from replog.wire.watch_messages import SNAPSHOT_EXPIRED, TOO_MANY_WATCHERS, WatchChanges, WatchProgress, WatchStart
 
+from .change_retention import ChangeRetention
 from .position import NodePosition
 from .refusals import REASONS
 
@@ -93,12 +94,14 @@ class _Confirmation:
 
 
 class Watchers:
-    """The watches of all clients of one node, and the node's retention of changes.
+    """The watches of all clients of one node.
 
     Args:
         send: Queues a message for a client.
         send_now: Writes a client's queued messages to its connection immediately.
         redirect: Sends the leader's address to a client.
+        is_over: Returns whether the current driver iteration has spent its time budget.
+        is_state_full: Returns whether the state cannot be flushed. Open snapshots keep LMDB from reusing pages.
     """
 
     def __init__(
@@ -111,6 +114,8 @@ class Watchers:
         send: SendToClient,
         send_now: Callable[[ClientLink], None],
         redirect: Callable[[ClientLink], None],
+        is_over: Callable[[], bool],
+        is_state_full: Callable[[], bool],
     ) -> None:
         self._replica = replica
         self._position = position
@@ -119,6 +124,7 @@ class Watchers:
         self._send = send
         self._send_now = send_now
         self._redirect = redirect
+        self._is_over, self._is_state_full = is_over, is_state_full
         self._by_link: dict[ClientLink, dict[int, _Watcher]] = {}
         self._in_phase: dict[_Phase, dict[_Watcher, None]] = {phase: {} for phase in _Phase}
         """The watchers in each phase, in order of arrival."""
@@ -126,15 +132,16 @@ class Watchers:
         """The watchers that have an open snapshot, earliest deadline first."""
         self._confirmation: _Confirmation | None = None
         self._last_number = 0
-        self._round_at_s = self._progress_at_s = self._retain_until_s = -math.inf
+        self._round_at_s = self._progress_at_s = -math.inf
         self._served_through = BEFORE_LOG
         """No watcher that wants changes has a position before this slot."""
         self._is_progress_unreported = False
         self._turn_bytes = self._round_batches = 0
         self.count = 0
-        self.is_retaining = False
+        self.retention = ChangeRetention(replica, position, options)
+        self.due_s = math.inf
         self.deadline_s = math.inf
-        """When ``serve`` must be called again if no event arrives."""
+        """When ``step`` must be called again if no event arrives."""
         self.batches_sent = self.snapshots_begun = self.snapshots_expired = self.cursors_missed = self.refused = 0
 
     def sizes(self) -> list[Size]:
@@ -165,7 +172,7 @@ class Watchers:
             self._by_link.setdefault(link, {})[message.watch] = watcher
             self._set_count(self.count + 1)
             self._move(watcher, _Phase.UNCONFIRMED)
-            self._retain(is_wanted=True)
+            self.retention.retain(is_wanted=True)
 
     def next(self, link: ClientLink, watch: int) -> None:
         """Record that a client wants the next batch of a watch. The watch may have been refused in the meantime."""
@@ -201,7 +208,7 @@ class Watchers:
         self._redirect(link)
 
     def _set_count(self, count: int) -> None:
-        self.count = count
+        self.count, self.due_s = count, -math.inf if count else math.inf
         self._replica.on_watched(is_watched=count > 0)
         if not count:
             self._confirmation, self.deadline_s = None, math.inf
@@ -213,25 +220,10 @@ class Watchers:
         if phase is _Phase.CHANGES_WANTED and watcher.position.slot < self._served_through:
             self._served_through = watcher.position.slot
 
-    # --- retention ---
-
-    def update_retention(self, now_s: float) -> None:
-        """Keep a change history while any client watches the cluster, and for ``watch_linger_s`` afterwards."""
-        if self.count or self._replica.has_heard_of_watchers:
-            self._replica.has_heard_of_watchers = False
-            self._retain_until_s = now_s + self._options.watch_linger_s
-        self._retain(is_wanted=now_s < self._retain_until_s)
-
-    def _retain(self, *, is_wanted: bool) -> None:
-        if is_wanted != self.is_retaining:
-            self.is_retaining, applier = is_wanted, self._position.applier
-            bytes_max = self._options.watch_history_bytes if is_wanted else 0
-            applier.feed.retain(bytes_max, applier.applied_through, applier.is_inside_slot)
-
     def before_state_replaced(self) -> None:
         """Drop everything that refers to the current state. The leader's next heartbeat starts a new history."""
         self.send_all_away()
-        self.is_retaining = False
+        self.retention.is_retaining = False
 
     # --- starting ---
 
@@ -282,13 +274,9 @@ class Watchers:
         """Return whether a watcher waits for a snapshot, which cannot be opened while a slot is partly applied."""
         return self.count > 0 and bool(self._in_phase[_Phase.SNAPSHOT_WANTED])
 
-    def serve(self, now_s: float, through: Slot, is_over: Callable[[], bool], *, is_state_full: bool) -> bool:
-        """Answer the watchers' open requests, and return whether there is more to do immediately.
-
-        Args:
-            through: The last applied slot whose writes may leave this node.
-            is_state_full: Whether the state cannot be flushed. Open snapshots keep LMDB from reusing pages.
-        """
+    def step(self, now_s: float) -> bool:
+        """Answer the watchers' open requests, and return whether there is more to do immediately."""
+        through, is_state_full = self._position.verified_through, self._is_state_full()
         if not self._replica.is_leading:
             self.send_all_away()
             return False
@@ -299,7 +287,7 @@ class Watchers:
             self._send_changes(now_s, through)
         if self._is_progress_unreported:
             self._send_progress(now_s)
-        is_more = self._send_pages(now_s, through, is_over, may_open=not is_state_full) or is_more
+        is_more = self._send_pages(now_s, through, self._is_over, may_open=not is_state_full) or is_more
         if self._snapshot_deadlines:
             self.deadline_s = min(self.deadline_s, next(iter(self._snapshot_deadlines.values())))
         return is_more

@@ -130,7 +130,10 @@ class ApplyQueue:
         self._are_reads_ready = clients.reads.are_ready
         self._watchers = watchers
         self._delay = ApplyDelay(replica, clients.links, options.gather_s)
-        self._now_s = 0.0
+        self._now_s, self._is_odd_turn = 0.0, False
+        self.turn_s = options.turn_s_max
+        """The time budget of the current driver iteration."""
+        self.due_s = -math.inf
         self.deadline_s = math.inf
         """The time at which delayed slots are due; infinity if there are none."""
         self._released: deque[AcceptedSlot] = deque()
@@ -160,18 +163,20 @@ class ApplyQueue:
             self._released.append(record)
             self._released_bytes += len(record.value)
 
-    def begin_turn(self, turn: int, now_s: float) -> float:
-        """Reset the apply queue for a new event-loop iteration, and return that iteration's time budget in seconds.
+    def step(self, now_s: float) -> bool:
+        """Reset the apply queue for a new event-loop iteration, and set that iteration's time budget.
 
         Incoming events could use up every iteration and starve the state machine. So while applying is behind,
         odd-numbered iterations apply the backlog of chosen slots before they handle events.
         """
-        self.is_first = self._is_late and turn % 2 == 1
+        self._is_odd_turn = not self._is_odd_turn
+        self.is_first = self._is_late and self._is_odd_turn
         self._has_begun = False
         self._now_s, self.deadline_s = now_s, math.inf
+        self.turn_s = self._options.turn_s_max
         if self._standing.applied_through < self._delay.through:
-            return min(SHORT_TURN_S, self._options.turn_s_max)
-        return self._options.turn_s_max
+            self.turn_s = min(SHORT_TURN_S, self.turn_s)
+        return False
 
     def hurry(self, through: Slot) -> None:
         """Apply the slots up to ``through`` without delay, because the leader waits for their digest."""

@@ -79,6 +79,8 @@ class ClientDispatcher:
         proceed: Handles an operator's request to go on without absent members.
     """
 
+    due_s, deadline_s = -math.inf, math.inf
+
     def __init__(
         self,
         replica: Replica,
@@ -347,8 +349,8 @@ class ClientDispatcher:
         else:
             reads.refuse(read_id, refusal)
 
-    def answer_status_requests(self) -> None:
-        """Answer the queued status requests.
+    def step(self, now_s: float) -> bool:
+        """Answer the queued status requests, and write all queued messages to the clients.
 
         This runs at the end of a driver iteration, because earlier the Paxos core may know of a membership or leader
         that the rest of the node has not adopted yet. Reports are expensive, so each is built once for all requesters.
@@ -357,12 +359,13 @@ class ClientDispatcher:
         """
         if self._audit.proposed_change is not None and self._replica.is_own_change_chosen:
             self._audit.on_change_chosen()
-        if not self._status_asked:
-            return
-        asked, self._status_asked = self._status_asked, []
-        reports: dict[str, bytes] = {}
-        for link, message in asked:
-            self._clients.attempt(link, self._send_report, link, message, reports)
+        if self._status_asked:
+            asked, self._status_asked = self._status_asked, []
+            reports: dict[str, bytes] = {}
+            for link, message in asked:
+                self._clients.attempt(link, self._send_report, link, message, reports)
+        self._clients.send()
+        return False
 
     def _send_report(self, link: ClientLink, message: StatusRequest, reports: dict[str, bytes]) -> None:
         part = message.part if message.part in STATUS_PARTS else ""

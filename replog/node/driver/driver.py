@@ -9,7 +9,9 @@ A turn is limited to ``NodeOptions.turn_s_max``, and leftover work waits for the
 heartbeats, come first. Clients come last and are served round-robin. An exception from a turn stops the node, but an
 error that concerns one client or connection closes only that connection.
 
-Invariants: a message that depends on a write is sent only after the write is durable (P1, PITFALLS 5, 6). Slots are
+Each feature with periodic work or a deadline is a ``Part``, and is listed once in the constructor.
+
+Invariants: a message that depends on a write is sent only after the write is durable (P1). Slots are
 applied in order, exactly once (P7). The driver reads the clock only to limit a turn, and turns are never nested.
 """
 
@@ -71,10 +73,12 @@ from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
 from .client_dispatch import ClientDispatcher
+from .part import Part
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import SlotTimes
-from .timer_ticks import propose_tick
+from .subscription_feed import SubscriptionFeed
+from .timer_ticks import TimerTicks
 from .upgrades import Upgrades
 from .wiped_disk_detection import IdentityCheck
 
@@ -175,9 +179,12 @@ class Driver:
             send=self.clients.enqueue,
             send_now=self.clients.send_now,
             redirect=self.clients.redirect_to_leader,
+            is_over=self._is_over,
+            is_state_full=lambda: self.jobs.is_full,
         )
-        self.jobs = StateJobs(
+        self.jobs: StateJobs = StateJobs(
             state_store,
+            ports.state,
             options,
             replica,
             self.position,
@@ -194,7 +201,7 @@ class Driver:
         self.identity_check = IdentityCheck(
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )
-        self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon)
+        self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon, lambda: self.verifier.is_paused)
         self.dispatcher = ClientDispatcher(
             replica,
             self.peer_handler,
@@ -211,7 +218,7 @@ class Driver:
             lambda request: self.verifier.on_proceed(request),
         )
         self.times: SlotTimes = SlotTimes(replica, self.clients, stopwatch)
-        self.verifier = Verifier(
+        self.verifier: Verifier = Verifier(
             replica,
             self.position,
             self.clients,
@@ -235,15 +242,27 @@ class Driver:
             on_outcomes=self.verifier.on_applied,
             is_over=self._is_over,
         )
+        self._parts_at_start: tuple[Part, ...] = (self.apply_queue, self.peer_sender.thrifty, self.jobs.space)
+        """The parts that run before a turn's events, in order."""
+        self._parts_before_effects: tuple[Part, ...] = (self.watchers.retention, self.verifier)
+        """The parts that run after the events. The same turn carries out what they give to the Paxos core."""
+        self._parts_at_end: tuple[Part, ...] = (
+            self.upgrades,
+            SubscriptionFeed(self.clients.subscriptions, replica, self.position, self.read_log, self._is_over),
+            self.watchers,
+            self.dispatcher,
+            self.jobs,
+            TimerTicks(replica, self.position, self.verifier),
+        )
+        """The parts that run after slots were applied. Those that queue messages for clients precede the dispatcher."""
+        self._parts = (*self._parts_at_start, *self._parts_before_effects, *self._parts_at_end)
         self._log_port = ports.log
-        self._state = ports.state
         self._peers = ports.peers
         self._log = log
         self._clock = clock
         self._silent_links = SilentLinks(ports.peers, options.silent_rounds_max, log)
         self._written: deque[Written] = deque()
         self._inbox: deque[Event] = deque()
-        self._is_log_full = False
         self._has_write_blocked = False
         """Whether the last log write ran on the event loop, as the next one then probably will."""
         self._is_inside = False
@@ -289,12 +308,11 @@ class Driver:
             self.is_due = False
             self.turns += 1
             self.now_s, self.times.time_ms = now_s, time_ms
-            self.turn_ends_s = now_s + self.apply_queue.begin_turn(self.turns, now_s)
             self.replica.tick(now_s, time_ms)
-            self.peer_sender.on_time(now_s)
-            if now_s >= self.jobs.space.due_s:
-                self.jobs.space.measure(now_s)
-                self._update_storage_full()
+            for part in self._parts_at_start:
+                if now_s >= part.due_s:
+                    part.step(now_s)
+            self.turn_ends_s = now_s + self.apply_queue.turn_s
             self._step()
             if self._written:
                 self._after_synchronous_write()
@@ -316,40 +334,26 @@ class Driver:
             if left and self._is_over():
                 break
         self.dispatcher.serve(self._is_over, self.now_s)
-        if self.watchers.is_retaining or self.replica.has_heard_of_watchers:
-            self.watchers.update_retention(self.now_s)
-        if self.now_s >= self.verifier.due_s or (self.verifier.wants_batch and self.replica.submissions_waiting):
-            self.verifier.step(self.now_s)
+        for part in self._parts_before_effects:
+            if self.now_s >= part.due_s:
+                part.step(self.now_s)
         self._execute(self.replica.take_effects())
 
     def _end_turn(self, now_s: float) -> None:
         """Write to the clients, start a job on the state store, and work out when the next turn is due."""
-        if self.upgrades.on_turn(now_s, is_paused=self.verifier.is_paused):
-            self.is_due = True
+        for part in self._parts_at_end:
+            if now_s >= part.due_s and part.step(now_s):
+                self.is_due = True
         is_client_waiting = self.dispatcher.is_awaited()
         if is_client_waiting or self._inbox or self._written:
             self.is_due = True
-        if self.clients.subscriptions.are_any:
-            self._feed_subscribers()
-        if self.watchers.count:
-            self._serve_watchers()
-        self.dispatcher.answer_status_requests()
-        self.clients.send()
-        if (job := self.jobs.next_job(now_s)) is not None:
-            self._state.perform(job)
         if self.times.waits_since_s is not None and not is_client_waiting:
             self.times.on_inbox_empty()
-        self.deadline_s = min(
-            self._core_deadline_s,
-            self.jobs.deadline_s(),
-            self.peer_sender.thrifty.deadline_s,
-            self.apply_queue.deadline_s,
-            self.watchers.deadline_s,
-            self.verifier.deadline_s,
-        )
-        if (due_ms := self.position.applier.next_timer_ms) is not None and not self.verifier.is_paused:
-            tick_at_s = propose_tick(self.replica, due_ms, now_s)
-            self.is_due, self.deadline_s = self.is_due or tick_at_s <= now_s, min(self.deadline_s, tick_at_s)
+        deadline_s = self._core_deadline_s
+        for part in self._parts:
+            if part.deadline_s < deadline_s:
+                deadline_s = part.deadline_s
+        self.deadline_s = deadline_s
 
     def _after_synchronous_write(self) -> None:
         """Send the messages that depend on a write that completed synchronously, and execute any further effects."""
@@ -373,7 +377,7 @@ class Driver:
             self.times.on_proposed(effects.ticket, effects.write.slots)
             if self.verifier.is_guarding:
                 self.verifier.on_proposed(effects.write.slots, self.now_s)
-        may_wait = self.peer_sender.send_during_write(effects, is_leading=is_leading) or not is_leading
+        may_wait = self.peer_sender.send_during_write(effects, self.now_s, is_leading=is_leading) or not is_leading
         if is_leading and self._has_write_blocked and effects.release and not effects.notices:
             self._serve(effects)
             self.clients.send()
@@ -472,29 +476,11 @@ class Driver:
             self.replica.on_slot_damaged(event.slot)
 
     def _on_log_full(self, event: LogFull) -> None:
-        self._is_log_full = event.is_full
+        self.jobs.space.is_log_full = event.is_full
         self.replica.on_log_exhausted(event.is_exhausted)
         if event.is_full:
             self._compact_log()
-        self._update_storage_full()
-
-    def _update_storage_full(self) -> None:
-        is_full = self._is_log_full or self.jobs.is_full or self.jobs.space.is_low
-        if is_full != self.replica.is_storage_full:
-            self._log.warning("storage_full" if is_full else "storage_has_room")
-            self.replica.on_storage_full(is_full)
-
-    def _feed_subscribers(self) -> None:
-        """Send applied slots to the clients that subscribe to the log.
-
-        Nothing is sent between installing a snapshot and dropping the log entries that it replaces.
-        """
-        is_whole = self.position.applier.applied_through <= self.replica.local_state.chosen_through
-        self.is_due = (is_whole and self.clients.subscriptions.feed(self.read_log, self._is_over)) or self.is_due
-
-    def _serve_watchers(self) -> None:
-        through, is_full = self.position.verified_through, self.jobs.is_full
-        self.is_due = self.watchers.serve(self.now_s, through, self._is_over, is_state_full=is_full) or self.is_due
+        self.jobs.space.update_core()
 
     def read_log(self, first: Slot, last: Slot, slots_max: int, bytes_max: int = APPLY_BYTES) -> list[AcceptedSlot]:
         """Read slots synchronously. A corrupt slot is reported to the core once and withheld until it is repaired."""
@@ -511,7 +497,7 @@ class Driver:
 
     def _on_state_job_done(self, event: StateJobDone) -> None:
         self.jobs.on_done(event.job, event.result, event.error, self.now_s)
-        self._update_storage_full()
+        self.jobs.space.update_core()
 
     def _on_prepare_to_stop(self, _event: PrepareToStop) -> None:
         self.verifier.prepare_to_stop()

@@ -64,9 +64,9 @@ class Thrifty:
         self._suspension_factor = 1
         self._suspended_until_s = 0.0
         self.due_s = math.inf
-        """The time from which ``send_due`` has something to send."""
+        """The time from which ``step`` has something to send."""
         self.deadline_s = math.inf
-        """The latest time to call ``send_due``. It is after ``due_s``, because another driver iteration usually comes
+        """The latest time to call ``step``. It is after ``due_s``, because another driver iteration usually comes
         in between.
         """
 
@@ -115,10 +115,10 @@ class Thrifty:
         kept = self._kept.pop(peer, None)
         return messages if kept is None else kept + messages
 
-    def send_due(self, now_s: float) -> None:
+    def step(self, now_s: float) -> bool:
         """Send the buffered messages if their delay has elapsed."""
         if now_s < self.due_s:
-            return
+            return False
         self.due_s = self.deadline_s = math.inf
         if self._is_chosen(self._first_slot):
             self._suspension_factor = max(1, self._suspension_factor // 2)
@@ -129,6 +129,7 @@ class Thrifty:
         kept, self._kept = self._kept, {}
         for peer, messages in kept.items():
             self._send(peer, messages)
+        return False
 
 
 LONE_COMMAND_BYTES = 512
@@ -140,7 +141,6 @@ class PeerSender:
     def __init__(self, replica: Replica, peers: PeerPort, options: NodeOptions) -> None:
         self._replica = replica
         self._peers = peers
-        self._now_s = 0.0
         self._held: deque[tuple[int, list[Outbound]]] = deque()
         self.connected: set[NodeId] = set()
         self.thrifty = Thrifty(
@@ -154,11 +154,6 @@ class PeerSender:
         """The connected voters, excluding this node."""
         return self.connected.intersection(self._replica.membership.voters)
 
-    def on_time(self, now_s: float) -> None:
-        self._now_s = now_s
-        if now_s >= self.thrifty.due_s:
-            self.thrifty.send_due(now_s)
-
     def sizes(self) -> list[Size]:
         """Return the sizes of the outgoing message buffers and their bounds.
 
@@ -171,7 +166,7 @@ class PeerSender:
             Size("messages kept for a spared peer", self.thrifty.kept_count, 2 * KEPT_MESSAGES_MAX),
         ]
 
-    def send_during_write(self, effects: Effects, *, is_leading: bool) -> bool:
+    def send_during_write(self, effects: Effects, now_s: float, *, is_leading: bool) -> bool:
         """Send the messages that do not depend on the log write, and hold the others.
 
         Returns whether the write is a leader's proposal of a single small command.
@@ -180,7 +175,7 @@ class PeerSender:
         assert write is not None
         is_lone = is_leading and _is_lone(write)
         if effects.send:
-            self.send(effects.send, self._spared(write) if is_lone else ())
+            self.send(effects.send, self._spared(write, now_s) if is_lone else ())
         if effects.send_after_write:
             self._held.append((effects.ticket, effects.send_after_write))
         return is_lone
@@ -208,11 +203,11 @@ class PeerSender:
             else:
                 self._peers.send(peer, self.thrifty.with_kept(peer, batch))
 
-    def _spared(self, write: LogWrite) -> Collection[NodeId]:
+    def _spared(self, write: LogWrite, now_s: float) -> Collection[NodeId]:
         """Return the voters that are not needed for this write's quorum, so that their messages can be delayed."""
         membership = self._replica.local_state.membership
         reachable = self.connected.intersection(membership.voters)
-        return self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, self._now_s)
+        return self.thrifty.spare(write.slots[0].slot, reachable, membership.quorum_count - 1, now_s)
 
 
 def _is_lone(write: LogWrite) -> bool:

@@ -13,6 +13,8 @@ from typing import Final
 import msgspec
 
 from replog.apply.submission_format import Tick
+from replog.node.clients.position import NodePosition
+from replog.node.verification.reply_verifier import Verifier
 from replog.paxos.replica import Replica
 
 _TICK: Final = msgspec.msgpack.encode(Tick())
@@ -20,17 +22,25 @@ _MARGIN_S: Final = 0.0002
 """Added to the wait, so that rounding cannot wake the driver just before the timer is due."""
 
 
-def propose_tick(replica: Replica, due_ms: int, now_s: float) -> float:
-    """Propose a tick if this node is an idle leader and log time has reached ``due_ms``.
+class TimerTicks:
+    """Proposes a tick when this node is an idle leader and log time has reached the next timer.
 
-    A leader whose disk is full proposes none, because timers may write. They fire once it has space again.
-
-    Returns:
-        When the driver must run its next turn: ``now_s`` if a tick was proposed, and infinity if an event will
-        prompt the next turn.
+    A leader proposes none while its disk is full, because timers may write, or while a deploy has paused it.
     """
-    if not replica.is_idle_leader:
-        return math.inf
-    if (wait_s := replica.seconds_until(due_ms)) > 0:
-        return now_s + wait_s + _MARGIN_S
-    return now_s if replica.submit(_TICK) is None else math.inf
+
+    due_s = -math.inf
+
+    def __init__(self, replica: Replica, position: NodePosition, verifier: Verifier) -> None:
+        self._replica, self._position, self._verifier = replica, position, verifier
+        self.deadline_s = math.inf
+
+    def step(self, now_s: float) -> bool:
+        """Propose a tick if one is due, and return whether it was proposed."""
+        replica, due_ms = self._replica, self._position.applier.next_timer_ms
+        self.deadline_s = math.inf
+        if due_ms is None or self._verifier.is_paused or not replica.is_idle_leader:
+            return False
+        if (wait_s := replica.seconds_until(due_ms)) > 0:
+            self.deadline_s = now_s + wait_s + _MARGIN_S
+            return False
+        return replica.submit(_TICK) is None

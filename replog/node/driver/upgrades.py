@@ -94,13 +94,23 @@ class Upgrades:
 
     Args:
         flush_soon: Makes a flush of the state due.
+        is_paused: Returns whether a deploy keeps the leader from changing the state, and so from migrating.
     """
 
-    def __init__(self, replica: Replica, position: NodePosition, log: EventLog, flush_soon: Callable[[], None]) -> None:
+    due_s, deadline_s = -math.inf, math.inf
+
+    def __init__(
+        self,
+        replica: Replica,
+        position: NodePosition,
+        log: EventLog,
+        flush_soon: Callable[[], None],
+        is_paused: Callable[[], bool],
+    ) -> None:
         self._replica = replica
         self._position = position
         self._log = log
-        self._flush_soon = flush_soon
+        self._flush_soon, self._is_paused = flush_soon, is_paused
         applier = position.applier
         self.profile = own_profile(applier)
         """This node's profile. The object is replaced when the profile changes, and the peers must then be told."""
@@ -113,7 +123,7 @@ class Upgrades:
         """
         self._versions, self._local = applier.versions, applier.local_versions
         self._is_busy = True
-        """Whether ``on_turn`` has work even if no version has changed."""
+        """Whether ``step`` has work even if no version has changed."""
         self._proposed: VersionEntry | None = None
         self._repeat_at_s = 0.0
         """When the last proposed entry counts as lost, so that it may be proposed again."""
@@ -133,10 +143,8 @@ class Upgrades:
     def on_peer_closed(self, peer: NodeId) -> None:
         self.profiles.pop(peer, None)
 
-    def on_turn(self, now_s: float, *, is_paused: bool = False) -> bool:
+    def step(self, now_s: float) -> bool:
         """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed.
-
-        A migration makes no step while ``is_paused``.
 
         Raises:
             UnsupportedVersion: The code is too new for this node's state, and no member has a newer state.
@@ -153,7 +161,7 @@ class Upgrades:
             return False
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
-        if progress is not None and not (progress.error or is_paused):
+        if progress is not None and not (progress.error or self._is_paused()):
             return self._propose(MigrateStep(applier.versions.machine, progress.steps), now_s)
         return False
 

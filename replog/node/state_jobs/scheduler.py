@@ -23,6 +23,7 @@ from replog.node.clients.position import NodePosition
 from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import StateStorePort
 from replog.node.interface.client_link import SendToClient
+from replog.node.interface.io_ports import StatePort
 from replog.node.interface.state_store_jobs import (
     Asked,
     BeginInstall,
@@ -59,6 +60,7 @@ class StateJobs:
     """Chooses the next job on the state store, and handles the result of each job.
 
     Args:
+        port: Runs the jobs.
         position: Provides the current applier, which is replaced when a snapshot is installed.
         now_s: The monotonic time at startup.
         turn_now_s: Returns the monotonic time of the current driver iteration.
@@ -73,6 +75,7 @@ class StateJobs:
     def __init__(
         self,
         store: StateStorePort,
+        port: StatePort,
         options: NodeOptions,
         replica: Replica,
         position: NodePosition,
@@ -87,7 +90,8 @@ class StateJobs:
         compact_log: Callable[[], None],
         on_swapped: Callable[[Slot], None],
     ) -> None:
-        self._store = store
+        self._store, self._port = store, port
+        self.due_s, self.deadline_s = -math.inf, now_s
         self._options = options
         self._replica = replica
         self._position = position
@@ -125,7 +129,7 @@ class StateJobs:
         self.is_full = False
         self.is_address_space_full = False
         """Whether ``is_full`` was caused by a lack of address space instead of disk space."""
-        self.space = SpaceGuard(store, replica, position, options.storage_check_interval_s)
+        self.space = SpaceGuard(store, replica, position, log, options.storage_check_interval_s, lambda: self.is_full)
         self.compaction = CompactionSchedule(log)
         self._is_flush_refused = False
         """Whether the unfinished flush has found no space, and is not being retried right now."""
@@ -245,15 +249,17 @@ class StateJobs:
 
     # --- scheduling ---
 
-    def next_job(self, now_s: float) -> Job | None:
-        """Return the job to run now, or None if a job is in flight or none is due."""
-        if self._job is not None:
-            return None
-        if self._next is None:
-            self._job = None if self.is_installing else self._choose_job(now_s)
-        elif now_s >= self._chunk_at_s:
-            self._job, self._next = self._next, None
-        return self._job
+    def step(self, now_s: float) -> bool:
+        """Start the next job, unless one is in flight or none is due."""
+        if self._job is None:
+            if self._next is None:
+                self._job = None if self.is_installing else self._choose_job(now_s)
+            elif now_s >= self._chunk_at_s:
+                self._job, self._next = self._next, None
+            if self._job is not None:
+                self._port.perform(self._job)
+        self.deadline_s = self._next_due_s()
+        return False
 
     def _choose_job(self, now_s: float) -> Job | None:
         if now_s >= self._flush_at_s:
@@ -318,7 +324,7 @@ class StateJobs:
         position = request.position if snapshot.name == request.snapshot else 0
         return ReadChunk(snapshot, request.target, position, self._options.state_piece_bytes)
 
-    def deadline_s(self) -> float:
+    def _next_due_s(self) -> float:
         """Return the earliest time at which a timer makes a background job due, so that the driver can wake up then."""
         if self._job is not None:
             return math.inf

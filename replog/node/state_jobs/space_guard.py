@@ -13,12 +13,15 @@ A command's size says nothing about how much it writes or deletes, hence the tri
 
 from __future__ import annotations
 
+import math
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from replog.apply.limits import SLOT_WRITES_BYTES_MAX
 from replog.apply.submission_format import CloseSession, Commands, Submission
 from replog.node.clients.position import NodePosition
+from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import StateStorePort
 from replog.paxos.effects import Refusal
 from replog.paxos.replica import Replica
@@ -38,25 +41,50 @@ class SpaceGuard:
 
     Args:
         interval_s: The time between two measurements, apart from those after each flush.
+        is_state_full: Returns whether a write to the state has found no space.
     """
 
-    def __init__(self, store: StateStorePort, replica: Replica, position: NodePosition, interval_s: float) -> None:
+    deadline_s = math.inf
+
+    def __init__(
+        self,
+        store: StateStorePort,
+        replica: Replica,
+        position: NodePosition,
+        log: EventLog,
+        interval_s: float,
+        is_state_full: Callable[[], bool],
+    ) -> None:
         self._store = store
         self._replica = replica
         self._position = position
-        self._interval_s = interval_s
+        self._log, self._interval_s, self._is_state_full = log, interval_s, is_state_full
+        self.is_log_full = False
         self._available_bytes, self._reserve_bytes = UNLIMITED_BYTES, 0
         self._admitted: deque[tuple[int, int]] = deque()
         """The slot and the estimated writes of each admitted submission that is not flushed yet."""
         self._admitted_bytes = 0
         self.due_s = 0.0
-        """When ``measure`` should be called next."""
+        """When the next measurement is due."""
         self.is_low = False
         """Whether the available space is below the reserve. It stays true until there is 1.25 times as much."""
         self.is_short = False
         """Whether ``submit`` must be used in place of ``Replica.submit``, even if no disk is full."""
         self.flush_keys_max = UNLIMITED_BYTES
         """The number of changed keys whose flush still fits into the available space."""
+
+    def step(self, now_s: float) -> bool:
+        """Measure the available space, and tell the Paxos core the result."""
+        self.measure(now_s)
+        self.update_core()
+        return False
+
+    def update_core(self) -> None:
+        """Tell the Paxos core whether the log or the state is short of space, if that has changed."""
+        is_full = self.is_log_full or self._is_state_full() or self.is_low
+        if is_full != self._replica.is_storage_full:
+            self._log.warning("storage_full" if is_full else "storage_has_room")
+            self._replica.on_storage_full(is_full)
 
     def measure(self, now_s: float) -> None:
         """Measure the disk space available to the state, and release the space reserved for writes now on disk."""

@@ -112,8 +112,6 @@ class Verifier:
         self.halt: Halt | None = None
         """Why this node, as the leader, can certify nothing."""
         self._logged_halt: Halt | None = None
-        self.wants_batch = False
-        """Whether an entry waits to join a batch, so that ``step`` is also due once the core has a submission."""
         self.due_s = _AT_ONCE if self.code else math.inf
         self.deadline_s = math.inf
         """The time at which the driver must wake up for ``step``."""
@@ -297,7 +295,8 @@ class Verifier:
         is_waiting = applier.verified_through < applier.applied_through
         self._is_watching = is_guarded or is_waiting or self._request is not None
         self.deadline_s = min(self.recovery.deadline_s, math.inf if certifier is None else certifier.deadline_s)
-        self.due_s, self.wants_batch = self.deadline_s, certifier is not None and certifier.has_unsent
+        # An entry that waits to join a batch of commands must see each turn's submissions.
+        self.due_s = _AT_ONCE if certifier is not None and certifier.has_unsent else self.deadline_s
         return has_work or (certifier is not None and certifier.has_proposed)
 
     def _meet_leader(self, chosen_through: Slot) -> None:

@@ -252,7 +252,7 @@ def test_a_state_job_that_runs_out_of_a_resource_is_retried() -> None:
     jobs = leader.driver.jobs
     jobs._job = Scrub(b"")
     jobs.on_done(Scrub(b""), None, Lacking("no descriptor"), cluster.clock.now_s)
-    assert cluster.clock.now_s < jobs.deadline_s()
+    assert cluster.clock.now_s < jobs._next_due_s()
     jobs._job = Flush()
     with pytest.raises(Lacking):
         jobs.on_done(Flush(), None, Lacking("no memory"), cluster.clock.now_s)

@@ -488,7 +488,13 @@ MUTANTS = (
     Mutant(
         "the log is compacted before the state is durable",
         20,
-        (Change("node/driver/driver.py", "min(self.applier.durable_through,", "min(self.applier.applied_through,"),),
+        (
+            Change(
+                "node/driver/driver.py",
+                "min(self.position.applier.durable_through,",
+                "min(self.position.applier.applied_through,",
+            ),
+        ),
     ),
     Mutant(
         "a node does not report that its state differs from a quorum's",
@@ -967,7 +973,7 @@ MUTANTS = (
         (
             Change(
                 "node/driver/driver.py",
-                "if self.clients.reads.are_ready() and not self.applier.is_inside_slot:",
+                "if self.clients.reads.are_ready() and not self.position.applier.is_inside_slot:",
                 "if self.clients.reads.are_ready():",
             ),
             Change(
@@ -1009,7 +1015,9 @@ MUTANTS = (
         0,
         (
             Change(
-                APPLYING, "self._jobs.is_installing or self.applier.applied_through", "self.applier.applied_through"
+                APPLYING,
+                "self._jobs.is_installing or self._position.applier.applied_through",
+                "self._position.applier.applied_through",
             ),
             Change(APPLYING, " or jobs.is_installing:", ":"),
         ),
@@ -1131,7 +1139,7 @@ MUTANTS = (
         (
             Change(
                 DRIVER,
-                "through = min(self.applier.durable_through, self.replica.spared_through)",
+                "through = min(self.position.applier.durable_through, self.replica.spared_through)",
                 "through = self.applied_through",
             ),
         ),
@@ -1156,14 +1164,14 @@ MUTANTS = (
                 DRIVER,
                 "        self.jobs.on_done(event.job, event.result, event.error, self.now_s)\n",
                 "        self.jobs.on_done(event.job, event.result, event.error, self.now_s)\n"
-                "        self._is_log_full = self.jobs.is_full\n",
+                "        self.jobs.space.is_log_full = self.jobs.is_full\n",
             ),
         ),
     ),
     Mutant(
         "only the log's disk counts for full storage, not the state's",
         0,
-        (Change(DRIVER, "is_full = self._is_log_full or self.jobs.is_full", "is_full = self._is_log_full"),),
+        (Change("node/state_jobs/space_guard.py", " or self._is_state_full() or", " or"),),
     ),
     Mutant(
         "the id of a pending read is reused",
@@ -1205,7 +1213,7 @@ MUTANTS = (
     Mutant(
         "the old applier stays in use after a snapshot is installed",
         0,
-        (Change(APPLYING, "        self.applier = self._make_applier()\n", ""),),
+        (Change("node/clients/position.py", "        self.applier = self._make_applier()\n", ""),),
     ),
     Mutant(
         "a snapshot installation is not retried after a full disk",
@@ -1251,7 +1259,7 @@ MUTANTS = (
     Mutant(
         "a log subscriber is sent entries that an installed snapshot has replaced",
         0,
-        (Change(DRIVER, "(is_whole and self.clients.subscriptions.feed(", "(self.clients.subscriptions.feed("),),
+        (Change("node/driver/subscription_feed.py", "return is_whole and ", "return "),),
     ),
     Mutant(
         "a corrupt slot is read repeatedly for a log subscriber",
@@ -1484,7 +1492,7 @@ MUTANTS = (
     Mutant(
         "applying the delayed slots takes a full-length iteration and holds up votes",
         0,
-        (Change(APPLYING, "min(SHORT_TURN_S, self._options.turn_s_max)", "self._options.turn_s_max"),),
+        (Change(APPLYING, "min(SHORT_TURN_S, self.turn_s)", "self._options.turn_s_max"),),
         tests=("tests/unit/node/driver/test_apply_delay.py",),
     ),
     Mutant(

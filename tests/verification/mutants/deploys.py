@@ -234,7 +234,7 @@ MUTANTS = (
     _mutant("V8: an operator may name any member", REVIEW, "if set(without) != set(halt.awaited):", "if False:"),
     _mutant("V8: a halted leader takes commands", CERTIFIER, "            or self.halt is not None\n", ""),
     _mutant(
-        "V9: a paused leader proposes timer ticks", "node/driver/driver.py", " and not self.verifier.is_paused:", ":"
+        "V9: a paused leader proposes timer ticks", "node/driver/timer_ticks.py", " or self._verifier.is_paused", ""
     ),
     _mutant(
         "V9: certificates advance log time during the pause",

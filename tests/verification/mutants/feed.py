@@ -37,8 +37,8 @@ MUTANTS = (
     _mutant(
         "an idle leader proposes no tick",
         "node/driver/timer_ticks.py",
-        "    if not replica.is_idle_leader:",
-        "    if replica.is_idle_leader or due_ms:",
+        " or not replica.is_idle_leader:",
+        " or replica.is_idle_leader or due_ms:",
     ),
     _mutant(
         "a busy leader proposes further ticks",
@@ -109,9 +109,9 @@ MUTANTS = (
     ),
     _mutant(
         "a watch delivers unverified changes",
-        "node/driver/driver.py",
-        "through, is_full = self.position.verified_through,",
-        "through, is_full = self.position.applied_through,",
+        "node/clients/watchers.py",
+        "is_state_full = self._position.verified_through,",
+        "is_state_full = self._position.applied_through,",
         WATCH_TESTS,
     ),
     _mutant(

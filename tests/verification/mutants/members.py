@@ -224,7 +224,7 @@ MUTANTS = (
         (
             Change(
                 DRIVER,
-                "on_state_installed(event.through, self.applier.membership)",
+                "on_state_installed(event.through, self.position.applier.membership)",
                 "on_state_installed(event.through)",
             ),
         ),

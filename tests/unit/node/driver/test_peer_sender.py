@@ -46,7 +46,7 @@ class Wire:
         end_s = self.now_s + seconds
         while self.thrift.deadline_s <= end_s:
             self.now_s = self.thrift.deadline_s
-            self.thrift.send_due(self.now_s)
+            self.thrift.step(self.now_s)
         self.now_s = end_s
 
 

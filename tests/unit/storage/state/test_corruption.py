@@ -219,8 +219,10 @@ def test_corruption_found_by_the_scrub_is_fatal(store: LmdbStateStore, path: Pat
     flip_row(path, 2 * SCRUB_ROWS)
     unused: Any = None  # a scrub needs no other part of the node
     empty_log: Any = SimpleNamespace(chosen_through=0, undecided_values=[])
+    started: list[Any] = []
     jobs = StateJobs(
         store,
+        SimpleNamespace(perform=started.append),
         NodeOptions(scrub_interval_s=1.0, flush_interval_s=600.0),
         empty_log,
         unused,
@@ -237,9 +239,10 @@ def test_corruption_found_by_the_scrub_is_fatal(store: LmdbStateStore, path: Pat
 
     def scrub_all() -> None:
         now_s = 1.0
-        while (job := jobs.next_job(now_s)) is not None:
+        while not jobs.step(now_s) and started:
+            job = started.pop()
             jobs.on_done(job, job.perform(store), None, now_s)
-            now_s = jobs.deadline_s()
+            now_s += 1.0
 
     with pytest.raises(Damaged) as raised:
         scrub_all()

@@ -1,0 +1,34 @@
+"""The part of the driver that sends applied slots to the clients that subscribe to the log."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from replog.node.clients.log_subscriptions import ReadLog, Subscriptions
+from replog.node.clients.position import NodePosition
+from replog.paxos.replica import Replica
+
+
+class SubscriptionFeed:
+    """Reads the log for the subscribers, as far as the turn's time budget allows (``is_over``)."""
+
+    due_s, deadline_s = -math.inf, math.inf
+
+    def __init__(
+        self,
+        subscriptions: Subscriptions,
+        replica: Replica,
+        position: NodePosition,
+        read_log: ReadLog,
+        is_over: Callable[[], bool],
+    ) -> None:
+        self._subscriptions, self._replica, self._position = subscriptions, replica, position
+        self._read_log, self._is_over = read_log, is_over
+
+    def step(self, now_s: float) -> bool:
+        """Send each subscriber a batch, except between installing a snapshot and dropping the slots that it covers."""
+        if not self._subscriptions.are_any:
+            return False
+        is_whole = self._position.applier.applied_through <= self._replica.local_state.chosen_through
+        return is_whole and self._subscriptions.feed(self._read_log, self._is_over)

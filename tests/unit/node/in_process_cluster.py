@@ -100,11 +100,11 @@ class Member:
     def address(self) -> str:
         return f"{ROOT_HOST}:{self.port}"
 
-    def new_node(self) -> Node:
+    def new_node(self, revealed: bytearray | None = None) -> Node:
         """Create a node on the member's current stores; ``start`` runs it."""
         self.config.data_dir.mkdir(exist_ok=True)
         admission = KnownPeers(self.config.data_dir)
-        revealed = bytearray(RECORD_BYTES)  # empty at every start, as after a reboot
+        revealed = revealed or bytearray(RECORD_BYTES)  # empty by default, as after a reboot
         self.node = Node(self.config, self.machine, self.log, self.state, admission, revealed)
         return self.node
 

@@ -8,7 +8,7 @@ from typing import Final
 import anyio
 import attrs
 
-from replog.apply.versions import describe_range
+from replog.apply.versions import NEWEST_CLUSTER_VERSION, describe_range
 from replog.errors import NotAllowed, OutcomeUnknown, Refused, Unavailable
 from replog.net.rpc import Answer, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
@@ -234,6 +234,8 @@ async def request_upgrade(
         state, now_s = answer and answer.state, anyio.current_time()
         last, has_changed = answer or last, has_changed or state is UpgradeState.PROPOSED
         if answer is not None and state is UpgradeState.DONE:
+            if not (machine_version or has_changed) and answer.cluster_version < NEWEST_CLUSTER_VERSION:
+                _refuse_mixed_releases(await ask_upgrade_status(endpoints, timeout_s=_ANSWER_TIMEOUT_S, tls=tls))
             return _result(answer, has_changed=has_changed)
         if answer is not None and state is UpgradeState.PAUSED:
             if has_changed or resume_after:
@@ -294,6 +296,17 @@ async def request_proceed(
             f"the request to {what} had not taken effect after {timeout_s:g} s: {reason}. Repeating it is safe."
         )
     raise Unavailable(f"cannot {what}: {reason}. Nothing was changed; see `replog status`.")
+
+
+def _refuse_mixed_releases(status: UpgradeStatus) -> None:
+    """Raise ``Refused`` during a rolling upgrade. A leader of the older release finds nothing to finalize then."""
+    known = [(one.versions.cluster_max, one.node, one.release) for one in status.members if one.versions]
+    (oldest, node, release), (newest, _, new_release) = min(known), max(known)
+    if oldest < newest:
+        raise Refused(
+            f"cannot finalize the upgrade: {node} runs replog {release}, which lacks cluster version {newest}; "
+            f"upgrade it to {new_release} first."
+        )
 
 
 def _result(answer: UpgradeAnswer, *, has_changed: bool) -> UpgradeResult:

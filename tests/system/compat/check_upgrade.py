@@ -12,7 +12,7 @@ import pytest
 
 import replog
 from replog import blocking
-from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
+from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.wire.version_negotiation import RELEASE
 
 from .catalog_data import start_at_version_1
@@ -111,8 +111,9 @@ def failure_of(tree: Tree, *words: object) -> tuple[int, str]:
 def assert_not_finalized(cluster: Cluster, release: Release) -> None:
     """Ask to finalize while a node runs ``release``, which must change nothing."""
     code, error = failure_of(TODAY, "upgrade", "finalize", "--endpoints", cluster.endpoints)
-    is_answered_by_old_leader = code == 0 and release.cluster_version > BASE_CLUSTER_VERSION
-    assert is_answered_by_old_leader or (code, f"runs replog {release.version}" in error) == (4, True), error
+    versions = {one["versions"]["cluster_max"] for one in cluster.upgrade(TODAY, "status")["members"]}
+    is_upgrade_not_begun = code == 0 and versions == {release.cluster_version}
+    assert is_upgrade_not_begun or (code, f"runs replog {release.version}" in error) == (4, True), error
     assert cluster.upgrade(TODAY, "status")["cluster_version"] == release.cluster_version
 
 

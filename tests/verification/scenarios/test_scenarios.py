@@ -10,7 +10,7 @@ import pytest
 from .scenario_file import run_scenario
 
 SCENARIOS = sorted(Path(__file__).parent.glob("*.txt"))
-PITFALLS = range(1, 24)
+PROTOCOL_PITFALLS = range(1, 24)
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
@@ -24,8 +24,8 @@ def test_each_scenario_produces_its_recorded_output(path: Path, request: pytest.
         assert told == text
 
 
-def test_there_are_at_least_thirty_scenarios_and_every_pitfall_has_one() -> None:
-    """Each numbered pitfall has a scenario."""
+def test_there_are_at_least_thirty_scenarios_and_every_protocol_pitfall_has_one() -> None:
+    """A scenario cites each protocol pitfall of ``docs/internals/pitfalls.md`` by its number."""
     told = {
         int(number)
         for path in SCENARIOS
@@ -33,4 +33,4 @@ def test_there_are_at_least_thirty_scenarios_and_every_pitfall_has_one() -> None
         for number in re.findall(r"\d+", numbers)
     }
     assert len(SCENARIOS) >= 30
-    assert set(PITFALLS) <= told
+    assert set(PROTOCOL_PITFALLS) <= told

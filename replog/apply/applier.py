@@ -188,6 +188,8 @@ class Applier:
         self._ledger, self._history = Ledger(store, code, record), CommandHistory()
         self.verified_through = self.applied_through
         """The last slot whose results may leave this node, unless the state is refuted (``verified_results``)."""
+        self.revealed_at_start = self._ledger.record.slot
+        """The last slot whose results this node had revealed when this applier was created."""
         self.code_state: CodeState | None = self._ledger.state
         """The code in force, the guard and the newest certificate; None before cluster version 10."""
         self.refutation: Refutation | None = None

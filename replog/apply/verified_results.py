@@ -82,6 +82,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
         certified_code: The fingerprint of the code that computed the certified digest; empty if there were several.
         is_explained: Whether different code can be the cause. If not, the machine or the hardware is at fault.
         is_outdated: Whether the cause is no certificate, but a machine version that the code has dropped.
+        is_by_record: Whether the cause is no certificate, but the node's own record of what it revealed.
     """
 
     first_slot: Slot
@@ -91,6 +92,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
     certified_code: str
     is_explained: bool
     is_outdated: bool = False
+    is_by_record: bool = False
 
     @property
     def slots(self) -> str:
@@ -211,7 +213,9 @@ class Ledger:
             self._foreign.clear()
         elif self.is_record_binding and not self._unverified and self.refutation is None:
             first = min((known for known in self._digests if known > self._known_from), default=slot)
-            self.refutation = Refutation(first, slot, digest, self.record.digest, self._code, is_explained=True)
+            self.refutation = Refutation(
+                first, slot, digest, self.record.digest, self._code, is_explained=True, is_by_record=True
+            )
 
     def on_membership(self, slot: Slot, before: Membership | None, after: Membership) -> None:
         """Remember the members that ``slot`` removes, because nobody can ask them what they have revealed.

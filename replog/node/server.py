@@ -18,6 +18,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
 
+import attrs
 import trio
 
 from replog.apply.applier import Applier
@@ -206,7 +207,7 @@ class Node:
             node=self.node,
             seeds=config.members,
             paxos=config.paxos,
-            options=config.node,
+            options=attrs.evolve(config.node, verify_always=True) if self.code_doubt else config.node,
             recovered=recovered,
             seed=random.SystemRandom().getrandbits(64),
             now_s=self._began_s,

@@ -26,7 +26,7 @@ def deploy_halt(members: Sequence[MemberReport]) -> DeployHalt | None:
     voters = [(member, versions) for member, versions in states if member.is_voter]
     for member, versions in voters:
         if member.role == "leader" and versions.awaited_members:
-            return _waiting(member, versions)
+            return _waiting(member, versions, members)
         if member.role == "leader" and versions.needed_code:
             return _contradicted(member, versions, is_alone=len(voters) == 1)
     if voters and all(versions.is_refuted and versions.code_problem for _, versions in states):
@@ -40,15 +40,16 @@ def _with_state(members: Sequence[MemberReport]) -> list[tuple[MemberReport, Nod
     return [(member, member.versions) for member in members if member.versions is not None and member.versions.code]
 
 
-def _waiting(leader: MemberReport, versions: NodeVersions) -> DeployHalt:
+def _waiting(leader: MemberReport, versions: NodeVersions, members: Sequence[MemberReport]) -> DeployHalt:
     absent = " and ".join(versions.awaited_members)
     flags = " ".join(f"--without {node}" for node in versions.awaited_members)
+    may_return = {member.node for member in members if member.belongs and not member.is_reformatted}
+    start = f"start {absent} with any code, or " if may_return.issuperset(versions.awaited_members) else ""
     return DeployHalt(
         f"{leader.node} leads and waits for {absent}, which may have revealed results of the previous code",
         [
-            f"start {absent} with any code, or restart {leader.node} with the previous code, which has the fingerprint "
-            f"{versions.code_in_force}.",
-            f"if neither is possible, run `replog upgrade proceed {flags}`. The last replies before the deploy may "
+            f"{start}restart {leader.node} with the previous code, which has the fingerprint {versions.code_in_force}.",
+            f"if that is impossible, run `replog upgrade proceed {flags}`. The last replies before the deploy may "
             f"then be taken back; {_HALT_PAGE}",
         ],
     )

@@ -72,6 +72,7 @@ class ApplierPort(Protocol):
     code: str
     code_state: CodeState | None
     verified_through: Slot
+    revealed_at_start: Slot
     refutation: Refutation | None
     local_versions: LocalVersions
 

@@ -46,7 +46,8 @@ class Recovery:
         self._compare_at_s = self._fetch_at_s = math.inf
         self._backoff_s = 0.0
         self._refuted_at_s = -math.inf
-        self._is_outdated = False
+        self._refutation: Refutation | None = None
+        """Why the current state must be replaced."""
 
     @property
     def deadline_s(self) -> float:
@@ -56,7 +57,7 @@ class Recovery:
     def on_refuted(self, applier: ApplierPort, refutation: Refutation, now_s: float) -> None:
         """Handle a wrong state digest: stop leading, find the command whose result differs, and schedule a snapshot."""
         self._replica.discard_state(applier.applied_through)
-        self._is_outdated = refutation.is_outdated
+        self._refutation = refutation
         if refutation.is_outdated:
             self._log.info(
                 "state_outdated", slot=refutation.first_slot, machine_version=applier.versions.oldest_machine
@@ -104,7 +105,7 @@ class Recovery:
                 self._send(
                     [Outbound(node, self._request) for node, peer in replica.peers.items() if not peer.is_witness]
                 )
-        if self._is_outdated:
+        if self._refutation is not None and self._refutation.is_outdated:
             is_due = now_s >= self._fetch_at_s
             if is_due and not is_newer_state_known:
                 self._fetch_at_s, is_due = now_s + replica.options.heartbeat_interval_s, False
@@ -144,7 +145,11 @@ class Recovery:
         self._refuted, self._request, self._compare_at_s = None, CompareRequest({}), math.inf
 
     def on_state_replaced(self) -> None:
-        self._fetch_at_s = math.inf
+        """Raise the alert if the snapshot replaces results that this node revealed and could not reproduce."""
+        refutation, self._refutation, self._fetch_at_s = self._refutation, None, math.inf
+        if refutation is not None and refutation.is_by_record:
+            first, last = refutation.first_slot, refutation.last_slot
+            self._log.warning("slots_unverified", first_slot=first, last_slot=last, code_in_force=self._code)
 
     def on_code_in_force(self) -> None:
         """Make the node ready again, because its state is valid and the log names its code as the one in force."""

@@ -1,8 +1,10 @@
 """Decides whether frozen changes may be written to disk (V5).
 
-Only verified state may. After a restart there is one more condition. The log may hold a certificate for unverifiable
-slots (V8) that this node has not applied yet. It can overrule results of the code in force, and if every node had
-flushed those, no code could reproduce the certified state.
+Only verified state may. After a restart there are two more conditions.
+
+- The replay must have reached the node's record of revealed results (V10), because it may yet contradict that record.
+- The log may hold a certificate that no trusted node supported (V8) and that this node has not applied yet. It can
+  overrule results of the code in force. If every node had flushed those, no code could reproduce the certified state.
 """
 
 from __future__ import annotations
@@ -38,7 +40,8 @@ class FlushGate:
         state = applier.code_state
         if state is None or not applier.code or through <= state.certified_slot:
             return True
-        return applier.applied_through >= self._chosen_at_start and state.certified_slot >= self._disputed_through
+        is_replayed = applier.applied_through >= max(self._chosen_at_start, applier.revealed_at_start)
+        return is_replayed and state.certified_slot >= self._disputed_through
 
 
 def _certificates(value: bytes) -> Iterator[Certificate]:

@@ -343,4 +343,16 @@ MUTANTS = (
         "chosen_through if self.held_through == EVERY_SLOT else self.held_through",
         "self.held_through",
     ),
+    _mutant(
+        "V10: a replay is flushed before it reaches the record",
+        "node/verification/flush_gate.py",
+        "max(self._chosen_at_start, applier.revealed_at_start)",
+        "self._chosen_at_start",
+    ),
+    _mutant(
+        "V10: a node gives up a revealed result without the alert",
+        RECOVERY,
+        " and refutation.is_by_record:",
+        " and False:",
+    ),
 )

@@ -66,6 +66,13 @@ def test_a_wait_names_the_member_and_both_ways_to_end_it():
     assert "`replog upgrade proceed --without n3`" in report.next_steps[1]
 
 
+def test_a_wait_for_a_removed_or_wiped_member_does_not_advise_starting_it():
+    waiting = attrs.evolve(NEW, awaited_members=("n3",))
+    for others in ([], [attrs.evolve(down(3), is_reformatted=True)]):
+        report = report_of(up(1, versions=waiting), up(2, versions=NEW), *others)
+        assert report.next_steps[0].startswith("restart n1 with the previous code")
+
+
 def test_a_warning_that_several_nodes_share_is_shown_once():
     report = report_of(up(1, warnings=("it rains.",)), up(2), up(3, warnings=("it rains.",)))
     assert (report.verdict, report.next_steps) == ("healthy", ("n1, n3: it rains.",))

@@ -5,7 +5,7 @@ Subclass ``StateMachine``, run replicas with ``open_replica`` or ``replog serve`
 
 The client retries a command across connection failures and leader changes, and the command still runs only once. Each
 command carries a session id and a sequence number (``replog.client.core.session``), and the replicas answer a duplicate
-with the cached reply (``replog.apply.sessions``).
+with the cached reply (``replog.apply.sessions.session_table``).
 
 The names of this package are imported on first use, so that command-line tools start quickly.
 """

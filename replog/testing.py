@@ -13,12 +13,13 @@ from typing import Any, Final
 
 import msgspec
 
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.execution.command_loop import Outcome
+from replog.apply.execution.time_slice import never
+
 from .apply.applier import Applier
-from .apply.executor import Outcome
 from .apply.outcomes import Replies, SessionOpened
 from .apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
-from .apply.time_slice import never
-from .apply.versions import NEWEST_CLUSTER_VERSION
 from .client.arguments import size_checked
 from .client.core.reads import Answer
 from .client.pending_submits import Receipt

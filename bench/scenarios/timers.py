@@ -17,9 +17,9 @@ from bench.load.timer_machine import FIRED_KEY, TimerMachine, encode_timers
 from bench.replog_system import Replog
 from bench.systems import LOOPBACK
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import founding_entry
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submission_format import NULL_KEY, Commands, OpenSession
-from replog.apply.versions import founding_entry
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
 from replog.storage.state.lmdb_store import LmdbStateStore

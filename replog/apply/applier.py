@@ -27,13 +27,29 @@ from replog.process.logger import Logger
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
-from . import fixed_stack
 from .change_feed import ChangeFeed
+from .deploys.command_history import CommandHistory
+from .deploys.revealed_record import RevealedRecord
+from .deploys.state_compatibility_check import check_state
+from .deploys.verified_results import CodeState, Ledger, Refutation
+from .deploys.version_gate import VersionGate
+from .deploys.versions import (
+    BASE_CLUSTER_VERSION,
+    CLUSTER_VERSION_10,
+    CLUSTER_VERSION_11,
+    LocalVersions,
+    Versions,
+    unsupported_machine,
+)
 from .digest import RunningDigest
-from .divergence_history import CommandHistory
-from .executor import CommandLoop, Outcome, SlotRun
-from .first_release_replay import SWITCH_KEY, FirstReleaseReplay
-from .fixed_stack import is_raising_warnings, warnings_never_raised
+from .execution import fixed_stack
+from .execution.command_loop import CommandLoop, Outcome, SlotRun
+from .execution.fixed_stack import is_raising_warnings, warnings_never_raised
+from .execution.space_estimate import SpaceEstimate, estimate_space
+from .execution.state_access import Reader, StagedState
+from .execution.time_slice import Pace, never
+from .execution.traceback_log import TracebackLog
+from .first_release.replay import SWITCH_KEY, FirstReleaseReplay
 from .limits import OFFSET_BITS
 from .metadata import (
     SESSION_PREFIX,
@@ -49,12 +65,8 @@ from .metadata import (
     write_meta,
     write_safe,
 )
-from .revealed_record import RevealedRecord
-from .session_handler import SessionHandler
-from .sessions import SessionOptions, Sessions
-from .space_estimate import SpaceEstimate, estimate_space
-from .state_access import Reader, StagedState
-from .state_compatibility_check import check_state
+from .sessions.session_handler import SessionHandler
+from .sessions.session_table import SessionOptions, Sessions
 from .submission_format import (
     Commands,
     Control,
@@ -66,20 +78,8 @@ from .submission_format import (
     VersionEntry,
     decode_submission,
 )
-from .time_slice import Pace, never
-from .timer_runner import TimerRunner
-from .timers import Timers
-from .tracebacks import TracebackLog
-from .verified_results import CodeState, Ledger, Refutation
-from .version_gate import VersionGate
-from .versions import (
-    BASE_CLUSTER_VERSION,
-    CLUSTER_VERSION_10,
-    CLUSTER_VERSION_11,
-    LocalVersions,
-    Versions,
-    unsupported_machine,
-)
+from .timers.timer_runner import TimerRunner
+from .timers.timer_table import Timers
 
 _A = TypeVar("_A")
 _T = TypeVar("_T")
@@ -212,7 +212,7 @@ class Applier:
         """Stop applying if this node's state machine code does not support the version that the state needs.
 
         If the code is too new for the state, a peer's newer snapshot may still work. The node then discards its state,
-        as it does after a digest mismatch. ``node.driver.upgrades`` stops the node if no peer has such a snapshot.
+        as it does after a digest mismatch. ``node.deploys.upgrades`` stops the node if no peer has such a snapshot.
         """
         if self.is_bare:
             return

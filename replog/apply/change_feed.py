@@ -20,7 +20,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.state.interface import RangeSnapshot, StateStore
 
 from .digest import RunningDigest
-from .state_access import scan_range
+from .execution.state_access import scan_range
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value, which is None if the key was deleted."""

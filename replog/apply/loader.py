@@ -13,7 +13,7 @@ from typing import TypeVar
 from replog.errors import ConfigError
 from replog.state_machine import StateMachine
 
-from .loaded_code.change_times import IMPORT_TIMES
+from .deploys.loaded_code.change_times import IMPORT_TIMES
 
 _T = TypeVar("_T")
 

@@ -22,9 +22,9 @@ from replog.paxos.values import decode_membership, encode_value, genesis_of
 from replog.storage.state.interface import GENESIS_KEY, MEMBERSHIP_KEY, StateStore
 from replog.storage.state.read_only import open_records_read_only
 
-from .sessions import SessionOptions
+from .deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Records
+from .sessions.session_table import SessionOptions
 from .submission_format import SessionSettings
-from .versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Records
 
 META_KEY: Final = b"meta"
 SESSION_PREFIX: Final = b"session/"

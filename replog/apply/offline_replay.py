@@ -24,11 +24,11 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import stamp_of
 
 from .applier import Applier
-from .compatibility_parameters import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
-from .executor import Outcome
+from .deploys.compatibility_parameters import CLUSTER_VERSION_LABEL, PYTHON_LABEL, python_tag
+from .deploys.verified_results import CodeState, Refutation
+from .deploys.versions import CLUSTER_VERSION_10
+from .execution.command_loop import Outcome
 from .outcomes import Replies
-from .verified_results import CodeState, Refutation
-from .versions import CLUSTER_VERSION_10
 
 
 @contextmanager

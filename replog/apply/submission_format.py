@@ -27,7 +27,7 @@ from replog.paxos.values import Batch, MalformedValue, decode_value
 from replog.state_machine import VERSION_MAX
 
 from .limits import KEY_BYTES, NUMBER_MAX, SUBMISSION_COMMANDS_MAX
-from .sessions import SessionOptions
+from .sessions.session_table import SessionOptions
 
 Key = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
 Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]

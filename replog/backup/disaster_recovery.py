@@ -22,7 +22,7 @@ import msgspec
 from replog.apply.applier import Applier
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta, read_restored
 from replog.apply.offline_replay import Replayed, refuse_other_python, replay
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.segment_file import chains, digests_of
 from replog.backup.surviving_data_scan import ProgressCallback, Survey, survey, values_left
 from replog.errors import ConfigError, Damaged, Refused

@@ -16,9 +16,9 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from replog.apply.applier import Applier
+from replog.apply.execution.state_access import StagedState
 from replog.apply.loader import load_state_machine
 from replog.apply.offline_replay import defer_interrupts, flush_if_large
-from replog.apply.state_access import StagedState
 from replog.errors import ReplogError, error_text
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.state_machine import Command, Migration, State, StateMachine

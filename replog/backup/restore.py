@@ -15,7 +15,7 @@ import attrs
 from replog.apply.applier import Applier
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta
 from replog.apply.offline_replay import Replayed, refuse_other_python, replay
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.segment_file import Segment, chain_from, digests_of, read_segment, slots_after
 from replog.errors import Damaged, Refused, StorageFull
 from replog.paxos.ballot import NodeId, Slot

@@ -24,8 +24,8 @@ from replog.paxos.messages import AcceptedSlot
 from replog.paxos.quorum_loss_recovery import RecoverableLog, SurvivingLog, has_quorum, judge
 from replog.paxos.values import NO_OP, STAMPS_SLOTS, decode_membership, stamp_of
 from replog.storage.datadir.cluster_fingerprint_file import read_genesis_file
+from replog.storage.datadir.first_release_migration import refuse_first_release
 from replog.storage.datadir.layout import LOG_FOLDER, STATE_FOLDER, holder_of, read_identity, refuse_unformatted
-from replog.storage.datadir.migration import refuse_first_release
 from replog.storage.log.interface import Identity
 from replog.storage.log.read_only import PinnedLog, open_pinned_log
 from replog.storage.state.backup_file import BackupFile

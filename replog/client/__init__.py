@@ -2,8 +2,9 @@
 
 **Why a retried command runs once.** The client opens a session in the log and numbers its commands. After a lost
 connection or a leader change, it resends unanswered commands under their original numbers (``core/session.py``). The
-replicas record which numbers have run, and answer a duplicate with the cached reply (``replog/apply/sessions.py``).
-This covers the client's own retries: calling ``submit`` again creates a new command.
+replicas record which numbers have run, and answer a duplicate with the cached reply
+(``replog/apply/sessions/session_table.py``). This covers the client's own retries: calling ``submit`` again creates a
+new command.
 
 - ``factory`` and ``client``: ``connect`` and the public methods.
 - ``core``: the protocol as sans-IO state machines, shared with the simulator.

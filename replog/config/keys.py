@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import attrs
 
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.net.tls.credentials import TlsOptions
 from replog.node.bootstrap_options import BootstrapOptions
 from replog.node.settings import AdminOptions, NodeOptions, ReplicaConfig, TransportOptions

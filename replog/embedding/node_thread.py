@@ -1,6 +1,6 @@
 """Run a node's trio event loop in a thread of its own, for a trio or asyncio program.
 
-That thread applies commands itself (``apply.fixed_stack``), so no slot has to wait for another thread.
+That thread applies commands itself (``apply.execution.fixed_stack``), so no slot has to wait for another thread.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from functools import partial
 import anyio
 import trio
 
-from replog.apply.fixed_stack import LoopThread
+from replog.apply.execution.fixed_stack import LoopThread
 from replog.node.server import unwrapped
 
 from .bridge import current_call_soon

@@ -15,7 +15,7 @@ import trio
 
 from replog.admin_http.listener import AdminListener
 from replog.admin_http.routes import Routes, Source, is_name_of_this_machine
-from replog.apply.revealed_record import RECORD_BYTES
+from replog.apply.deploys.revealed_record import RECORD_BYTES
 from replog.bootstrap.blank_start import BlankStart
 from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
 from replog.bootstrap.second_cluster import refuse_second_cluster, stop_if_second_cluster
@@ -29,8 +29,8 @@ from replog.node.recording.recorder import Recorder
 from replog.node.server import Node, unwrapped
 from replog.node.settings import ReplicaConfig
 from replog.node.state_jobs.witnesses import is_misplaced
-from replog.node.transport.authentication import TlsPolicy
 from replog.node.transport.bind_checks import check_exposure, unreachable_reason
+from replog.node.transport.tls_policy import TlsPolicy
 from replog.paxos.ballot import node_name
 from replog.process.fork import close_descriptor, own
 from replog.process.logger import Logger

@@ -10,14 +10,14 @@ from collections.abc import Mapping
 
 import attrs
 
-from replog.apply.compatibility_parameters import (
+from replog.apply.deploys.compatibility_parameters import (
     CLUSTER_VERSION_LABEL,
     PYTHON_LABEL,
     compatibility_parameters,
     difference,
 )
 from replog.apply.metadata import Restored
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.cluster_identity import Lineage
 from replog.storage.log.interface import Identity

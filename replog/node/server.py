@@ -22,11 +22,11 @@ import attrs
 import trio
 
 from replog.apply.applier import Applier
-from replog.apply.code_fingerprint import UNSURE_PREFIX, fingerprint_doubt, fingerprint_of
-from replog.apply.fixed_stack import share_process
-from replog.apply.revealed_record import RevealedRecord
-from replog.apply.tracebacks import TracebackLog
-from replog.apply.versions import BASE_CLUSTER_VERSION
+from replog.apply.deploys.code_fingerprint import UNSURE_PREFIX, fingerprint_doubt, fingerprint_of
+from replog.apply.deploys.revealed_record import RevealedRecord
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
+from replog.apply.execution.fixed_stack import share_process
+from replog.apply.execution.traceback_log import TracebackLog
 from replog.errors import leaves
 from replog.net.memory_budget import Budget
 from replog.net.reactor import trio_reactor
@@ -64,17 +64,17 @@ from .monitoring.status import report
 from .monitoring.status_provider import told
 from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder
+from .runtime.alarm import Alarm
 from .runtime.disk_rollback_check import ASKED_WITHIN_S, RollbackCheck
 from .runtime.handshake import Handshake, PeerMemory
 from .runtime.incoming_message_handler import LinkHandler
 from .runtime.log_worker import LogPort
 from .runtime.state_worker import StatePort
-from .runtime.timer import Alarm
 from .runtime.wiped_disk_probe import IdentityRequests
 from .settings import ReplicaConfig
-from .transport.authentication import TlsPolicy
-from .transport.certificate_reload import CertificateReloader
+from .transport.certificate_reloader import CertificateReloader
 from .transport.connection_failure_log import LinkLog
+from .transport.tls_policy import TlsPolicy
 from .transport.transport import Transport
 
 log = Logger(__name__)

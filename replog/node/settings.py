@@ -9,8 +9,8 @@ from typing import Any, Final
 import attrs
 from attrs.validators import ge, gt
 
-from replog.apply.code_fingerprint import check_fingerprint
-from replog.apply.sessions import SessionOptions
+from replog.apply.deploys.code_fingerprint import check_fingerprint
+from replog.apply.sessions.session_table import SessionOptions
 from replog.net.tls.credentials import TlsOptions, absolute_path
 from replog.paxos.ballot import NodeId, parse_node
 from replog.paxos.option_validation import with_type_checks

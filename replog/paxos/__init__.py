@@ -10,7 +10,8 @@ Where to start reading:
   ``leader/failure_detector.py`` keeps a slow leader from being taken for a dead one.
 - ``catch_up`` brings a lagging replica up to date, ``reconfiguration`` changes the membership, and ``shared`` holds the
   state that all roles read.
-- A retried command can be chosen twice. The session table in ``replog/apply/sessions.py`` makes it run only once.
+- A retried command can be chosen twice. The session table in ``replog/apply/sessions/session_table.py`` makes it run
+  only once.
 
 In Raft's terms, a slot is a log index, a ballot is a term, and chosen means committed. Rule numbers such as P1 and M3
 refer to docs/internals/protocol.md and docs/internals/reconfiguration.md.

@@ -235,7 +235,7 @@ class ReadIndexReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 Code = Annotated[str, msgspec.Meta(max_length=80)]
-"""A code fingerprint (see ``apply.code_fingerprint``)."""
+"""A code fingerprint (see ``apply.deploys.code_fingerprint``)."""
 CHAIN_DIGESTS_MAX: Final = 1024
 COMMAND_HASH_BYTES: Final = 8
 COMPARED_COMMANDS_MAX: Final = 32_768

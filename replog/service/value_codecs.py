@@ -26,7 +26,7 @@ import cattrs
 import msgspec
 from cattrs.gen import make_dict_structure_fn_from_attrs, make_dict_unstructure_fn_from_attrs, override
 
-from replog.apply.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 
 from .context import has_cluster_version
 from .ordered_sets import BUILT_IN, ORDERED

@@ -22,7 +22,7 @@ import attrs
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.errors import Lacking
 from replog.paxos.ballot import Slot
 from replog.storage.state.memory_store import MemoryStateStore

@@ -19,7 +19,7 @@ from typing import Any, NoReturn, TypeVar, cast
 import attrs
 import msgspec
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.events import Event, StateJobDone
@@ -29,7 +29,7 @@ from replog.node.recording.event_formatting import event_line, stands_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
 from replog.node.recording.interceptors import DriverDependencies, Jobs, intercepted
 from replog.node.recording.recorder import NEWEST, OLDER
-from replog.node.recording.redaction import Contents
+from replog.node.recording.redactor import Contents
 from replog.node.recording.tape import WatchedValue, unchanged
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name

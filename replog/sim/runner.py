@@ -20,10 +20,10 @@ from itertools import takewhile
 
 import msgspec
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_10
 from replog.apply.offline_replay import repeat_interrupts
-from replog.apply.versions import CLUSTER_VERSION_10
 from replog.errors import ConfigError, Lacking
-from replog.node.driver.wiped_disk_detection import UNRESPONSIVE_WAIT_S
+from replog.node.driver.wiped_disk_detector import UNRESPONSIVE_WAIT_S
 from replog.paxos.ballot import NodeId, Slot
 from replog.service.service import Service
 from replog.state_machine import version_range

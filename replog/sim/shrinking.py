@@ -23,8 +23,8 @@ import msgspec
 
 from replog import testing
 from replog.apply.applier import Applier
-from replog.apply.executor import Outcome
-from replog.apply.sessions import SessionOptions
+from replog.apply.execution.command_loop import Outcome
+from replog.apply.sessions.session_table import SessionOptions
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot
 from replog.service.methods import Method, decode_request

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import attrs
 
-from replog.apply.sessions import SessionOptions
-from replog.apply.time_slice import STEP_MAX
-from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
+from replog.apply.execution.time_slice import STEP_MAX
+from replog.apply.sessions.session_table import SessionOptions
 from replog.client.options import ClientOptions
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from replog.apply.fixed_stack import FRAMES
+from replog.apply.execution.fixed_stack import FRAMES
 from replog.apply.loader import call_user_code, load_state_machine
 from replog.errors import ConfigError
 from replog.service.service import Service

@@ -85,7 +85,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         cluster: The expected cluster id. A client may leave it empty to accept any cluster.
         node: The sender's node id, or 0 for a client.
-        terms: The sender's compatibility parameters (see ``apply.compatibility_parameters``). Clients send none.
+        terms: The sender's compatibility parameters (see ``apply.deploys.compatibility_parameters``). Clients send
+            none.
         version: The sender's membership version, or 0 if not specified.
         remembered: The highest slot and promise that the sender has seen from the receiver, to detect a disk
             rollback (P9).

@@ -4,7 +4,7 @@ The handshake's framing never changes, and its messages only gain trailing field
 other's profile, and a refusal can name both releases.
 
 The *wire version* says which message kinds an end can decode. Two ends use the highest one that both have. The *cluster
-version* says what the log's slots mean (``apply.versions``). It concerns only nodes.
+version* says what the log's slots mean (``apply.deploys.versions``). It concerns only nodes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from replog.apply.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, describe_range
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, describe_range
 
 RELEASE: Final = "0.3.0.dev0"
 """This release. It repeats the version in ``pyproject.toml``, because reading a package's metadata is slow."""

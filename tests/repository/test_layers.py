@@ -34,7 +34,7 @@ INNER_LAYERS = {
     "replog.paxos": (("shared",), ("replication", "catch_up"), ("leader",), ("reconfiguration",), ("replica",)),
     "replog.storage": (("files",), ("lmdb",), ("log", "state"), ("datadir",)),
     "replog.node": (
-        ("interface", "event_log"), ("settings",), ("clients",), ("state_jobs", "transport"), ("driver",),
+        ("interface", "event_log"), ("settings",), ("clients",), ("deploys",), ("state_jobs", "transport"), ("driver",),
         ("handshake_decision",), ("runtime",), ("monitoring",), ("recording",), ("assembly",), ("server",),
     ),
     "replog.client": (

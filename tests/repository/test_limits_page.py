@@ -16,7 +16,7 @@ from replog.apply.limits import (
     REPLY_BYTES_MAX,
     TIMERS_PER_SLOT_MAX,
 )
-from replog.apply.rejection_limits import KEPT_UNCOUNTED_BYTES_MAX, SLOT_UNCOUNTED_BYTES_MAX
+from replog.apply.sessions.rejection_limits import KEPT_UNCOUNTED_BYTES_MAX, SLOT_UNCOUNTED_BYTES_MAX
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
 from replog.node.clients.queries import ANSWER_BYTES_MAX
 from replog.node.clients.watchers import WATCH_SNAPSHOTS_MAX

@@ -281,7 +281,7 @@ def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> I
     non-loopback address without TLS, which is normally refused.
     """
     from replog.node.transport.bind_checks import check_exposure
-    from replog.storage.datadir.migration import began_in_first_release, is_first_release
+    from replog.storage.datadir.first_release_migration import began_in_first_release, is_first_release
 
     if is_first_release(config.data_dir):
         yield (

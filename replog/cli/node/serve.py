@@ -154,7 +154,7 @@ async def _run(settings: ReplicaConfig, machine: StateMachine, recorder: Recorde
     import structlog
     import trio
 
-    from replog.apply.fixed_stack import NEEDS_THREAD
+    from replog.apply.execution.fixed_stack import NEEDS_THREAD
     from replog.cli_kit.signals import stopped_by_signals
     from replog.embedding import run_replica
     from replog.embedding.node_thread import run_in_node_thread

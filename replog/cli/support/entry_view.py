@@ -126,7 +126,7 @@ def _batch_summary(batch: Batch, size: int) -> str:
 
 def _submission(data: bytes) -> dict[str, Any]:
     """Decode a client submission to JSON fields. Undecodable bytes get the kind ``malformed``."""
-    from replog.apply.first_release_submissions import decode_logged_submission
+    from replog.apply.first_release.submissions import decode_logged_submission
     from replog.apply.submission_format import (
         CloseSession,
         Commands,

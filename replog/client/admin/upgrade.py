@@ -8,7 +8,7 @@ from typing import Final
 import anyio
 import attrs
 
-from replog.apply.versions import NEWEST_CLUSTER_VERSION, describe_range
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, describe_range
 from replog.errors import NotAllowed, OutcomeUnknown, Refused, Unavailable
 from replog.net.rpc import Answer, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once

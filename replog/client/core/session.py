@@ -1,9 +1,9 @@
 """The client session, which makes a retried command run exactly once (sans-IO: no sockets, clock or event loop).
 
 **Exactly once.** A command gets a sequence number when it is first sent, and keeps that number on every retry. The
-replicas record the numbers that each session has executed (``replog.apply.sessions``), and answer a duplicate with the
-cached reply. A command that is resent after a leader change therefore cannot run twice. A number is reused only in a
-new session.
+replicas record the numbers that each session has executed (``replog.apply.sessions.session_table``), and answer a
+duplicate with the cached reply. A command that is resent after a leader change therefore cannot run twice. A number is
+reused only in a new session.
 
 **No gaps.** Replicas execute a session's commands in sequence. So a command that was sent is resent until it is
 answered, even if its caller has given up. A command that was never sent is simply dropped. An unanswered command that

@@ -7,8 +7,8 @@ from typing import Protocol
 
 import trio
 
-from replog.apply import fixed_stack
-from replog.apply.fixed_stack import get_limit, set_limit
+from replog.apply.execution import fixed_stack
+from replog.apply.execution.fixed_stack import get_limit, set_limit
 from replog.errors import error_text
 
 ANSWER_BYTES_MAX = 32 * 2**20

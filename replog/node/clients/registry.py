@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeVar
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.apply.outcomes import SessionGone, SubmissionRefused
 from replog.apply.submission_format import Submission, first_sequence_of, session_of
 from replog.errors import StorageError, error_text

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from typing import Final
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.node.clients.position import NodePosition
 from replog.node.clients.registry import Clients
 from replog.node.clients.watchers import Watchers

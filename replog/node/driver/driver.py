@@ -29,6 +29,8 @@ from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
 from replog.node.clients.watchers import Watchers
+from replog.node.deploys.reply_verifier import Verifier, divergence_error
+from replog.node.deploys.upgrades import Upgrades
 from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import ApplierPort, StateStorePort
 from replog.node.interface.events import (
@@ -63,7 +65,6 @@ from replog.node.interface.events import (
 from replog.node.interface.io_ports import Ports
 from replog.node.settings import NodeOptions
 from replog.node.state_jobs.scheduler import StateJobs
-from replog.node.verification.reply_verifier import Verifier, divergence_error
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import Effects, LogWrite, Notice, NoticeKind, Refusal
 from replog.paxos.membership import newest
@@ -72,15 +73,14 @@ from replog.paxos.replica import Replica
 from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
-from .client_dispatch import ClientDispatcher
+from .client_dispatcher import ClientDispatcher
 from .part import Part
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import SlotTimes
 from .subscription_feed import SubscriptionFeed
 from .timer_ticks import TimerTicks
-from .upgrades import Upgrades
-from .wiped_disk_detection import IdentityCheck
+from .wiped_disk_detector import IdentityCheck
 
 _WARNINGS = frozenset(
     {

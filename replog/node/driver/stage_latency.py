@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.apply.outcomes import Replies
 from replog.histogram import Histogram
 from replog.node.clients.registry import Clients

@@ -14,7 +14,7 @@ import msgspec
 
 from replog.apply.submission_format import Tick
 from replog.node.clients.position import NodePosition
-from replog.node.verification.reply_verifier import Verifier
+from replog.node.deploys.reply_verifier import Verifier
 from replog.paxos.replica import Replica
 
 _TICK: Final = msgspec.msgpack.encode(Tick())

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from replog.apply.change_feed import Changes, Page, Position
-from replog.apply.executor import Outcome
+from replog.apply.deploys.verified_results import CodeState, Refutation
+from replog.apply.deploys.versions import LocalVersions, Versions
+from replog.apply.execution.command_loop import Outcome
+from replog.apply.execution.space_estimate import SpaceEstimate
 from replog.apply.metadata import Restored, Safe
-from replog.apply.space_estimate import SpaceEstimate
 from replog.apply.submission_format import Commands
-from replog.apply.verified_results import CodeState, Refutation
-from replog.apply.versions import LocalVersions, Versions
 from replog.paxos.ballot import Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import CommandResult, DigestChain, Revealed

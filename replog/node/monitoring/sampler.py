@@ -28,8 +28,8 @@ from replog.storage.log.interface import LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.status import Activity
 
+from .catch_up_tracker import CatchUpTracker
 from .event_loop_stalls import LongTurns
-from .readiness_lag import CatchUpTracker
 
 SAMPLE_INTERVAL_S: Final = 0.5
 SAMPLES_PER_SPAN: Final = 4

@@ -7,8 +7,8 @@ from typing import Any
 
 import attrs
 
+from replog.apply.deploys.verified_results import CodeState
 from replog.apply.metadata import Restored
-from replog.apply.verified_results import CodeState
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerMemory
 from replog.node.second_founding import second_founding_warning

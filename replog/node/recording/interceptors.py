@@ -14,7 +14,7 @@ import attrs
 from msgspec.structs import replace
 
 from replog.apply.change_feed import Changes, Page
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.node.clients.queries import checked
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import Route

@@ -19,7 +19,7 @@ from typing import Any, TypeVar, cast
 import attrs
 import msgspec
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.errors import ConfigError, error_text
 from replog.node.driver.driver import Driver
 from replog.node.event_log import SteadyLog
@@ -54,7 +54,7 @@ from .format import (
     encode_frame,
 )
 from .interceptors import DriverDependencies, intercepted
-from .redaction import Contents
+from .redactor import Contents
 from .tape import WatchedValue, unchanged
 
 log = Logger(__name__)

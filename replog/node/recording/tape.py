@@ -8,10 +8,10 @@ from typing import Any, Protocol, TypeVar
 import attrs
 import msgspec
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.paxos.ballot import NodeId
 
-from .redaction import Contents
+from .redactor import Contents
 
 _T = TypeVar("_T")
 

@@ -1,6 +1,6 @@
 """Ask peers whether this node's disk was reformatted, and convert each result to a driver event.
 
-``node.driver.wiped_disk_detection`` decides whom to ask. The request is an ordinary status request, so peers of earlier
+``node.driver.wiped_disk_detector`` decides whom to ask. The request is an ordinary status request, so peers of earlier
 releases answer it too.
 """
 
@@ -12,14 +12,14 @@ from contextlib import suppress
 import trio
 
 from replog.net.rpc import Answer, ask
-from replog.node.driver.wiped_disk_detection import (
+from replog.node.driver.wiped_disk_detector import (
     RETRY_INTERVAL_S,
     UNREACHABLE_WAIT_S,
     UNRESPONSIVE_WAIT_S,
     IdentityCheck,
 )
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
-from replog.node.transport.authentication import TlsPolicy
+from replog.node.transport.tls_policy import TlsPolicy
 from replog.paxos.ballot import NodeId, node_name
 from replog.storage.log.interface import Identity
 from replog.wire.client_messages import Status, StatusRequest

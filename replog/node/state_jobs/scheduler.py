@@ -20,6 +20,7 @@ from replog.apply.metadata import Safe
 from replog.apply.submission_format import CloseSession
 from replog.errors import AddressSpaceFull, Damaged, Lacking, StorageFull
 from replog.node.clients.position import NodePosition
+from replog.node.deploys.flush_gate import FlushGate
 from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import StateStorePort
 from replog.node.interface.client_link import SendToClient
@@ -38,7 +39,6 @@ from replog.node.interface.state_store_jobs import (
     requester_name,
 )
 from replog.node.settings import NodeOptions
-from replog.node.verification.flush_gate import FlushGate
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
 from replog.paxos.effects import ReceivedChunk, SendChunk
 from replog.paxos.messages import SnapshotChunk

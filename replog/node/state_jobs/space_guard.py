@@ -8,7 +8,8 @@
 | Exhausted: nothing more can be logged or applied | Only the closing of sessions |
 
 A command's size says nothing about how much it writes or deletes, hence the trial run
-(``apply.space_estimate``). A refused submission is definitely not applied, so a wrong estimate costs no safety.
+(``apply.execution.space_estimate``). A refused submission is definitely not applied, so a wrong estimate costs no
+safety.
 """
 
 from __future__ import annotations

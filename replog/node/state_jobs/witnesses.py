@@ -8,8 +8,8 @@ from typing import Final
 import crc32c
 import msgspec
 
+from replog.apply.deploys.versions import VERSIONS_KEY, Versions, read_versions
 from replog.apply.metadata import META_KEY, Meta, encode_meta, read_membership
-from replog.apply.versions import VERSIONS_KEY, Versions, read_versions
 from replog.errors import StorageError
 from replog.node.interface.applier_port import StateStorePort
 from replog.paxos.ballot import BEFORE_LOG, NodeId

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 from replog.errors import ConfigError
 from replog.node.settings import ReplicaConfig
-from replog.storage.datadir.migration import began_in_first_release
+from replog.storage.datadir.first_release_migration import began_in_first_release
 
 UNPROTECTED = (
     "listens on {}, which other machines can reach, but its connections are neither encrypted nor authenticated: any "

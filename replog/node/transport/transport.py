@@ -43,11 +43,11 @@ from replog.wire.codec import (
 from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.version_negotiation import Profile
 
-from .authentication import TlsPolicy
 from .connection_failure_log import LinkLog
 from .connection_limits import ConnectionLimiter, reserve_connection_limits
 from .dialer import PeerDialer
 from .readers import ClientHandler, ClientReader, read_frames
+from .tls_policy import TlsPolicy
 
 AT_ONCE_MAX: Final = 32
 """The maximum number of connections accepted in one event-loop iteration."""

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from replog.apply.verified_results import Basis, CodeState
-from replog.apply.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.verified_results import Basis, CodeState
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
 from replog.sim.code_versions import Behaviour
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Iterator, Mapping
 import attrs
 
 from replog.apply.applier import Applier
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
+from replog.apply.execution.state_access import StagedState
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.apply.outcomes import Replies
-from replog.apply.sessions import SessionOptions
-from replog.apply.state_access import StagedState
+from replog.apply.sessions.session_table import SessionOptions
 from replog.client.core.reads import Read
 from replog.client.pending_submits import Call, Receipt
 from replog.errors import (

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import attrs
 import msgspec
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import (
     CloseSession,
     Commands,

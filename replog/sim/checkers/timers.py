@@ -8,7 +8,7 @@ timers, so the replicas agree with the replay.
 from __future__ import annotations
 
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
-from replog.apply.timers import Timer, TimerWrites
+from replog.apply.timers.timer_table import Timer, TimerWrites
 from replog.state_machine import Command
 
 from .violations import Violation

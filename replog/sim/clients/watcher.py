@@ -9,7 +9,7 @@ import math
 import random as random_module
 from collections import Counter
 
-from replog.apply.state_access import scan_range
+from replog.apply.execution.state_access import scan_range
 from replog.client.core.watches import WatchState
 from replog.errors import Overloaded, Unavailable
 from replog.sim.checkers.linearizability import History

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from replog.apply.versions import BASE_CLUSTER_VERSION
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.paxos.ballot import NodeId
 from replog.sim.host.client_connections import SimLink
 from replog.wire.client_messages import NodeMessage

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from replog.apply.revealed_record import RevealedRecord
+from replog.apply.deploys.revealed_record import RevealedRecord
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import Event
 from replog.paxos.ballot import NodeId

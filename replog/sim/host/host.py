@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from replog.apply.revealed_record import EVERY_SLOT, RECORD_BYTES, RevealedRecord
+from replog.apply.deploys.revealed_record import EVERY_SLOT, RECORD_BYTES, RevealedRecord
 from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError, UnsupportedVersion
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver

@@ -8,7 +8,7 @@ from random import Random
 from typing import Any
 
 from replog.apply.applier import Applier
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.apply.submission_format import ActivateCluster, PrepareCluster, first_bytes_of
 from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, Slot, node_name

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
-from replog.apply.sessions import SessionOptions
-from replog.apply.versions import BASE_CLUSTER_VERSION
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
+from replog.apply.sessions.session_table import SessionOptions
 from replog.node.settings import NodeOptions
 from replog.paxos.options import PaxosOptions
 from replog.sim.disk import JOURNAL_BYTES_SMALL

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from random import Random
 
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, Records, read_versions
 from replog.apply.metadata import read_meta
-from replog.apply.versions import BASE_CLUSTER_VERSION, Records, read_versions
 from replog.state_machine import StateMachine, version_range
 
 from .options import HostOptions

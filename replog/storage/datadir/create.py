@@ -25,7 +25,7 @@ from .layout import IDENTITY_FILE, LOG_FOLDER, ORIGIN_FILE
 
 CLUSTER_BYTES: Final = 16
 FOUNDING_VERSION: Final = 11
-"""The cluster version that a new cluster starts at. It equals ``apply.versions.NEWEST_CLUSTER_VERSION``."""
+"""The cluster version that a new cluster starts at. It equals ``apply.deploys.versions.NEWEST_CLUSTER_VERSION``."""
 
 
 def format_directory(path: str | Path, *, node: NodeId | str, members: Iterable[NodeId | str], cluster: str) -> None:

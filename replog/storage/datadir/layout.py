@@ -61,10 +61,10 @@ from replog.storage.log.records import (
 from replog.storage.log.space import LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
 
+from .first_release_migration import SESSIONS_NOTE, is_first_release, migrate
 from .lock import LOCK_FILE as LOCK_FILE
 from .lock import DirectoryLock as DirectoryLock
 from .lock import holder_of as holder_of
-from .migration import SESSIONS_NOTE, is_first_release, migrate
 
 log = Logger(__name__)
 

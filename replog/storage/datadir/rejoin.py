@@ -34,6 +34,7 @@ from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
 
 from .cluster_fingerprint_file import note_genesis
+from .first_release_migration import refuse_first_release
 from .layout import (
     IDENTITY_FILE,
     LOG_FOLDER,
@@ -43,7 +44,6 @@ from .layout import (
     refuse_unformatted,
     write_origin,
 )
-from .migration import refuse_first_release
 
 _KEY: Final = REJOIN_FILE.encode()
 

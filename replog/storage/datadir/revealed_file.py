@@ -1,4 +1,4 @@
-"""The ``revealed`` file, which holds a node's record of the results that it has revealed (``apply.revealed_record``).
+"""The ``revealed`` file, which holds a node's ``RevealedRecord``.
 
 A node starts whatever is wrong with this file. It then does not know what it revealed before.
 """

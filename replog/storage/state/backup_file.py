@@ -58,7 +58,7 @@ class BackupFacts(msgspec.Struct, frozen=True, kw_only=True):
         is_compared: Whether a quorum was confirmed to have the same digest.
         members: The voters and their addresses.
         release: The replog release that made the backup.
-        terms: The cluster's compatibility parameters (``apply.compatibility_parameters``).
+        terms: The cluster's compatibility parameters (``apply.deploys.compatibility_parameters``).
         snapshot: The snapshot's name, in hex.
         stream_bytes, sha256, stream_version: The size, checksum and format version of the snapshot stream.
         genesis: The fingerprint of the cluster's first log batch, in hex. Empty if an older release created the

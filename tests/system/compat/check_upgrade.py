@@ -12,7 +12,7 @@ import pytest
 
 import replog
 from replog import blocking
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.wire.version_negotiation import RELEASE
 
 from .catalog_data import start_at_version_1

@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from shop_sm.order_status import Status
 
 from . import catalog_data

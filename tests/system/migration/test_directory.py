@@ -18,9 +18,9 @@ from replog.apply.applier import Applier
 from replog.errors import ConfigError, Damaged, Lacking, Refused, StorageError
 from replog.node.transport.bind_checks import check_exposure
 from replog.storage.datadir.create import format_directory
+from replog.storage.datadir.first_release_migration import is_first_release
 from replog.storage.datadir.inspection import inspect, verify
 from replog.storage.datadir.layout import IDENTITY_FILE, ORIGIN_FILE, open_directory
-from replog.storage.datadir.migration import is_first_release
 from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.interface import FIRST_RELEASE_KEY, REPLAYING

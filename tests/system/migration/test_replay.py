@@ -10,7 +10,7 @@ import pytest
 from replog import StateMachine
 from replog.apply.applier import Applier
 from replog.apply.offline_replay import replay
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import OpenSession
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value

@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from replog.apply.code_fingerprint import fingerprint_doubt, fingerprint_of
-from replog.apply.loaded_code.change_times import IMPORT_TIMES
+from replog.apply.deploys.code_fingerprint import fingerprint_doubt, fingerprint_of
+from replog.apply.deploys.loaded_code.change_times import IMPORT_TIMES
 
 Files = Mapping[str, str | bytes | None]
 Layout = Callable[[Path], Path]
@@ -31,7 +31,7 @@ class Bank(replog.StateMachine):
 """
 REPORT = """
 import json
-from replog.apply.code_fingerprint import fingerprint_doubt, fingerprint_of
+from replog.apply.deploys.code_fingerprint import fingerprint_doubt, fingerprint_of
 print(json.dumps([fingerprint_of(Bank, "1.0"), fingerprint_doubt(Bank)]), flush=True)
 """
 

@@ -7,12 +7,12 @@ import types
 import attrs
 import pytest
 
-from replog.apply import compatibility_parameters as machine_terms_module
 from replog.apply import metadata
 from replog.apply.applier import Applier
-from replog.apply.compatibility_parameters import compatibility_parameters, difference, python_tag
-from replog.apply.sessions import SessionOptions
-from replog.apply.versions import BASE_CLUSTER_VERSION
+from replog.apply.deploys import compatibility_parameters as machine_terms_module
+from replog.apply.deploys.compatibility_parameters import compatibility_parameters, difference, python_tag
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
+from replog.apply.sessions.session_table import SessionOptions
 from replog.errors import StorageError
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP

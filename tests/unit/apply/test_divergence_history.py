@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.apply.divergence_history import describe_difference
+from replog.apply.deploys.command_history import describe_difference
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import CommandResult
 

@@ -13,8 +13,8 @@ import msgspec
 import pytest
 import trio
 
-from replog.apply import executor
-from replog.apply.fixed_stack import warnings_never_raised
+from replog.apply.execution import command_loop
+from replog.apply.execution.fixed_stack import warnings_never_raised
 from replog.apply.limits import FAILURE_BYTES_MAX
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import Commands
@@ -140,7 +140,7 @@ def test_a_command_is_retried_after_a_transient_memory_error() -> None:
 
 def test_a_memory_error_is_retried_even_at_the_slots_reply_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """A command is retried after a ``MemoryError`` even if cached replies have used up the slot's reply limit."""
-    monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 100)
+    monkeypatch.setattr(command_loop, "SLOT_REPLIES_BYTES_MAX", 100)
     moments = iter([True, False])
 
     def apply(state: State, command: Command) -> bytes:
@@ -197,7 +197,7 @@ def test_a_retry_is_validated_and_rolled_back_like_a_first_attempt() -> None:
 def test_a_persistent_memory_error_stops_the_node(monkeypatch: pytest.MonkeyPatch, tries: int) -> None:
     """A node that is out of memory stops, because other replicas may succeed. No part of the slot becomes durable."""
     asked = iter([COMMAND_MEMORY_BYTES] * (tries - 1) + [2**60] * 2)  # more than any process gets
-    monkeypatch.setattr(executor, "has_memory", lambda _size: has_memory(next(asked)))
+    monkeypatch.setattr(command_loop, "has_memory", lambda _size: has_memory(next(asked)))
 
     def apply(state: State, command: Command) -> bytes:
         state.put(command.payload, b"written")
@@ -230,7 +230,7 @@ def test_a_failed_commands_locals_are_freed_immediately(monkeypatch: pytest.Monk
         hoards.append(weakref.ref(hoard))
         raise (MemoryError if command.payload == b"greedy" else ValueError)
 
-    monkeypatch.setattr("replog.apply.executor._has_memory", lambda: hoards[-1]() is None)
+    monkeypatch.setattr("replog.apply.execution.command_loop._has_memory", lambda: hoards[-1]() is None)
     gc.disable()
     try:
         assert Run(apply)(b"greedy", b"a") == ["MemoryError: ", "ValueError: "]

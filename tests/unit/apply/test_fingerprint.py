@@ -14,8 +14,8 @@ from types import ModuleType
 import pytest
 
 import replog
-from replog.apply.code_fingerprint import check_fingerprint, fingerprint_of
-from replog.apply.loaded_code.files import FileReader
+from replog.apply.deploys.code_fingerprint import check_fingerprint, fingerprint_of
+from replog.apply.deploys.loaded_code.files import FileReader
 from replog.state_machine import StateMachine
 
 from .projects import (

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from replog.apply import fixed_stack
-from replog.apply.fixed_stack import FRAMES, call_with_moved_limit, depth, in_thread
+from replog.apply.execution import fixed_stack
+from replog.apply.execution.fixed_stack import FRAMES, call_with_moved_limit, depth, in_thread
 from replog.state_machine import Command, State
 
 from .harness import Run

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from replog.apply import executor, session_handler
 from replog.apply.applier import Applier
+from replog.apply.execution import command_loop
 from replog.apply.limits import (
     FAILURE_BYTES_MAX,
     OFFSET_BITS,
@@ -16,7 +16,8 @@ from replog.apply.limits import (
 )
 from replog.apply.metadata import write_settings
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions import session_handler
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
@@ -221,7 +222,7 @@ def test_unacknowledged_replies_stay_cached() -> None:
 
 def test_commands_beyond_the_slots_reply_limit_must_be_resent(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot's reply limit is shared by all sessions. Commands beyond it must be resent, even already applied ones."""
-    monkeypatch.setattr(executor, "SLOT_REPLIES_BYTES_MAX", 5 * 2**20)
+    monkeypatch.setattr(command_loop, "SLOT_REPLIES_BYTES_MAX", 5 * 2**20)
     log = Log()
     mine, theirs = log.open(MINE), log.open(THEIRS)
     many = [b"%d" % 2**20] * 4
@@ -237,7 +238,7 @@ def test_commands_beyond_the_slots_write_limit_must_be_resent(monkeypatch: pytes
 
     The limit does not depend on the size of the pieces in which the digest hashes the writes.
     """
-    monkeypatch.setattr(executor, "SLOT_WRITES_BYTES_MAX", 5 * 2**20)
+    monkeypatch.setattr(command_loop, "SLOT_WRITES_BYTES_MAX", 5 * 2**20)
 
     def document(state: State, command: Command) -> bytes:
         state.put(b"document", bytes(2 * 2**20))

@@ -10,12 +10,12 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.compatibility_parameters import python_tag
+from replog.apply.deploys.compatibility_parameters import python_tag
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import Meta, begin_new_timeline, write_meta
 from replog.apply.offline_replay import defer_interrupts, refuse_other_python, repeat_interrupts, replay
 from replog.apply.outcomes import SessionGone
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession, Submission
 from replog.errors import Refused
 from replog.paxos.ballot import Slot

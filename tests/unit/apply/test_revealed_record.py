@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.revealed_record import EVERY_SLOT, RECORD_BYTES, RevealedRecord
+from replog.apply.deploys.revealed_record import EVERY_SLOT, RECORD_BYTES, RevealedRecord
 from replog.apply.submission_format import Guard
 from replog.paxos.ballot import BALLOT_ZERO
 from replog.paxos.membership import Member, Membership

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.apply.state_access import Reader, Rows, StagedState
+from replog.apply.execution.state_access import Reader, Rows, StagedState
 from replog.errors import Damaged, StorageError
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State

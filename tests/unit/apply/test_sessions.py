@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from replog.apply.limits import ALL_REPLIES_KEPT_BYTES_MAX, REPLIES_KEPT_BYTES_MAX
-from replog.apply.sessions import CachedReplies, Session, SessionOptions, Sessions
+from replog.apply.sessions.session_table import CachedReplies, Session, SessionOptions, Sessions
 from replog.paxos.ballot import Slot
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from replog.apply import space_estimate
-from replog.apply.space_estimate import SpaceEstimate
+from replog.apply.execution import space_estimate
+from replog.apply.execution.space_estimate import SpaceEstimate
 from replog.apply.submission_format import Commands
 from replog.errors import StorageError
 from replog.state_machine import Command, State

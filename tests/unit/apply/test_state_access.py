@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from replog.apply import state_access
-from replog.apply.fixed_stack import FRAMES
-from replog.apply.state_access import Reader, Rows
+from replog.apply.execution import state_access
+from replog.apply.execution.fixed_stack import FRAMES
+from replog.apply.execution.state_access import Reader, Rows
 from replog.errors import Damaged, StorageError
 from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITES_BYTES_MAX, WRITES_MAX, Command, State, StateView
 from replog.storage.state.memory_store import MemoryStateStore

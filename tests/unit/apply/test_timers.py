@@ -11,14 +11,14 @@ import msgspec
 import pytest
 import structlog
 
-from replog.apply import state_access
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import founding_entry
+from replog.apply.execution import state_access
+from replog.apply.execution.traceback_log import TracebackLog
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
 from replog.apply.offline_replay import replay
 from replog.apply.outcomes import Replies
 from replog.apply.submission_format import CloseSession, Commands, Tick
-from replog.apply.tracebacks import TracebackLog
-from replog.apply.versions import founding_entry
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.state_machine import TIMER_NAME_BYTES_MAX, TIMER_PAYLOAD_BYTES_MAX, WRITES_MAX, Command

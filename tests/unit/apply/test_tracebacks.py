@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.tracebacks import (
+from replog.apply.execution.traceback_log import (
     TRACEBACK_LINES_MAX,
     TRACEBACK_WINDOW_S,
     TRACEBACKS_PER_WINDOW_MAX,

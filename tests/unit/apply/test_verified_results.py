@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from replog.apply import divergence_history, verified_results
 from replog.apply.applier import Applier
-from replog.apply.divergence_history import describe_difference
+from replog.apply.deploys import command_history, verified_results
+from replog.apply.deploys.command_history import describe_difference
+from replog.apply.deploys.revealed_record import RevealedRecord
+from replog.apply.deploys.verified_results import Basis
+from replog.apply.deploys.versions import founding_entry
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.offline_replay import replay
-from replog.apply.revealed_record import RevealedRecord
 from replog.apply.submission_format import Certificate, CodeInForce, Commands, Guard, OpenSession, Submission
-from replog.apply.verified_results import Basis
-from replog.apply.versions import founding_entry
 from replog.errors import Refused
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP, Batch, encode_value
@@ -224,7 +224,7 @@ def test_the_first_command_that_differs_is_found(command: bytes, description: st
 
 
 def test_the_history_is_bounded_and_empty_while_the_code_is_active(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(divergence_history, "HISTORY_BYTES_MAX", 8_000)
+    monkeypatch.setattr(command_history, "HISTORY_BYTES_MAX", 8_000)
     log = Log()
     for _ in range(20):
         slot = log.add(b"same")

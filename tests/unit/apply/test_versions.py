@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
 from replog.apply.metadata import begin_new_timeline, read_meta
 from replog.apply.outcomes import Replies, SessionOpened, SubmissionRefused
 from replog.apply.submission_format import (
@@ -20,7 +21,6 @@ from replog.apply.submission_format import (
     OpenSession,
     PrepareCluster,
 )
-from replog.apply.versions import BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION, Versions
 from replog.errors import UnsupportedVersion
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership

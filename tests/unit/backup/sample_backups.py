@@ -8,10 +8,10 @@ from pathlib import Path
 import msgspec
 
 from replog.apply.applier import Applier
-from replog.apply.compatibility_parameters import compatibility_parameters
+from replog.apply.deploys.compatibility_parameters import compatibility_parameters
 from replog.apply.metadata import META_KEY, decode_meta
 from replog.apply.outcomes import SessionOpened
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value

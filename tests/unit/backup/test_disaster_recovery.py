@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from replog import LocalCluster, connect, local_cluster
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.create import take_backup
 from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Refused

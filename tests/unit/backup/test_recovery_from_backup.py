@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from replog.apply import offline_replay
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Damaged, Refused
 from replog.paxos.ballot import Slot

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from replog.apply.applier import Applier
+from replog.apply.deploys.verified_results import Basis
 from replog.apply.submission_format import ActivateCluster, Certificate
-from replog.apply.verified_results import Basis
 from replog.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State

@@ -10,7 +10,7 @@ import pytest
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.metadata import GAP_SLOTS, begin_new_timeline
 from replog.apply.outcomes import Replies, SessionGone, SessionOpened
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import OpenSession, session_key
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId, Slot

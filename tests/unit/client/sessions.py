@@ -8,7 +8,7 @@ from math import inf
 from replog.apply.applier import Applier
 from replog.apply.metadata import write_settings
 from replog.apply.outcomes import SubmissionRefused
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import CloseSession, Commands, OpenSession, SessionSettings, Submission
 from replog.client.core.session import ClientSession
 from replog.client.options import ClientOptions

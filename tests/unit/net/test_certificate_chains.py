@@ -20,7 +20,7 @@ from trio.testing import MockClock
 
 from replog.errors import ConfigError
 from replog.net.tls.credentials import Credentials, TlsOptions
-from replog.node.transport.certificate_reload import CertificateReloader, reload_interval_s
+from replog.node.transport.certificate_reloader import CertificateReloader, reload_interval_s
 from replog.pki.ca_directory import holders
 from replog.wire.principal import Principal
 from tests.certificates import BOTH, CLIENTS_ONLY, DAY

@@ -9,9 +9,9 @@ import msgspec
 import structlog
 
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.apply.outcomes import SessionOpened
 from replog.apply.submission_format import Commands, OpenSession, session_key
-from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.errors import StorageFull
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.address_book import Route

@@ -14,8 +14,8 @@ from typing import Any
 import attrs
 import trio
 
-from replog.apply.revealed_record import RECORD_BYTES
-from replog.apply.sessions import SessionOptions
+from replog.apply.deploys.revealed_record import RECORD_BYTES
+from replog.apply.sessions.session_table import SessionOptions
 from replog.client import Client, connect
 from replog.config import NodeOptions, ReplicaConfig
 from replog.errors import MemberRemoved

@@ -11,7 +11,7 @@ from replog.apply.outcomes import SessionOpened, SubmissionRefused
 from replog.apply.submission_format import CloseSession, OpenSession, session_key
 from replog.errors import Lacking
 from replog.node.clients.registry import SESSIONS_A_LINK_MAX
-from replog.node.driver.client_dispatch import HAND_OVER_INTERVAL_S
+from replog.node.driver.client_dispatcher import HAND_OVER_INTERVAL_S
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages, PeerMessages
 from replog.node.interface.state_store_jobs import Flush, Scrub

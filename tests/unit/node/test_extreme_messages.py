@@ -15,7 +15,7 @@ import msgspec
 import pytest
 import trio
 
-from replog.apply.compatibility_parameters import compatibility_parameters
+from replog.apply.deploys.compatibility_parameters import compatibility_parameters
 from replog.net.link import Link, LinkClosed
 from replog.node.interface.validation import (
     DESCRIBED_MAX,

@@ -8,8 +8,8 @@ import attrs
 import pytest
 from msgspec.structs import replace
 
-from replog.apply.compatibility_parameters import compatibility_parameters
-from replog.apply.sessions import SessionOptions
+from replog.apply.deploys.compatibility_parameters import compatibility_parameters
+from replog.apply.sessions.session_table import SessionOptions
 from replog.node.handshake_decision import HandshakeDecision
 from replog.node.interface.address_book import AddressBook
 from replog.paxos.ballot import NodeId

@@ -14,7 +14,7 @@ import trio
 
 import replog
 from replog.apply.applier import Applier
-from replog.apply.fixed_stack import in_place
+from replog.apply.execution.fixed_stack import in_place
 from replog.embedding.node_thread import run_in_node_thread
 from replog.state_machine import Command, State
 from tests.unit.apply.harness import Run

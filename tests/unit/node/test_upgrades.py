@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from replog.apply.compatibility_parameters import compatibility_parameters
-from replog.apply.sessions import SessionOptions
-from replog.apply.versions import NEWEST_CLUSTER_VERSION, Versions
+from replog.apply.deploys.compatibility_parameters import compatibility_parameters
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, Versions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.client import Client
 from replog.errors import Refused, UnsupportedVersion
 from replog.net.link import Link

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 import replog
-from replog.apply.versions import CLUSTER_VERSION_10
+from replog.apply.deploys.versions import CLUSTER_VERSION_10
 from replog.service.annotations import Resolver
 from replog.service.ordered_sets import OrderedFrozenSet, OrderedSet
 from replog.testing import Sandbox

@@ -14,14 +14,15 @@ import msgspec
 import pytest
 
 import replog
-from replog.apply import executor, sessions
 from replog.apply.applier import Applier
+from replog.apply.deploys.versions import CLUSTER_VERSION_10, CLUSTER_VERSION_11
+from replog.apply.execution import command_loop
 from replog.apply.limits import FAILURE_BYTES_MAX, OFFSET_BITS, REPLIES_PIECE_BYTES, REPLY_BYTES_MAX
 from replog.apply.metadata import SESSION_PREFIX
 from replog.apply.outcomes import Replies
-from replog.apply.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX
+from replog.apply.sessions import session_table
+from replog.apply.sessions.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX
 from replog.apply.submission_format import ActivateCluster, CodeInForce, Commands, FoundCluster, OpenSession
-from replog.apply.versions import CLUSTER_VERSION_10, CLUSTER_VERSION_11
 from replog.backup.replay_trace import CommandTrace, _TracedMachine
 from replog.backup.upgrade_rehearsal import _first_difference
 from replog.paxos.ballot import Slot
@@ -191,7 +192,7 @@ def test_a_caller_gets_a_large_rejection_whole() -> None:
 
 def test_rejections_beyond_the_limit_of_a_slot_become_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     assert SLOT_UNCOUNTED_BYTES_MAX + REPLIES_PIECE_BYTES + 2 * REPLY_BYTES_MAX < FRAME_BYTES_MAX
-    monkeypatch.setattr(executor, "SLOT_UNCOUNTED_BYTES_MAX", 25_000)
+    monkeypatch.setattr(command_loop, "SLOT_UNCOUNTED_BYTES_MAX", 25_000)
     small, large = Node(Shop()), Node(raising(lambda: replog.Rejected("x" * 11_000)))
     for _slot in range(2):
         assert [replies.failed for replies in small.submit(*[ORDER] * 4)] == [[]]
@@ -207,7 +208,7 @@ def test_rejections_beyond_the_limit_of_a_slot_become_failures(monkeypatch: pyte
 def test_the_session_table_drops_the_oldest_large_rejections(
     monkeypatch: pytest.MonkeyPatch, is_restarted: bool
 ) -> None:
-    monkeypatch.setattr(sessions, "KEPT_UNCOUNTED_BYTES_MAX", 25_000)
+    monkeypatch.setattr(session_table, "KEPT_UNCOUNTED_BYTES_MAX", 25_000)
     machines = Shop(), raising(lambda: replog.Rejected("x" * 11_000))
     small, large = nodes = [Node(machine) for machine in machines]
     sent = []

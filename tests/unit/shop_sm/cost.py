@@ -26,7 +26,7 @@ import trio
 from replog import Client, LocalCluster, local_cluster
 from replog.apply.applier import Applier
 from replog.apply.outcomes import SessionOpened
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession
 from replog.config import NodeOptions
 from replog.paxos.ballot import Ballot, NodeId, Slot

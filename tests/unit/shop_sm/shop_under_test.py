@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import msgspec
 
 from replog.apply.applier import Applier, SessionOptions
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submission_format import Commands, FoundCluster, OpenSession
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import encode_value

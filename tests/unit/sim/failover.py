@@ -10,7 +10,7 @@ import statistics
 import sys
 from typing import NamedTuple
 
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership

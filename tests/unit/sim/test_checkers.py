@@ -10,7 +10,7 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession, Submission
 from replog.client.core.reads import Read
 from replog.client.pending_submits import Call, Receipt

@@ -28,7 +28,7 @@ from replog.node.recording import recorder as recording
 from replog.node.recording.format import MAGIC, Beginning, Call, Put, Turn, encode_frame, read_frames
 from replog.node.recording.interceptors import applier_redactions
 from replog.node.recording.recorder import Recorder
-from replog.node.recording.redaction import Contents
+from replog.node.recording.redactor import Contents
 from replog.node.recording.taped_interface import member_types
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import replog
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.recipes import Locks, Queue
 from replog.sim import ServiceWorkload, run_seed, shrinking
 from replog.sim.shrinking import check_service

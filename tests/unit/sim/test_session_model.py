@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from replog.apply.executor import Outcome
+from replog.apply.execution.command_loop import Outcome
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened
 from replog.apply.submission_format import Commands, OpenSession, SessionSettings, Submission
 from replog.paxos.ballot import Slot

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.apply.sessions import SessionOptions, Sessions
+from replog.apply.sessions.session_table import SessionOptions, Sessions
 from replog.paxos.ballot import Slot
 
 

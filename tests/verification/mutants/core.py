@@ -26,13 +26,13 @@ ROLES = "paxos/replica.py"
 MEMBERS = "paxos/reconfiguration/change.py"
 DIVERGENCE = "paxos/replication/state_digest_comparison.py"
 LOG_TIME = "paxos/replication/log_time.py"
-SESSIONS = "apply/sessions.py"
+SESSIONS = "apply/sessions/session_table.py"
 DRIVER = "node/driver/driver.py"
 APPLYING = "node/driver/apply_queue.py"
 SENDING = "node/driver/peer_sender.py"
 THRIFTY = "node/driver/peer_sender.py"
 STATE_JOBS = "node/state_jobs/scheduler.py"
-SERVING = "node/driver/client_dispatch.py"
+SERVING = "node/driver/client_dispatcher.py"
 CLIENT_INBOX = "node/clients/inbox.py"
 CLIENTS = "node/clients/registry.py"
 CLIENT_READS = "node/clients/reads.py"
@@ -396,7 +396,7 @@ MUTANTS = (
         15,
         (
             Change(
-                "apply/sessions.py",
+                "apply/sessions/session_table.py",
                 "self._last_rank = self._last_rank + 1 if slot == self._last_slot else 0",
                 "self._last_rank = 0",
             ),
@@ -406,8 +406,8 @@ MUTANTS = (
         "a retried command runs again",
         15,
         (
-            Change("apply/session_handler.py", "        if repeated > 0:\n", "        if False:\n"),
-            Change("apply/session_handler.py", "[repeated:]", ""),
+            Change("apply/sessions/session_handler.py", "        if repeated > 0:\n", "        if False:\n"),
+            Change("apply/sessions/session_handler.py", "[repeated:]", ""),
         ),
     ),
     Mutant(
@@ -420,7 +420,7 @@ MUTANTS = (
         16,
         (
             Change(
-                "apply/session_handler.py",
+                "apply/sessions/session_handler.py",
                 "                run.tell(session.key, replies, weight, rejected)\n",
                 "                pass\n",
             ),
@@ -450,12 +450,12 @@ MUTANTS = (
     Mutant(
         "a node with an empty log votes before it has asked the founders about its identity",
         19,
-        (Change("node/driver/wiped_disk_detection.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
+        (Change("node/driver/wiped_disk_detector.py", "now_s, blocks_vote=True)", "now_s, blocks_vote=False)"),),
     ),
     Mutant(
         "a node votes although its peers know it by another incarnation",
         19,
-        (Change("node/driver/wiped_disk_detection.py", "        self._replica.abstain(reason)\n", ""),),
+        (Change("node/driver/wiped_disk_detector.py", "        self._replica.abstain(reason)\n", ""),),
     ),
     Mutant(
         "a node whose disk was rolled back votes",
@@ -591,7 +591,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "apply/sessions.py",
+                "apply/sessions/session_table.py",
                 "return session if session is not None and session.key == key else None",
                 "return session",
             ),
@@ -651,12 +651,12 @@ MUTANTS = (
         15,
         (
             Change(
-                "apply/sessions.py",
+                "apply/sessions/session_table.py",
                 "return replies_kept_max - self.kept_count if self.kept_bytes < REPLIES_KEPT_BYTES_MAX else 0",
                 "return 2**20",
             ),
             Change(
-                "apply/sessions.py",
+                "apply/sessions/session_table.py",
                 "        self.kept.append(kept)\n",
                 "        self.kept.clear()\n        self.kept.append(kept)\n",
             ),
@@ -667,7 +667,7 @@ MUTANTS = (
         24,
         (
             Change(
-                "apply/executor.py",
+                "apply/execution/command_loop.py",
                 "        run.weight += FAILURE_BYTES_MAX\n",
                 "        run.weight += len(text)\n",
             ),
@@ -1450,7 +1450,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "apply/state_access.py",
+                "apply/execution/state_access.py",
                 "        if not len(self.staged):\n",
                 "        if True:\n",
             ),
@@ -1461,7 +1461,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "apply/executor.py",
+                "apply/execution/command_loop.py",
                 "self._run_again != (run.slot, offset):",
                 "(self._run_again or (0,))[0] != run.slot:",
             ),

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-LEDGER = "apply/verified_results.py"
-TALLY = "node/verification/digest_tally.py"
-CERTIFIER = "node/verification/digest_certifier.py"
-VERIFIER = "node/verification/reply_verifier.py"
-RECOVERY = "node/verification/divergence_recovery.py"
+LEDGER = "apply/deploys/verified_results.py"
+TALLY = "node/deploys/digest_tally.py"
+CERTIFIER = "node/deploys/digest_certifier.py"
+VERIFIER = "node/deploys/reply_verifier.py"
+RECOVERY = "node/deploys/divergence_recovery.py"
 READS = "node/clients/reads.py"
-RECORD = "apply/revealed_record.py"
-REVIEW = "node/verification/untrusted_slots.py"
+RECORD = "apply/deploys/revealed_record.py"
+REVIEW = "node/deploys/untrusted_slots.py"
 RECORD_TESTS = ("tests/unit/apply/test_revealed_record.py",)
-REVIEW_TESTS = ("tests/unit/node/verification/test_untrusted_slots.py",)
-RECOVERY_TESTS = ("tests/unit/node/verification/test_recovery.py",)
+REVIEW_TESTS = ("tests/unit/node/deploys/test_untrusted_slots.py",)
+RECOVERY_TESTS = ("tests/unit/node/deploys/test_recovery.py",)
 LEDGER_TESTS = ("tests/unit/apply/test_verified_results.py",)
-TALLY_TESTS = ("tests/unit/node/verification/test_digest_tally.py",)
+TALLY_TESTS = ("tests/unit/node/deploys/test_digest_tally.py",)
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = ()) -> Mutant:
@@ -122,7 +122,7 @@ MUTANTS = (
     ),
     _mutant(
         "V5: a restarted node flushes slots that a certificate in its log overrules",
-        "node/verification/flush_gate.py",
+        "node/deploys/flush_gate.py",
         " and state.certified_slot >= self._disputed_through",
         "",
     ),
@@ -345,7 +345,7 @@ MUTANTS = (
     ),
     _mutant(
         "V10: a replay is flushed before it reaches the record",
-        "node/verification/flush_gate.py",
+        "node/deploys/flush_gate.py",
         "max(self._chosen_at_start, applier.revealed_at_start)",
         "self._chosen_at_start",
     ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-TIMERS = "apply/timers.py"
+TIMERS = "apply/timers/timer_table.py"
 HISTORY = "apply/change_feed.py"
 WATCHERS = "node/clients/watchers.py"
 WATCHES = "client/core/watches.py"
@@ -21,12 +21,15 @@ MUTANTS = (
     _mutant("a fired timer stays pending", TIMERS, "        self.write({name: None})\n", "", TIMER_TESTS),
     _mutant(
         "a cancelled timer fires",
-        "apply/executor.py",
+        "apply/execution/command_loop.py",
         "        timers.write(writes)\n",
         "        timers.write({name: timer for name, timer in writes.items() if timer is not None})\n",
     ),
     _mutant(
-        "a failed command schedules its timers", "apply/state_access.py", "        self.timer_writes.clear()\n", ""
+        "a failed command schedules its timers",
+        "apply/execution/state_access.py",
+        "        self.timer_writes.clear()\n",
+        "",
     ),
     _mutant(
         "a restart forgets the pending timers",
@@ -56,7 +59,7 @@ MUTANTS = (
     ),
     _mutant(
         "timers work before the upgrade is finalized",
-        "apply/state_access.py",
+        "apply/execution/state_access.py",
         "if self.timers is None or not self.timers.is_enabled:",
         "if self.timers is None:",
         TIMER_TESTS,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-FINGERPRINT = "apply/code_fingerprint.py"
-SURVEY = "apply/loaded_code/survey.py"
-FILES = "apply/loaded_code/files.py"
-SCAN = "apply/loaded_code/import_scan.py"
-FRESHNESS = "apply/loaded_code/freshness.py"
-TIMES = "apply/loaded_code/change_times.py"
-LATE = "apply/loaded_code/late_imports.py"
+FINGERPRINT = "apply/deploys/code_fingerprint.py"
+SURVEY = "apply/deploys/loaded_code/survey.py"
+FILES = "apply/deploys/loaded_code/files.py"
+SCAN = "apply/deploys/loaded_code/import_scan.py"
+FRESHNESS = "apply/deploys/loaded_code/freshness.py"
+TIMES = "apply/deploys/loaded_code/change_times.py"
+LATE = "apply/deploys/loaded_code/late_imports.py"
 COVERAGE = ("tests/unit/apply/test_fingerprint.py",)
 DEPLOYS = ("tests/unit/apply/test_fingerprint_deploys.py",)
 
@@ -91,7 +91,7 @@ MUTANTS = (
     ),
     _mutant(
         "an import that a deploy broke becomes a reply",
-        "apply/executor.py",
+        "apply/execution/command_loop.py",
         "path or late.changed_file()",
         "path",
         DEPLOYS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from .mutation import Change, Mutant
 
 READS = "node/clients/reads.py"
-VERIFIER = "node/verification/reply_verifier.py"
-CERTIFIER = "node/verification/digest_certifier.py"
+VERIFIER = "node/deploys/reply_verifier.py"
+CERTIFIER = "node/deploys/digest_certifier.py"
 SUBMISSIONS = "node/clients/submission_queue.py"
 EMBEDDED_TESTS = ("tests/unit/node/test_embedded_stale_reads.py",)
 DRIVER_TESTS = ("tests/unit/node/driver/test_held_replies.py",)

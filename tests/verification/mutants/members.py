@@ -259,7 +259,7 @@ MUTANTS = (
         0,
         (
             Change(
-                "node/driver/client_dispatch.py",
+                "node/driver/client_dispatcher.py",
                 "self._status_asked.append((link, message))",
                 "clients.attempt(link, self._send_report, link, message, {})",
             ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from .mutation import Change, Mutant
 
 RATES = "node/clients/quotas.py"
-DISPATCH = "node/driver/client_dispatch.py"
+DISPATCH = "node/driver/client_dispatcher.py"
 TESTS = ("tests/unit/node/clients/test_byte_rate_limit.py",)
 
 

@@ -6,7 +6,11 @@ from .mutation import Change, Mutant
 
 REJECTIONS = ("tests/unit/service/test_rejections.py",)
 SETS = ("tests/unit/service/test_ordered_sets.py",)
-EXECUTOR, SESSIONS, STATE = "apply/executor.py", "apply/sessions.py", "apply/state_access.py"
+EXECUTOR, SESSIONS, STATE = (
+    "apply/execution/command_loop.py",
+    "apply/sessions/session_table.py",
+    "apply/execution/state_access.py",
+)
 CODECS, ORDERED = "service/value_codecs.py", "service/ordered_sets.py"
 
 
@@ -32,7 +36,7 @@ MUTANTS = (
     ),
     _mutant(
         "the digest includes a rejection that answers a retry",
-        "apply/session_handler.py",
+        "apply/sessions/session_handler.py",
         "replies, weight, rejected)",
         "replies, weight)",
     ),
@@ -56,7 +60,7 @@ MUTANTS = (
     ),
     _mutant(
         "commands do not see an activated version",
-        "apply/version_gate.py",
+        "apply/deploys/version_gate.py",
         "        self._loop.state.follow(versions)\n",
         "",
     ),
@@ -64,7 +68,7 @@ MUTANTS = (
     _mutant("cached rejections have no size limit", SESSIONS, "            _drop_large_rejections(oldest)\n", ""),
     _mutant(
         "a reworded rejection is reported as the first differing command",
-        "apply/divergence_history.py",
+        "apply/deploys/command_history.py",
         " | dict.fromkeys(record.rejected_offsets)",
         "",
     ),

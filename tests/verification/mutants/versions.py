@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-GATE = "apply/version_gate.py"
-UPGRADES = "node/driver/upgrades.py"
+GATE = "apply/deploys/version_gate.py"
+UPGRADES = "node/deploys/upgrades.py"
 PROFILE = "wire/version_negotiation.py"
 
 APPLIER_TESTS = ("tests/unit/apply/test_versions.py",)
-DRIVER_TESTS = ("tests/unit/node/driver/test_upgrades.py",)
+DRIVER_TESTS = ("tests/unit/node/deploys/test_upgrades.py",)
 NODE_TESTS = ("tests/unit/node/test_upgrades.py",)
 PROFILE_TESTS = ("tests/unit/wire/test_version_negotiation.py",)
 

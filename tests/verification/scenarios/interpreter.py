@@ -15,13 +15,13 @@ import attrs
 import msgspec
 from crc32c import crc32c
 
-from replog.apply.sessions import SessionOptions
+from replog.apply.deploys.verified_results import CodeState
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, Submission, decode_submission
-from replog.apply.verified_results import CodeState
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
+from replog.node.deploys.untrusted_slots import Halt
 from replog.node.interface.events import PeerMessages
 from replog.node.settings import NodeOptions
-from replog.node.verification.untrusted_slots import Halt
 from replog.paxos import messages as message_types
 from replog.paxos.ballot import ERA_ROUNDS, Ballot, NodeId, Slot, node_name
 from replog.paxos.effects import LogWrite

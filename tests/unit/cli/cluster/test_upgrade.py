@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from replog import blocking
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.ports import free_ports
 from replog.wire.version_negotiation import RELEASE
 from tests.unit.apply.accounts import AccountsV2

@@ -7,7 +7,7 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import OpenSession, session_key
 from replog.client.core.session import ClientSession
 from replog.client.core.session_identity import PIECE_COMMANDS_MAX

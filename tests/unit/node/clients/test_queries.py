@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.fixed_stack import call_with_moved_limit
+from replog.apply.execution.fixed_stack import call_with_moved_limit
 from replog.node.clients.queries import answer_query
 from replog.state_machine import StateView
 from replog.storage.state.memory_store import MemoryStateStore

@@ -12,9 +12,9 @@ import pytest
 
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.node.clients.log_subscriptions import LEADERLESS_S_MAX
-from replog.node.driver.client_dispatch import ClientDispatcher
+from replog.node.driver.client_dispatcher import ClientDispatcher
 from replog.node.driver.driver import Driver
 from replog.node.interface.events import (
     ClientMessages,

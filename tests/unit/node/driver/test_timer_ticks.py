@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.outcomes import Replies
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.node.interface.events import LogFull
 from tests.unit.node.drivers import STEP_S, Drivers
 from tests.unit.node.feed_machine import Scripted, script

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from replog.node.monitoring.catch_up_tracker import CatchUpTracker
 from replog.node.monitoring.health import ready_checks
-from replog.node.monitoring.readiness_lag import CatchUpTracker
 from replog.paxos.catch_up.requester import CatchUp
 from tests.unit.node.in_process_cluster import eventually, running_cluster
 

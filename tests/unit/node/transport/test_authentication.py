@@ -28,7 +28,7 @@ from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.rpc import ask
 from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.node.interface.authorization import Role
-from replog.node.transport.authentication import TLS_ONLY
+from replog.node.transport.tls_policy import TLS_ONLY
 from replog.pki.ca import Authority
 from replog.storage.datadir.create import format_directory
 from replog.wire.client_messages import STATUS_PARTS, Ping, Pong, Status, StatusRequest

@@ -14,11 +14,11 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from replog.apply.compatibility_parameters import compatibility_parameters
+from replog.apply.deploys.compatibility_parameters import compatibility_parameters
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.apply.outcomes import SessionOpened
-from replog.apply.sessions import SessionOptions
+from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import Commands, OpenSession, Submission, session_key
-from replog.apply.versions import BASE_CLUSTER_VERSION
 from replog.net.dial import connected_socket
 from replog.net.link import Link, LinkClosed
 from replog.paxos.ballot import Ballot, NodeId, Slot

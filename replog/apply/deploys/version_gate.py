@@ -1,0 +1,214 @@
+"""Applies the log entries that change the versions in force (``versions``).
+
+    entry              effect                                                                in the digest
+    FoundCluster       sets both versions, if the log has had no batch before                yes
+    PrepareCluster     marks this node's state so that older releases refuse to open it      no
+    ActivateCluster    raises the cluster version                                            yes
+    ActivateMachine    raises the machine version and starts a migration, or resumes one     yes
+    MigrateStep        runs the next step of the migration                                   yes
+
+``PrepareCluster`` may reach a node of an older release, which skips it. It therefore changes no replicated state. A
+leader proposes ``ActivateCluster`` only after every member has reported a durable mark (``node.deploys.upgrades``).
+
+Every entry is idempotent, because a leader change can lose or repeat it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, assert_never
+
+import msgspec
+from msgspec.structs import replace
+
+from replog.apply.execution.command_loop import CommandLoop, SlotRun
+from replog.apply.submission_format import (
+    ActivateCluster,
+    ActivateMachine,
+    FoundCluster,
+    MalformedSubmission,
+    MigrateStep,
+    PrepareCluster,
+    VersionEntry,
+    decode_submission,
+    first_bytes_of,
+)
+from replog.errors import UnsupportedVersion
+from replog.paxos.ballot import Slot
+from replog.state_machine import CURSOR_BYTES_MAX, Command, Migration, State, StateMachine, version_range
+from replog.storage.state.interface import StateStore
+
+from .versions import (
+    BASE_CLUSTER_VERSION,
+    CLUSTER_VERSION_10,
+    NEWEST_CLUSTER_VERSION,
+    VERSIONS_KEY,
+    LocalVersions,
+    MigrationProgress,
+    Versions,
+    read_versions,
+    unsupported_machine,
+)
+
+_CLUSTER_ENTRY_STARTS: Final = (
+    first_bytes_of(FoundCluster),
+    first_bytes_of(PrepareCluster),
+    first_bytes_of(ActivateCluster),
+)
+_DONE: Final = b"done"
+_MORE: Final = b"more"
+
+
+class VersionGate:
+    """Applies the log entries that change a version, and refuses to go on with code that lacks the version in force.
+
+    Args:
+        loop: Runs migration steps, and passes the versions in force to commands.
+        stored_version: The cluster version that the state's last flush recorded.
+        founding_version: See ``LocalVersions.founding``.
+    """
+
+    def __init__(
+        self, machine: StateMachine, store: StateStore, loop: CommandLoop, stored_version: int, founding_version: int
+    ) -> None:
+        self._machine, self._store, self._loop = machine, store, loop
+        name = f"{machine.__class__.__module__}:{machine.__class__.__qualname__}"
+        self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, stored_version)
+        self.versions = read_versions(store)
+        self._flushing_version = stored_version
+        loop.state.follow(self.versions)
+
+    def check(self, slot: Slot, versions: Versions) -> None:
+        """Raise ``UnsupportedVersion`` if ``versions``, in force at ``slot``, are newer than this node's code."""
+        _check_cluster_version(slot, versions.cluster)
+        if versions.machine > self.local.machine_max:
+            raise unsupported_machine(self.local, versions, slot)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the stored state needs an old state machine version that this node's code no longer supports."""
+        return self.versions.oldest_machine < self.local.machine_min
+
+    # --- entries ---
+
+    def apply(
+        self, entry: VersionEntry, run: SlotRun, time_ms: int, *, membership_version: int, is_first: bool
+    ) -> Iterator[bool]:
+        """Apply a log entry that sets or prepares a cluster or state machine version, or runs a data migration step.
+
+        This generator yields False when a migration step needs a fresh interpreter context.
+
+        Args:
+            membership_version: The version of the membership at this slot.
+            is_first: Whether this is the first batch of the log.
+
+        Raises:
+            UnsupportedVersion: The entry activates a version that this node lacks.
+        """
+        before = self.versions
+        match entry:
+            case FoundCluster(cluster, machine):
+                is_founded = is_first and before.cluster == BASE_CLUSTER_VERSION < cluster
+                after = Versions(cluster, machine) if is_founded else before
+            case PrepareCluster(version):
+                self._prepare(version)
+                return
+            case ActivateCluster(version):
+                after = replace(before, cluster=max(before.cluster, version))
+            case ActivateMachine():
+                # The leader checked the members of that membership only.
+                after = self._activated(entry.version) if entry.membership_version == membership_version else before
+            case MigrateStep(version, step):
+                progress = before.migration
+                if progress is None or progress.error or (version, step) != (before.machine, progress.steps):
+                    return
+                reply, has_failed = yield from self._loop.run_without_session(self._run_step, b"", run, time_ms)
+                after = replace(before, migration=_after_step(progress, reply, has_failed=has_failed))
+            case _:
+                assert_never(entry)
+        self.check(run.slot, after)
+        if after != before:
+            self._set(after)
+            progress = after.migration
+            position = () if progress is None else (progress.steps, progress.cursor, bool(progress.error))
+            run.digest.note(FoundCluster.__struct_config__.tag, after.cluster, after.machine, *position)
+
+    def apply_as_witness(self, slot: Slot, submissions: list[bytes]) -> None:
+        """Apply only a batch's cluster version changes, on a witness (a member that stores the log but no state)."""
+        for data in submissions:
+            if not data.startswith(_CLUSTER_ENTRY_STARTS):
+                continue
+            try:
+                entry = decode_submission(data)
+            except MalformedSubmission:
+                continue
+            if isinstance(entry, PrepareCluster):
+                self._prepare(entry.version)
+            elif isinstance(entry, FoundCluster | ActivateCluster) and entry.version > self.versions.cluster:
+                _check_cluster_version(slot, entry.version)
+                self._set(replace(self.versions, cluster=entry.version))
+
+    def _prepare(self, version: int) -> None:
+        if self.local.prepared < version <= NEWEST_CLUSTER_VERSION:
+            self.local = replace(self.local, prepared=version)
+
+    def _activated(self, version: int) -> Versions:
+        """Return the versions that are in force after a request to switch the state machine to ``version``.
+
+        A newer version starts a data migration. During a migration, a request for the same version resumes it after a
+        failure. Any other request changes nothing.
+        """
+        versions, progress = self.versions, self.versions.migration
+        if progress is not None:
+            return replace(versions, migration=replace(progress, error="")) if version == versions.machine else versions
+        if versions.cluster < CLUSTER_VERSION_10 or version <= versions.machine:
+            return versions
+        return replace(versions, machine=version, migration=MigrationProgress(versions.machine))
+
+    def _run_step(self, state: State, command: Command) -> bytes:
+        """Call the state machine's ``migrate_step``, and encode its result as a command's reply."""
+        progress = self.versions.migration
+        assert progress is not None
+        migration = Migration(
+            progress.from_version, command.version, progress.cursor, command.slot, command.time_ms, command.offset
+        )
+        cursor = self._machine.migrate_step(state, migration)
+        if cursor is None:
+            return _DONE
+        if type(cursor) is not bytes:
+            raise TypeError(f"migrate_step must return bytes or None, not {type(cursor).__name__}")
+        if len(cursor) > CURSOR_BYTES_MAX:
+            raise ValueError(f"migrate_step may return at most {CURSOR_BYTES_MAX:,} bytes, not {len(cursor):,}")
+        return _MORE + cursor
+
+    def _set(self, versions: Versions) -> None:
+        self.versions = versions
+        self._loop.state.follow(versions)
+        self._store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
+        self._prepare(versions.cluster)
+
+    # --- flush ---
+
+    def on_flush_begun(self) -> None:
+        self._flushing_version = self.local.prepared
+
+    def on_flush_ended(self) -> None:
+        if self._flushing_version != self.local.durable:
+            self.local = replace(self.local, durable=self._flushing_version)
+
+
+def _after_step(progress: MigrationProgress, reply: bytes, *, has_failed: bool) -> MigrationProgress | None:
+    if has_failed:
+        return replace(
+            progress, error=reply.decode(errors="replace") or "the step failed", failures=progress.failures + 1
+        )
+    return None if reply == _DONE else replace(progress, steps=progress.steps + 1, cursor=reply[len(_MORE) :])
+
+
+def _check_cluster_version(slot: Slot, version: int) -> None:
+    if version > NEWEST_CLUSTER_VERSION:
+        raise UnsupportedVersion(
+            f"this release of replog is too old: it has cluster versions up to {NEWEST_CLUSTER_VERSION}, but slot "
+            f"{slot:,} activates version {version}. The node stops before that slot and loses nothing. Start it with "
+            "the release that the other members run."
+        )

@@ -1,0 +1,119 @@
+"""The versions in force in the log: replog's cluster version, and the version of the application's state machine.
+
+A version gate makes a rolling upgrade safe. New code keeps the old behaviour until a log entry activates the new
+version, so every replica switches at the same slot. etcd's cluster version and RabbitMQ Ra's machine version work
+alike. ``version_gate`` applies those entries.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+import msgspec
+
+from replog.apply.submission_format import FoundCluster
+from replog.errors import UnsupportedVersion
+from replog.state_machine import StateMachine, version_range
+
+BASE_CLUSTER_VERSION: Final = 9
+"""The rules of release 0.1, which apply until the log activates others. It is the oldest version that is supported."""
+CLUSTER_VERSION_10: Final = 10
+"""Adds control entries and state machine versions, and allows mixed Python versions."""
+CLUSTER_VERSION_11: Final = 11
+"""Adds the wait for members that may have revealed results, and the changed results of release 0.3."""
+NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_11
+"""Add a version whenever a change could make the same slot produce a different state or reply."""
+
+VERSIONS_KEY: Final = b"versions"
+
+
+class Records(Protocol):
+    """A source of metadata records: a ``StateStore``, or a state that is opened read-only."""
+
+    def get_record(self, key: bytes) -> bytes | None: ...
+
+
+class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
+    """An unfinished migration of rows to the machine version in force.
+
+    Attributes:
+        from_version: The machine version before the activation.
+        steps: The number of steps that have succeeded.
+        cursor: What the last step returned. Empty before the first step.
+        error: Why the last step failed, which pauses the migration. The text may differ between replicas.
+        failures: The number of steps that have failed.
+    """
+
+    from_version: int
+    steps: int = 0
+    cursor: bytes = b""
+    error: str = ""
+    failures: int = 0
+
+
+class Versions(msgspec.Struct, array_like=True, frozen=True):
+    """The cluster and state machine versions in force. They are part of the replicated state, and never decrease."""
+
+    cluster: int = BASE_CLUSTER_VERSION
+    machine: int = 1
+    migration: MigrationProgress | None = None
+
+    @property
+    def oldest_machine(self) -> int:
+        """The oldest machine version whose rows the state may still contain."""
+        return self.machine if self.migration is None else self.migration.from_version
+
+
+class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
+    """What one node's code and data directory support. It is not replicated.
+
+    Attributes:
+        machine: The state machine's class, as ``module:Class``.
+        machine_min, machine_max: The range of machine versions that the class declares.
+        founding: The cluster version at which this node founds a cluster whose log is empty.
+        prepared: The cluster version that the next flush stores. Releases that lack it refuse to open the state.
+        durable: The value of ``prepared`` in the last completed flush.
+    """
+
+    machine: str = ""
+    machine_min: int = 1
+    machine_max: int = 1
+    founding: int = BASE_CLUSTER_VERSION
+    prepared: int = BASE_CLUSTER_VERSION
+    durable: int = BASE_CLUSTER_VERSION
+
+
+def read_versions(store: Records) -> Versions:
+    """Read the versions in force. A log that has activated none has no record."""
+    stored = store.get_record(VERSIONS_KEY)
+    return msgspec.msgpack.decode(stored, type=Versions) if stored else Versions()
+
+
+def founding_entry(machine: StateMachine) -> bytes:
+    """Return the first submission of a new cluster, which puts the newest versions in force."""
+    return msgspec.msgpack.encode(FoundCluster(NEWEST_CLUSTER_VERSION, version_range(machine)[1]))
+
+
+def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> UnsupportedVersion:
+    """Return the error that stops a node whose state machine lacks a version that ``slot`` needs."""
+    has = f"the state machine {local.machine} has {describe_range(local.machine_min, local.machine_max)}"
+    stop = "The node stops before that slot and loses nothing."
+    if versions.machine > local.machine_max:
+        return UnsupportedVersion(
+            f"this node's code is too old: {has}, but version {versions.machine} is in force at slot {slot:,}. {stop} "
+            f"Start it with code that has version {versions.machine}."
+        )
+    needed = versions.oldest_machine
+    fact = f"version {needed} is in force"
+    if versions.migration is not None:
+        fact = f"the migration from version {needed} to {versions.machine} is unfinished"
+    return UnsupportedVersion(
+        f"this node's code is too new: {has}, but {fact} at slot {slot:,}. {stop} Start it with code whose min_version "
+        f"is at most {needed}, or while a member that has finished `replog upgrade activate {local.machine_min}` can "
+        "send it a snapshot."
+    )
+
+
+def describe_range(oldest: int, newest: int) -> str:
+    """Return a range of versions in words, such as ``version 1`` or ``versions 1 to 2``."""
+    return f"version {newest}" if oldest == newest else f"versions {oldest} to {newest}"

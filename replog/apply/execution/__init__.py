@@ -1,0 +1,1 @@
+"""Runs the state machine's commands, so that their results depend only on the log."""

@@ -1,0 +1,398 @@
+"""The per-command hot loop: runs the commands of one submission.
+
+Any exception from ``apply`` becomes the command's reply, and the command's writes are discarded. Only a local memory
+shortage, or an import of code that a deploy has replaced, propagates, because other replicas may not have it.
+
+A command may leave interpreter state that the next one would see: a decimal precision, another context variable, a
+recursion limit, or a reference to the state object. The loop stops after such a command, and the Applier continues in a
+fresh context. The result therefore never depends on how many commands run per call.
+
+The loop also stops after a command that fails. The exception's traceback is released first, because its frames hold
+memory, and objects whose finalizers could still write to the state.
+
+A rejected command (``StagedState.reject``) returns a reply that may differ between replicas, as an error text may. It
+therefore enters the digest and counts towards the limits exactly as a failed command does. See ``rejection_limits``.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextvars import Context
+from sys import getrefcount, modules
+from typing import Final, NoReturn
+
+import xxhash
+from msgspec.structs import replace
+
+from replog.apply.deploys.code_fingerprint import late_imports_of
+from replog.apply.deploys.loaded_code.late_imports import LateImports
+from replog.apply.digest import FOLDED_BYTES, FOLDED_WRITES, RunningDigest
+from replog.apply.limits import (
+    FAILURE_BYTES_MAX,
+    REPLIES_PIECE_BYTES,
+    REPLY_BYTES_MAX,
+    SLOT_COMMANDS_MAX,
+    SLOT_REPLIES_BYTES_MAX,
+    SLOT_WRITES_BYTES_MAX,
+)
+from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
+from replog.apply.sessions.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
+from replog.apply.sessions.session_table import CachedReplies, Session, Sessions
+from replog.apply.timers.timer_table import WRITTEN_TAG
+from replog.errors import Lacking, error_text
+from replog.paxos.ballot import Slot
+from replog.process.resource_limits import COMMAND_MEMORY_BYTES, has_memory
+from replog.state_machine import Command, State, StateMachine
+from replog.storage.state.interface import StateStore
+
+from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
+from .state_access import StagedState
+from .traceback_log import Trace, TracebackLog, capture
+
+Told = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
+_forget_frames: Final = BaseException.with_traceback
+_TIMER_OVERHEAD_BYTES: Final = 64
+_TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
+RECORDED_BYTES_MAX: Final = 16 * 2**20
+"""A slot's writes beyond this size are not recorded."""
+Writes = Mapping[bytes, bytes | None]
+Outcome = tuple[bytes, Told, int]
+"""A message for a client: its session key, the message, and an upper bound on the size of the replies in it."""
+
+
+class SlotRun:
+    """The progress and outcomes of the slot that is being applied, checked against the per-slot ``limits``."""
+
+    __slots__ = (
+        "digest",
+        "failed",
+        "is_full",
+        "offset",
+        "outcomes",
+        "recorded_writes",
+        "rejected",
+        "rejected_offsets",
+        "replies",
+        "replies_bytes",
+        "slot",
+        "timer",
+        "uncounted_bytes",
+        "weight",
+        "written_bytes",
+    )
+
+    def __init__(self, slot: Slot, digest: RunningDigest) -> None:
+        self.slot = slot
+        self.offset = 0
+        self.replies_bytes = 0
+        self.written_bytes = 0
+        """The bytes written by this slot's commands. Updated only when the digest folds a large set of writes."""
+        self.outcomes: list[Outcome] = []
+        self.replies: list[bytes] = []
+        """The current session's pending replies. ``failed`` has the positions of errors, and ``weight`` their size."""
+        self.failed: list[int] = []
+        self.rejected: list[int] = []
+        """The positions of the rejections in ``replies``."""
+        self.weight = 0
+        self.rejected_offsets: list[int] = []
+        """The offsets of all rejected commands of the slot."""
+        self.uncounted_bytes = 0
+        """The size of the slot's rejections beyond what ``replies_bytes`` counts. It may differ between replicas."""
+        self.digest = digest
+        self.timer = b""
+        """The name of the timer that is running; empty for any other command."""
+        self.is_full = False
+        """Whether the slot has reached its limit on reply bytes or written bytes."""
+        self.recorded_writes: dict[int, Writes] | None = None
+        """The writes of each command, by offset, if ``divergence_history`` keeps this slot."""
+
+    @property
+    def capacity(self) -> int:
+        """How many more commands this slot may run. Opening a session counts as one."""
+        return 0 if self.is_full else SLOT_COMMANDS_MAX - self.offset
+
+    def tell(self, key: bytes, message: Told, weight: int = 0, rejected: Sequence[int] = ()) -> None:
+        """Add a client's message to the outcomes and the digest, and count ``weight`` bytes of replies.
+
+        ``rejected`` has the positions of the rejections among the message's replies.
+        """
+        size = weight
+        compared = message
+        if rejected:
+            assert isinstance(message, Replies), message
+            size += sum(uncounted_bytes(message.replies[position]) for position in rejected)
+            compared = replace(message, failed=sorted({*message.failed, *rejected}))
+        self.outcomes.append((key, message, size))
+        self.digest.tell(key, compared)
+        self.replies_bytes += weight
+        if self.replies_bytes >= SLOT_REPLIES_BYTES_MAX:
+            self.is_full = True
+
+    def admit_rejection(self, reply: bytes) -> bytes:
+        """Mark the next pending reply as a rejection. Return ``reply``, or an error text if the slot has no room."""
+        position, size = len(self.replies), uncounted_bytes(reply)
+        self.rejected.append(position)
+        self.rejected_offsets.append(self.offset + position)
+        if self.uncounted_bytes + size > SLOT_UNCOUNTED_BYTES_MAX:
+            self.failed.append(position)
+            return dropped_text(reply)
+        self.uncounted_bytes += size
+        return reply
+
+    def fold_writes(self) -> int:
+        """Hash the slot's writes into the digest and count them against the slot's limit. Return the byte count."""
+        return self.count_written(self.digest.fold())
+
+    def count_written(self, size: int) -> int:
+        """Count ``size`` written bytes against the slot's limit, and return ``size``."""
+        self.written_bytes += size
+        self.is_full |= self.written_bytes >= SLOT_WRITES_BYTES_MAX
+        return size
+
+
+def _check_imports(late: LateImports, slot: Slot, failure: type[BaseException] | None) -> None:
+    """Raise ``Lacking`` if the process has imported, or failed to import, other code than its fingerprint covers."""
+    path = late.changed_import() if len(modules) != late.module_count else ""
+    if failure is not None and issubclass(failure, ImportError | SyntaxError):
+        path = path or late.changed_file()
+    if path:
+        raise Lacking(
+            f"{path} changed after this node started, and was imported afterwards. Other replicas may compute other "
+            f"results for slot {slot}, so this node does not answer it. Restart the process."
+        )
+
+
+def _refuse_reply(reply: bytes) -> NoReturn:
+    """Raise ``TypeError`` or ``ValueError`` for an invalid return value of ``apply``."""
+    if type(reply) is not bytes:
+        raise TypeError(f"apply must return bytes, not {type(reply).__name__}")
+    raise ValueError(f"a reply has at most {REPLY_BYTES_MAX:,} bytes, not {len(reply):,}")
+
+
+def _has_memory() -> bool:
+    """Return whether the process can allocate the memory that one command is entitled to."""
+    if has_memory(COMMAND_MEMORY_BYTES):
+        return True
+    gc.collect()  # a command may have left garbage in a reference cycle
+    return has_memory(COMMAND_MEMORY_BYTES)
+
+
+class CommandLoop:
+    """Runs commands through the state machine and counts them.
+
+    Args:
+        sessions: The session table that the commands belong to.
+        tracebacks: Receives the traceback of each failed command. None disables capturing.
+    """
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        store: StateStore,
+        state: StagedState,
+        digest: RunningDigest,
+        sessions: Sessions,
+        tracebacks: TracebackLog | None = None,
+    ) -> None:
+        self._machine = machine
+        self._late_imports = late_imports_of(machine.__class__)
+        self._function: Callable[[State, Command], bytes] | None = None
+        """Replaces the state machine's ``apply`` during ``run_without_session``."""
+        self._store = store
+        self.state = state
+        """The state object passed to every command. It is replaced if a command keeps a reference to it."""
+        self._is_state_leaked = False
+        self._digest = digest
+        self._sessions = sessions
+        self._tracebacks = tracebacks
+        self.unflushed_bytes = 0
+        """The bytes written since the last flush began, counting only writes that the digest has folded."""
+        self.commands_applied = 0
+        self.commands_failed = 0
+        self._run_again: tuple[Slot, int] | None = None
+        """The slot and offset of the last command that was retried."""
+        self.enter(Context())
+
+    def enter(self, context: Context) -> None:
+        """Reset what the last command left behind, so that the next command cannot see it.
+
+        This switches to the empty ``contextvars`` context ``context``, and replaces the state object if a command kept
+        a reference to it.
+        """
+        self._context = context
+        self.needs_cleanup = False
+        """Whether a command left interpreter state behind. If so, call ``enter`` before the next command."""
+        if self._is_state_leaked:
+            self.state, self._is_state_leaked = self.state.successor(), False
+
+    def has_capacity(self, session: Session, run: SlotRun) -> bool:
+        """Return whether another command may run: neither the slot nor the client's session has reached its limit."""
+        return run.capacity > 0 and session.capacity(self._sessions.options.replies_kept_max) > 0
+
+    def run(self, session: Session, payloads: list[bytes], run: SlotRun, time_ms: int) -> int:
+        """Run commands of one submission, in order. Call ``finish`` after the submission's last command.
+
+        Returns the number of commands run. The loop stops early at a limit, after a failure, or if ``needs_cleanup``.
+        """
+        apply, state, staged = self._function or self._machine.apply, self.state, self.state.staged
+        version = state.versions.machine
+        store, digest, writes = self._store, self._digest, self._digest.writes
+        slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
+        replies, weight, recorded = run.replies, run.weight, run.recorded_writes
+        context, first_offset, held = self._context, offset, getrefcount(self.state)
+        limit = get_limit()
+        above, has_left_something = limit + 1, False
+        failure: tuple[bytes, type[BaseException], Trace | None] | None = None
+        for payload in payloads:
+            try:
+                reply = apply(state, Command(payload, slot, offset, number, time_ms, version))
+                if type(reply) is not bytes or (size := len(reply)) > REPLY_BYTES_MAX:
+                    _refuse_reply(reply)
+            except BaseException as error:
+                set_limit(above)  # the command may have lowered the limit too far to call anything
+                trace = self._capture(error, slot)
+                _forget_frames(error, None)  # free the frames' memory first, or a MemoryError here could repeat forever
+                failure = error_text(error, FAILURE_BYTES_MAX), type(error), trace  # its __class__ may raise
+                break
+            if context or get_limit() != limit or get_digits() != DIGITS:
+                set_limit(above)
+                has_left_something = True
+            if staged:
+                writes += staged.items()
+                store.write(staged)
+                if recorded is not None and run.written_bytes < RECORDED_BYTES_MAX:
+                    recorded[offset] = staged.copy()
+                staged.clear()
+                if len(writes) >= FOLDED_WRITES:
+                    self.unflushed_bytes += run.fold_writes()
+            if state.needs_cleanup:
+                if state.is_rejected:
+                    reply, size = run.admit_rejection(reply), FAILURE_BYTES_MAX
+                if state.timer_writes:
+                    self._store_timers(run)
+                digest.large_bytes += state.large_bytes
+                if digest.large_bytes >= FOLDED_BYTES:
+                    self.unflushed_bytes += run.fold_writes()
+                state.forget()
+            # same expression as above: Python 3.14 counts references from locals differently
+            if getrefcount(self.state) != held:
+                has_left_something = self._is_state_leaked = True
+            replies.append(reply)
+            offset += 1
+            weight += size
+            if weight >= REPLIES_PIECE_BYTES:
+                run.weight = weight
+                self.finish(session, run)
+                replies, weight = run.replies, 0
+                if not self.has_capacity(session, run):
+                    break
+            if has_left_something or run.is_full:
+                break
+        run.weight = weight
+        if (late := self._late_imports) is not None and (failure or len(modules) != late.module_count):
+            _check_imports(late, slot, failure[1] if failure else None)
+        if has_left_something:
+            self.needs_cleanup = True
+        if failure is not None:
+            self.needs_cleanup = True
+            offset += self._fail(session, run, offset, *failure)
+            self._is_state_leaked = getrefcount(self.state) != held
+        return offset - first_offset
+
+    def run_without_session(
+        self, function: Callable[[State, Command], bytes], payload: bytes, run: SlotRun, time_ms: int
+    ) -> Generator[bool, None, tuple[bytes, bool]]:
+        """Run ``function`` like a command that has no client, such as a migration step. It takes an offset in the slot.
+
+        This generator yields False when it needs a fresh interpreter context. The writes enter the digest, and the
+        reply does not.
+
+        Returns:
+            The reply or the error text, and whether the function failed.
+        """
+        session, ran = Session(0, b""), 0
+        while not ran:
+            self._function = function
+            ran = self.run(session, [payload], run, time_ms)
+            self._function = None
+            if self.needs_cleanup:
+                yield False
+        if not run.replies:  # a large reply has been finished already
+            message = run.outcomes.pop()[1]
+            assert isinstance(message, Replies), message
+            return message.replies[0], bool(message.failed)
+        result = run.replies[0], bool(run.failed)
+        run.replies, run.failed, run.rejected, run.weight = [], [], [], 0
+        run.offset += 1
+        return result
+
+    def _store_timers(self, run: SlotRun) -> None:
+        """Store the timers that a successful command has scheduled or cancelled, and add them to the digest."""
+        timers, writes, size = self.state.timers, self.state.timer_writes, 0
+        assert timers is not None
+        timers.write(writes)
+        for name, timer in writes.items():
+            if timer is None:
+                self._digest.note(WRITTEN_TAG, name)
+            else:
+                self._digest.note(WRITTEN_TAG, name, timer.at_ms, xxhash.xxh3_128_digest(timer.payload))
+                size += len(timer.payload)
+            size += len(name) + _TIMER_OVERHEAD_BYTES
+        self.unflushed_bytes += run.count_written(size)
+
+    def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
+        """Capture a failed command's traceback for logging, if this node proposed the slot as leader; else None."""
+        return capture(error) if self._tracebacks is not None and self._tracebacks.covers(slot) else None
+
+    def _fail(
+        self, session: Session, run: SlotRun, offset: int, text: bytes, kind: type[BaseException], trace: Trace | None
+    ) -> int:
+        """Discard a failed command's writes, and record the error text as its reply.
+
+        After a ``MemoryError`` or ``RecursionError`` the command is retried once, because the cause may be local:
+        memory may have been short for a moment, and cold code uses more stack than warm code. A second failure with
+        enough memory available also happens on the other replicas.
+
+        Returns:
+            The number of commands completed: 1, or 0 if the command must be retried.
+
+        Raises:
+            Lacking: The process has less memory than a command is entitled to, so other replicas may succeed.
+        """
+        self.state.staged.clear()
+        self.state.forget()
+        if issubclass(kind, MemoryError) and not _has_memory():
+            raise Lacking(
+                f"a command in slot {run.slot} had too little memory: this process cannot allocate the "
+                f"{COMMAND_MEMORY_BYTES:,} bytes that each command may use. Other replicas may have run the command, "
+                "so this node does not answer it. To fix this, give the process more memory (LimitAS, "
+                "MemoryMax, ulimit -v) or add memory to the machine, then restart the node."
+            )
+        if issubclass(kind, _TRANSIENT_ERRORS) and self._run_again != (run.slot, offset):
+            self._run_again = (run.slot, offset)
+            return 0
+        if trace is not None and self._tracebacks is not None:
+            self._tracebacks.add_command(trace, run.slot, offset, run.timer)
+        run.failed.append(len(run.replies))
+        run.replies.append(text)
+        run.weight += FAILURE_BYTES_MAX
+        if run.weight >= REPLIES_PIECE_BYTES:
+            self.finish(session, run)
+        return 1
+
+    def finish(self, session: Session, run: SlotRun) -> None:
+        """Cache the pending replies in the session, and add them to the slot's outcomes and digest."""
+        replies, failed, rejected, weight = run.replies, run.failed, run.rejected, run.weight
+        if not replies:
+            return
+        run.replies, run.failed, run.rejected, run.weight = [], [], [], 0
+        slot, offset, first_sequence, count = run.slot, run.offset, session.last_sequence + 1, len(replies)
+        session.keep(kept := CachedReplies(first_sequence, slot, offset, replies, failed, weight, rejected))
+        run.tell(session.key, Replies(session.number, first_sequence, slot, offset, replies, failed), weight, rejected)
+        if rejected and session.number:
+            self._sessions.limit_rejections(session, kept)
+        run.offset = offset + count
+        self.commands_applied += count
+        if failed:
+            self.commands_failed += len(failed)

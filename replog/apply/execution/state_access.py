@@ -1,0 +1,460 @@
+"""The state objects that a state machine receives, with validation of every call.
+
+``apply`` gets a ``StagedState``, which buffers writes until the command succeeds, and ``query`` gets a ``Reader``. Both
+reject invalid keys and values immediately, by the same rules for every store. A mistake therefore fails its own command
+on every replica, and never a later flush.
+
+What a command reads depends only on the log: scans end with their command or query, and nothing can be written outside
+``apply``. Storage errors are recorded, because a state machine that swallowed one would return a wrong reply.
+
+The stack depth of a store lookup depends on whether the row has been flushed, which differs between replicas. A lookup
+that overflows the stack is therefore retried with a higher recursion limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final, NoReturn, TypeVar, overload
+from weakref import ref
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, Versions, read_versions
+from replog.apply.limits import NUMBER_MAX
+from replog.apply.timers.timer_table import Timer, Timers
+from replog.errors import StorageError
+from replog.state_machine import (
+    KEY_BYTES_MAX,
+    TIMER_NAME_BYTES_MAX,
+    TIMER_PAYLOAD_BYTES_MAX,
+    TIMERS_MAX,
+    VALUE_BYTES_MAX,
+    WRITES_BYTES_MAX,
+    WRITES_MAX,
+)
+from replog.storage.state.interface import StateStore
+from replog.storage.state.write_buffer import Generation, Window, merge_buffered, scan_by_windows
+
+from .fixed_stack import get_limit, set_limit
+
+Rows = Iterator[tuple[bytes, bytes]]
+_Window = Callable[[bytes, bytes | None, int, bool], Window]
+_T = TypeVar("_T")
+
+_STORE_FRAMES: Final = 100
+"""More stack frames than any store lookup uses."""
+_NO_WRITES: Final = "a query can't write: submit a command, and write in apply"
+_NO_TIMERS: Final = (
+    "timers are not available until the upgrade is finalized, because a node of the previous release would not fire "
+    "them: upgrade every node, then run `replog upgrade finalize`"
+)
+SMALL_VALUE_BYTES = 1024
+"""Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
+
+
+class _ClosedStore:
+    """Replaces a view's store after its query has ended, so that any later use raises an error."""
+
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise RuntimeError("the state view was used after its query returned; do not keep it between calls")
+
+    get = get_record = window = _refuse
+
+
+_CLOSED_STORE: Final[Any] = _ClosedStore()
+
+
+class Reader:
+    """A read-only ``StateView`` of a store, valid until it is closed."""
+
+    __slots__ = ("_scans", "_store", "_versions", "failure", "misuse")
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+        self._versions: Versions | None = None
+        self._scans: set[ref[Rows]] = set()
+        """Weak references to the open scans, so that an abandoned scan frees its rows."""
+        self.failure: StorageError | None = None
+        """The first error that the store raised. Any reply computed since then may be wrong."""
+        self.misuse = ""
+        """The first invalid call, reported by the tools that check a state machine."""
+
+    @property
+    def versions(self) -> Versions:
+        """The versions in force. Library code that changes a result compares ``versions.cluster`` first."""
+        if self._versions is None:
+            try:
+                self._versions = read_versions(self._store)
+            except StorageError as error:
+                self._remember(error)
+                raise
+        return self._versions
+
+    @overload
+    def get(self, key: bytes) -> bytes | None: ...
+
+    @overload
+    def get(self, key: bytes, default: bytes) -> bytes: ...
+
+    def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
+        """Return the value of ``key``, or ``default``. See ``StateView.get``."""
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            self._refuse_key("get", key)
+        try:
+            value = self._store.get(key)
+        except StorageError as error:
+            self._remember(error)
+            raise
+        return default if value is None else value
+
+    def scan(
+        self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
+    ) -> Rows:
+        """Iterate over a range of keys and their values. See ``StateView.scan``."""
+        first, last = self._range(prefix, start, stop)
+        return self._scan(self._store.window, first, last, is_reverse)
+
+    def _scan(self, read: _Window, first: bytes, last: bytes | None, is_reverse: bool) -> Rows:
+        rows = scan_by_windows(partial(self._window, read), first, last, is_reverse=is_reverse)
+        self._scans.add(ref(rows, self._scans.discard))
+        return rows
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Raise ``TypeError``, because a query must not write."""
+        raise TypeError(_NO_WRITES)
+
+    def delete(self, key: bytes) -> None:
+        """Raise ``TypeError``, because a query must not write."""
+        raise TypeError(_NO_WRITES)
+
+    def schedule(self, name: bytes | str, at_ms: int, payload: bytes) -> None:
+        """Raise ``TypeError``, because a query must not write."""
+        raise TypeError(_NO_WRITES)
+
+    def cancel(self, name: bytes | str) -> None:
+        """Raise ``TypeError``, because a query must not write."""
+        raise TypeError(_NO_WRITES)
+
+    def close(self) -> None:
+        """Invalidate the view and close its open scans. Call when the query ends."""
+        self._store = _CLOSED_STORE
+        if self._scans:
+            self._end_scans()
+
+    def _end_scans(self) -> None:
+        for reference in list(self._scans):
+            rows: Any = reference()
+            try:
+                if rows is not None:
+                    rows.close()
+            except ValueError:  # a thread started by the state machine is still reading the scan
+                self.misuse = self.misuse or "a scan was read in another thread, after its command or query"
+        self._scans.clear()
+
+    def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
+        try:
+            return read(start, stop, count, is_reverse)
+        except StorageError as error:
+            self._remember(error)
+            raise
+
+    def _range(self, prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes | None]:
+        for name, bound in (("prefix", prefix), ("start", start), ("stop", stop)):
+            if type(bound) is not bytes and (bound is not None or name == "prefix"):
+                self._refuse(TypeError(f"scan: {name} is bytes, not {type(bound).__name__}"))
+        return scan_range(prefix, start, stop)
+
+    def _remember(self, error: StorageError) -> None:
+        self.failure = self.failure or error
+
+    def _refuse(self, error: TypeError | ValueError) -> NoReturn:
+        self.misuse = self.misuse or f"{type(error).__name__}: {error}"
+        raise error
+
+    def _refuse_key(self, called: str, key: Any) -> NoReturn:
+        if type(key) is not bytes:
+            self._refuse(TypeError(f"{called}: a key is bytes, not {type(key).__name__}"))
+        self._refuse(ValueError(f"{called}: a key has 1 to {KEY_BYTES_MAX} bytes, not {len(key):,}"))
+
+
+class _Closed(dict[bytes, bytes | None]):
+    """Replaces the write buffer while no command runs, so that any use of a leaked state object raises an error."""
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise RuntimeError("the state object was used after its apply call returned; do not keep it between calls")
+
+    __contains__ = __setitem__ = __len__ = _refuse
+
+
+_CLOSED = _Closed()
+
+
+class StagedState(Reader):
+    """A ``TimerState`` that buffers a command's writes until the command succeeds.
+
+    The Applier calls ``begin`` before it runs commands and ``end`` afterwards. After each command, ``CommandLoop``
+    takes the ``staged`` writes. If ``needs_cleanup`` is set, it also takes the ``timer_writes`` and calls ``forget``.
+
+    Args:
+        timers: The pending timers. Without them, ``schedule`` raises.
+    """
+
+    __slots__ = (
+        "_own",
+        "_usual_writes",
+        "is_rejected",
+        "large_bytes",
+        "needs_cleanup",
+        "staged",
+        "timer_writes",
+        "timers",
+    )
+
+    def __init__(self, store: StateStore, timers: Timers | None = None) -> None:
+        super().__init__(store)
+        self.timers = timers
+        self.timer_writes: dict[bytes, Timer | None] = {}
+        self.staged: dict[bytes, bytes | None] = _CLOSED
+        self.needs_cleanup = False
+        self.is_rejected = False
+        """Whether the running command's reply is a rejection, which replicas do not compare."""
+        self.large_bytes = 0
+        self._own: Generation | None = None
+        """The scans' view of the staged writes. The first scan over them creates it, and later writes go through it."""
+        self._usual_writes = WRITES_MAX
+        """The fast path applies while fewer keys than this are staged. It is 0 while scans must be notified of writes.
+        """
+
+    def begin(self) -> None:
+        """Allow reads and writes until ``end`` is called."""
+        self.staged = {}
+
+    def end(self) -> None:
+        """Reject all reads and writes until the next ``begin``."""
+        self.staged = _CLOSED
+
+    def follow(self, versions: Versions) -> None:
+        """Set the versions that the next commands see."""
+        self._versions = versions
+
+    def successor(self) -> StagedState:
+        """Invalidate this object, which a command has kept a reference to, and return its replacement."""
+        successor = StagedState(self._store, self.timers)
+        successor.failure, successor.misuse, successor._versions = self.failure, self.misuse, self._versions
+        successor.staged, self.staged = self.staged, _CLOSED
+        return successor
+
+    def forget(self) -> None:
+        """Close the scans that the last command left open, drop its timers, and reset the per-command counters."""
+        self._end_scans()
+        self.timer_writes.clear()
+        self._own, self._usual_writes = None, WRITES_MAX
+        self.large_bytes = 0
+        self.needs_cleanup = self.is_rejected = False
+
+    def discard_writes(self) -> None:
+        """Undo the running command's writes and timers so far, and close its scans. The command continues."""
+        if len(self.staged):
+            self.staged.clear()
+        self.forget()
+
+    def reject(self) -> None:
+        """Undo the running command's writes, and mark the reply that it is about to return as a rejection.
+
+        Below cluster version 11, a rejection is compared and counted like any other reply.
+        """
+        self.discard_writes()
+        self.needs_cleanup = self.is_rejected = self.versions.cluster >= CLUSTER_VERSION_11
+
+    @overload
+    def get(self, key: bytes) -> bytes | None: ...
+
+    @overload
+    def get(self, key: bytes, default: bytes) -> bytes: ...
+
+    def get(self, key: bytes, default: bytes | None = None) -> bytes | None:
+        """Return the value of ``key``, including this command's own writes, or ``default``. See ``StateView.get``."""
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            self._refuse_key("get", key)
+        if key in self.staged:
+            value = self.staged[key]
+        else:
+            try:
+                try:
+                    value = self._store.get(key)
+                except RecursionError:
+                    limit = get_limit()
+                    set_limit(limit)  # raises now if the limit could not be restored at this depth
+                    set_limit(limit + _STORE_FRAMES)
+                    try:
+                        value = self._store.get(key)
+                    finally:
+                        set_limit(limit)
+            except StorageError as error:
+                self._remember(error)
+                raise
+        return default if value is None else value
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Stage a write of ``value`` to ``key``. See ``State.put``."""
+        staged = self.staged
+        if (
+            type(key) is bytes
+            and key
+            and len(key) <= KEY_BYTES_MAX
+            and type(value) is bytes
+            and len(value) <= SMALL_VALUE_BYTES
+            and len(staged) < self._usual_writes
+        ):
+            staged[key] = value
+        else:
+            self._put_unusual(key, value)
+
+    def _put_unusual(self, key: bytes, value: bytes) -> None:
+        """Handle the slow path of ``put``: invalid arguments, a large value, very many writes, or an open scan."""
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            self._refuse_key("put", key)
+        self._check_write_limit(key)
+        if type(value) is not bytes or len(value) > SMALL_VALUE_BYTES:
+            self._take_large(value)
+        self._write(key, value)
+
+    def delete(self, key: bytes) -> None:
+        """Stage the deletion of ``key``. See ``State.delete``."""
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            self._refuse_key("delete", key)
+        if len(self.staged) < self._usual_writes:
+            self.staged[key] = None
+        else:
+            self._check_write_limit(key)
+            self._write(key, None)
+
+    def _write(self, key: bytes, value: bytes | None) -> None:
+        """Buffer a write, and make it visible to the command's open scans.
+
+        Updating the scans may use extra stack, because its depth depends on garbage collection and so differs by
+        replica.
+        """
+        if self._own is None:
+            self.staged[key] = value
+        else:
+            _with_stack(self._own.write, key, value)
+
+    def scan(
+        self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
+    ) -> Rows:
+        """Iterate over a range of keys, including this command's own writes. See ``StateView.scan``."""
+        first, last = self._range(prefix, start, stop)
+        self.needs_cleanup = True  # set first, so that ``forget`` runs even if the rest of this method raises
+        if not len(self.staged):
+            return self._scan(self._store.window, first, last, is_reverse)
+        self._own, self._usual_writes = self._own or Generation(self.staged), 0
+        window = partial(merge_buffered, self._store.window, (self._own.open_generation_view(),))
+        return self._scan(window, first, last, is_reverse)
+
+    def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
+        try:
+            return _with_stack(read, start, stop, count, is_reverse)
+        except StorageError as error:
+            self._remember(error)
+            raise
+
+    def schedule(self, name: bytes | str, at_ms: int, payload: bytes) -> None:
+        """Stage a timer. See ``TimerState.schedule``."""
+        name = self._timer_name("schedule", name)
+        if type(at_ms) is not int:
+            self._refuse(TypeError(f"schedule: at_ms must be an int, not {type(at_ms).__name__}"))
+        if not 0 <= at_ms <= NUMBER_MAX:
+            self._refuse(ValueError("schedule: at_ms must be from 0 to 2**62 milliseconds since the Unix epoch"))
+        if type(payload) is not bytes:
+            self._refuse(TypeError(f"schedule: payload must be bytes, not {type(payload).__name__}"))
+        if len(payload) > TIMER_PAYLOAD_BYTES_MAX:
+            limit = f"at most {TIMER_PAYLOAD_BYTES_MAX:,} bytes"
+            self._refuse(ValueError(f"schedule: a payload has {limit}, not {len(payload):,}"))
+        if self.timers is None or not self.timers.is_enabled:
+            raise RuntimeError(_NO_TIMERS)
+        if self.timers.count + len(self.timer_writes) >= TIMERS_MAX and not self._is_timer_known(self.timers, name):
+            raise ValueError(f"schedule: at most {TIMERS_MAX:,} timers can be pending; cancel some, or let them fire")
+        if len(payload) > SMALL_VALUE_BYTES:
+            self._take_large(payload)
+        self.needs_cleanup = True
+        self.timer_writes[name] = Timer(at_ms, name, payload)
+
+    def cancel(self, name: bytes | str) -> None:
+        """Stage the cancellation of a timer. See ``TimerState.cancel``."""
+        name = self._timer_name("cancel", name)
+        if self.timers is not None and self.timers.is_enabled:
+            self.needs_cleanup = True
+            self.timer_writes[name] = None
+
+    def _timer_name(self, called: str, name: Any) -> bytes:
+        """Return a timer's name as bytes, after checking the name and that the command may write another timer."""
+        len(self.staged)  # raises outside a command
+        if type(name) is str:
+            try:
+                name = name.encode()
+            except UnicodeEncodeError:
+                self._refuse(ValueError(f"{called}: the name {name!r:.100} cannot be encoded as UTF-8"))
+        if type(name) is not bytes:
+            self._refuse(TypeError(f"{called}: a timer's name must be bytes or str, not {type(name).__name__}"))
+        if not 0 < len(name) <= TIMER_NAME_BYTES_MAX:
+            self._refuse(
+                ValueError(f"{called}: a timer's name has 1 to {TIMER_NAME_BYTES_MAX} bytes, not {len(name):,}")
+            )
+        if len(self.timer_writes) >= WRITES_MAX and name not in self.timer_writes:
+            self._refuse(ValueError(f"one command schedules or cancels at most {WRITES_MAX:,} timers"))
+        return name
+
+    def _is_timer_known(self, timers: Timers, name: bytes) -> bool:
+        """Return whether a timer with this name is pending or staged, so that scheduling it again adds none."""
+        try:
+            return self.timer_writes.get(name) is not None or _with_stack(timers.is_pending, name)
+        except StorageError as error:
+            self._remember(error)
+            raise
+
+    def _take_large(self, value: Any) -> None:
+        if type(value) is not bytes:
+            self._refuse(TypeError(f"put: a value is bytes, not {type(value).__name__}"))
+        if len(value) > VALUE_BYTES_MAX:
+            self._refuse(ValueError(f"put: a value has at most {VALUE_BYTES_MAX:,} bytes, not {len(value):,}"))
+        if self.large_bytes + len(value) > WRITES_BYTES_MAX:
+            self._refuse(ValueError(f"put: one command writes at most {WRITES_BYTES_MAX:,} bytes"))
+        self.needs_cleanup = True
+        self.large_bytes += len(value)
+
+    def _check_write_limit(self, key: bytes) -> None:
+        if len(self.staged) >= WRITES_MAX and key not in self.staged:
+            self._refuse(ValueError(f"one command writes at most {WRITES_MAX:,} keys"))
+
+
+def scan_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[bytes, bytes | None]:
+    """Convert a scan's arguments to one half-open key range.
+
+    A bound may be longer than any key, such as one that starts just after the last key of a page. It is truncated to
+    the longest key plus one byte, which selects the same keys and which every store accepts.
+    """
+    last = _after_prefix(prefix)
+    if stop is not None and (last is None or stop < last):
+        last = stop
+    first = max(prefix, start or b"")
+    return first[: KEY_BYTES_MAX + 1], last if last is None else last[: KEY_BYTES_MAX + 1]
+
+
+def _with_stack(call: Callable[..., _T], *arguments: Any) -> _T:
+    """Call a function, and retry with a higher recursion limit if it overflows. The function must be safe to retry."""
+    try:
+        return call(*arguments)
+    except RecursionError:
+        limit = get_limit()
+        set_limit(limit)  # raises now if the limit could not be restored at this depth
+        set_limit(limit + _STORE_FRAMES)
+        try:
+            return call(*arguments)
+        finally:
+            set_limit(limit)
+
+
+def _after_prefix(prefix: bytes) -> bytes | None:
+    """Return the lowest key above all keys that start with ``prefix``, or None if there is none."""
+    trimmed = prefix.rstrip(b"\xff")
+    return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else None

@@ -1,0 +1,1 @@
+"""Client sessions, which make a retried command run only once."""

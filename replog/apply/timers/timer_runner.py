@@ -1,0 +1,51 @@
+"""Fires the due timers at the start of a slot, by running their payloads as commands of session 0."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from replog.apply.execution.command_loop import CommandLoop, SlotRun
+from replog.apply.execution.time_slice import Pace
+from replog.apply.limits import TIMERS_PER_SLOT_MAX
+from replog.apply.sessions.session_table import Session
+
+from .timer_table import FIRED_TAG, Timers
+
+
+class TimerRunner:
+    """Runs timers through the command loop, and counts them."""
+
+    def __init__(self, timers: Timers, loop: CommandLoop, pace: Pace) -> None:
+        self._timers, self._loop, self._pace = timers, loop, pace
+        self.fired = self.failed = 0
+        self.late_ms = 0
+        """How far log time had passed the time of the last timer that fired."""
+
+    def fire_due(self, run: SlotRun, time_ms: int) -> Iterator[bool]:
+        """Fire the timers that are due at log time ``time_ms``, up to the limit for one slot.
+
+        This generator yields True when the time slice has ended, and False when the next timer needs a fresh
+        interpreter context.
+
+        A timer is removed before it runs. It can therefore schedule its own name again, and it is gone if it fails.
+        """
+        loop, pace = self._loop, self._pace
+        for _ in range(TIMERS_PER_SLOT_MAX):
+            timer = self._timers.take_due(time_ms) if run.capacity else None
+            if timer is None:
+                return
+            run.digest.note(FIRED_TAG, timer.name, timer.at_ms)
+            session = Session(0, b"")  # no client has this key, and the session table never holds the reply
+            run.timer, failed_before = timer.name, loop.commands_failed
+            while not loop.run(session, [timer.payload], run, time_ms):
+                yield False  # retry after a MemoryError or RecursionError
+            loop.finish(session, run)
+            run.timer = b""
+            self.fired += 1
+            self.failed += loop.commands_failed - failed_before
+            self.late_ms = time_ms - timer.at_ms
+            pace.left -= 1
+            if pace.should_yield():
+                yield True
+            elif loop.needs_cleanup:
+                yield False

@@ -1,0 +1,429 @@
+"""The leader's part in verified replies: collect digests, and propose certificates and changes of the guard.
+
+One ``Certifier`` lives for one ballot. It asks all members for their digests once per heartbeat interval. While a
+result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
+needs.
+
+The log decides what counts (``apply.deploys.verified_results``), so an entry that is lost, repeated or late does no
+harm.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import attrs
+import msgspec
+
+from replog.apply.deploys.verified_results import Basis, CodeState
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.submission_format import Certificate, CodeInForce, Guard, VerificationEntry
+from replog.node.interface.applier_port import ApplierPort
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import BEFORE_LOG, NodeId
+from replog.paxos.messages import DigestChain, DigestReport, DigestRequest, Outbound, Revealed
+from replog.paxos.replica import Replica
+
+from .digest_tally import Agreement, Point, agreed, best_trusted, extends
+from .untrusted_slots import Halt, review
+
+ASK_ALL_AFTER_S: Final = 0.01
+"""How long the voters that were asked first may take before the leader asks all members."""
+RIDE_WAIT_S: Final = 0.01
+"""How long a certificate that no result waits for may wait for a batch of commands to join."""
+REPEAT_S: Final = 1.0
+"""A proposed entry that has not taken effect after this time counts as lost."""
+UNCERTIFIED_SLOTS_MAX: Final = 256
+"""With this many slots applied beyond the verified one, the leader holds new commands back (backpressure)."""
+
+Send = Callable[[Iterable[Outbound]], None]
+
+
+@attrs.define
+class _Member:
+    """What the leader knows of another member. ``report`` is None until the member has answered in this ballot."""
+
+    heard_at_s: float
+    report: DigestReport | None = None
+
+
+class _Census(msgspec.Struct, frozen=True, gc=False):
+    """The leader's summary of the state digests and code fingerprints that it and the running members report.
+
+    Attributes:
+        chains: The digests of the members that have a usable state.
+        records: What the members have revealed, for those that were asked.
+        codes: The fingerprints of the voters that are not witnesses.
+        needed: How many voters must agree on a digest; None if the running voters are not a quorum.
+        is_complete: Whether every running voter has reported.
+        is_permanent: Whether a voter is configured to guard replies permanently.
+    """
+
+    chains: dict[NodeId, DigestChain]
+    records: dict[NodeId, Revealed]
+    codes: dict[NodeId, str]
+    needed: int | None
+    is_complete: bool
+    is_permanent: bool
+
+
+class Certifier:
+    """The leader's task of comparing the members' state digests and logging the agreed one (a certificate).
+
+    It also logs which code is in force, and whether replies must wait for certificates. Each ballot has a new one.
+    """
+
+    def __init__(self, replica: Replica, options: NodeOptions, code: str, send: Send, now_s: float) -> None:
+        self._replica, self._options, self._code, self._send = replica, options, code, send
+        self.ballot = replica.promise
+        self._patience_s = 2 * replica.options.election_timeout_s
+        """How long a silent member counts as running, and how long a tie may last."""
+        self._members: dict[NodeId, _Member] = {}
+        self._requests = 0
+        self._asked_through = BEFORE_LOG
+        self._tick_at_s = now_s
+        self._ask_all_at_s = math.inf
+        self._unsent: deque[VerificationEntry] = deque()
+        self._send_at_s = math.inf
+        self._proposed: Point | None = None
+        """The newest certificate that this leader has proposed and not yet applied."""
+        self._proposed_rule: VerificationEntry | None = None
+        self._repeat_at_s = self._repeat_rule_at_s = 0.0
+        self._awaited_slot = BEFORE_LOG
+        """The newest uncertified slot at ``_waiting_since_s``. Members that have not applied it are lagging."""
+        self._waiting_since_s = now_s
+        self._hold_through = BEFORE_LOG
+        """The last unguarded slot, while this leader is not trusted for it. The members must report their records."""
+        self._waived: set[NodeId] = set()
+        self.halt: Halt | None = None
+        """Why no certificate is possible until a member returns, the old code runs, or an operator decides."""
+        self._outnumbered_since_s: float | None = None
+        self._outnumbered_until_s = -math.inf
+        self._is_snapshot_futile = False
+        self.is_outnumbered = False
+        """Whether the state must not change, because the voters with the code in force are copying it (V9)."""
+        self.newest_effective = BEFORE_LOG
+        """The last applied slot that needs a certificate or has one, as of the last ``step``."""
+        self.is_stopping = False
+        self.is_paused = False
+        """Whether the node must hold back its clients' commands, timer ticks and migration steps."""
+        self.has_proposed = False
+        """Whether the last ``step`` submitted an entry, so that the driver must take the core's effects."""
+
+    @property
+    def deadline_s(self) -> float:
+        """The latest time for the next ``step``."""
+        return min(self._tick_at_s, self._ask_all_at_s, self._send_at_s)
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether a verification entry, such as an agreed digest, is queued and not yet submitted to the Paxos core."""
+        return bool(self._unsent)
+
+    # --- asking ---
+
+    def on_chosen(self, state: CodeState, now_s: float) -> None:
+        """Ask just enough voters for a quorum for their state digests, because a new slot's replies wait for them.
+
+        The voters that accepted the slot are asked, because they can apply it while the leader does.
+        """
+        replica = self._replica
+        able = [
+            peer.node
+            for peer in replica.peers.voters
+            if peer.voted_through >= replica.chosen_through and self._has_state(peer.node)
+        ]
+        needed = replica.membership.quorum_count - 1
+        self._ask(able[:needed] if len(able) >= needed else replica.peers, state, is_urgent=True)
+        self._ask_all_at_s = min(self._ask_all_at_s, now_s + ASK_ALL_AFTER_S)
+
+    def _has_state(self, node: NodeId) -> bool:
+        member = self._members.get(node)
+        return member is not None and member.report is not None and member.report.chain is not None
+
+    def _ask(self, nodes: Iterable[NodeId], state: CodeState, *, is_urgent: bool) -> None:
+        ballot, chosen_through = self._replica.announced_position
+        if ballot != self.ballot:
+            return  # the node has just begun another ballot, whose requests are numbered from 1 again
+        self._requests, self._asked_through = self._requests + 1, self._replica.chosen_through
+        request = DigestRequest(
+            ballot,
+            self._requests,
+            chosen_through,
+            is_urgent,
+            state.in_force,
+            self._hold_through,
+            self._is_snapshot_futile,
+        )
+        self._send([Outbound(node, request) for node in nodes])
+
+    def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
+        """Ask for the members' digests and code at once, because ``peer`` may have restarted with other code."""
+        self._members[peer] = _Member(now_s)
+        self._tick_at_s = now_s
+
+    def on_report(self, sender: NodeId, report: DigestReport, now_s: float) -> None:
+        """Store a member's report of its code and state digests, unless a newer report has already arrived."""
+        if report.ballot != self.ballot:
+            return
+        member = self._members.setdefault(sender, _Member(now_s))
+        member.heard_at_s, before = now_s, member.report
+        if before is not None:
+            if (report.request, report.applied_through) < (before.request, before.applied_through):
+                return
+            if before.applied_through < min(report.applied_through, self._awaited_slot):
+                self._waiting_since_s = now_s  # the member is catching up, so its digest is worth waiting for
+            if before.fetched_bytes < report.fetched_bytes and self._outnumbered_since_s is not None:
+                # Installing a snapshot takes time in proportion to its size, as fetching it does.
+                self._outnumbered_until_s = now_s + max(self._options.verify_wait_s, now_s - self._outnumbered_since_s)
+        member.report = report
+
+    def waive(self, nodes: Iterable[NodeId]) -> None:
+        """Stop waiting for the records of ``nodes``, on an operator's request."""
+        self._waived.update(nodes)
+
+    # --- deciding ---
+
+    def guard_own_batches(self, state: CodeState) -> None:
+        """Queue a log entry that holds back replies until digests agree, if this node's code is not the one in force.
+
+        The node calls this when it runs for leader, so that the entry precedes all of its commands.
+        """
+        if not state.is_guarded and (state.in_force != self._code or self._options.verify_always):
+            self._replica.submit(msgspec.msgpack.encode(Guard()), frees_space=True)
+
+    def step(self, applier: ApplierPort, state: CodeState, now_s: float) -> None:
+        """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
+        replica = self._replica
+        self.has_proposed = False
+        if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
+            self._proposed_rule = None
+        is_waiting = applier.verified_through < applier.applied_through
+        is_urgent = state.is_guarded or is_waiting or self.is_stopping
+        is_unasked = not self._requests or (is_waiting and applier.verified_through >= self._asked_through)
+        if (
+            (is_unasked and replica.is_leading)
+            or now_s >= self._tick_at_s
+            or (now_s >= self._ask_all_at_s and is_urgent)
+        ):
+            self._tick_at_s = now_s + replica.options.heartbeat_interval_s
+            if replica.is_leading:
+                self._ask(replica.peers, state, is_urgent=is_urgent)
+        if now_s >= self._ask_all_at_s:
+            self._ask_all_at_s = math.inf
+        established_at = replica.established_at
+        if established_at is None or applier.applied_through < established_at:
+            self._waiting_since_s = now_s
+            self._submit(now_s)
+            return
+        if self._proposed is not None and (self._proposed.slot <= state.certified_slot or now_s >= self._repeat_at_s):
+            self._proposed = None
+        base = self._proposed or Point(state.certified_slot, state.certified_digest)
+        census = self._take_census(applier, base, now_s, is_urgent=is_urgent)
+        self._certify(census, applier, base, now_s, is_urgent=is_urgent)
+        self._set_rule(census, state, now_s)
+        self.is_outnumbered = self._is_outnumbered(census, state, now_s)
+        is_state_final = self.is_outnumbered and applier.durable_through >= self.newest_effective
+        self._is_snapshot_futile = self._code != state.in_force and not is_state_final
+        is_refused = not self._submit(now_s)
+        self.is_paused = (
+            (is_refused and is_urgent)
+            or applier.applied_through - applier.verified_through >= UNCERTIFIED_SLOTS_MAX
+            or (self.is_stopping and state.is_guarded)
+            or self.is_outnumbered
+            or self.halt is not None
+        )
+
+    def ask_now(self) -> None:
+        """Make the next ``step`` ask all members for their digests."""
+        self._tick_at_s = 0.0
+
+    def _take_census(self, applier: ApplierPort, base: Point, now_s: float, *, is_urgent: bool) -> _Census:
+        """Summarize the running members' latest digest reports, and work out how many voters must agree.
+
+        A voter whose state was found wrong is expected to recover, so it still counts unless a reply is waiting
+        (``is_urgent``).
+        """
+        replica, membership = self._replica, self._replica.membership
+        chains: dict[NodeId, DigestChain] = {}
+        records: dict[NodeId, Revealed] = {}
+        codes = {replica.node: self._code}
+        running, stateless, is_complete, is_permanent = 1, 0, True, self._options.verify_always
+        for node, peer in replica.peers.items():
+            member = self._members.get(node) or self._members.setdefault(node, _Member(now_s))
+            if peer.is_link_closed or now_s > member.heard_at_s + self._patience_s:
+                continue
+            report = member.report
+            if report is not None and report.chain is not None:
+                chains[node] = report.chain
+            if report is not None and report.revealed is not None:
+                records[node] = report.revealed
+            if not peer.is_voter:
+                continue
+            running += 1
+            if peer.is_witness:
+                stateless += 1
+            elif report is None:
+                is_complete = False
+            else:
+                codes[node] = report.code
+                stateless += is_urgent and report.chain is None
+                is_permanent = is_permanent or report.wants_guard
+        if self._hold_through:
+            records[replica.node] = applier.hold_results(self._hold_through, replica.chosen_through)
+        slots = [base.slot, *(record.slot for record in records.values())]
+        for chain in chains.values():
+            slots += chain.digests
+        quorum = membership.quorum_count
+        needed = min(quorum, running - stateless) if running >= quorum else None  # V9
+        chains = {replica.node: applier.digest_chain(slots), **chains}
+        return _Census(chains, records, codes, needed, is_complete, is_permanent)
+
+    def _certify(self, census: _Census, applier: ApplierPort, base: Point, now_s: float, *, is_urgent: bool) -> None:
+        """Queue a log entry that declares a state digest correct, if enough voters report it or the wait times out."""
+        replica, state, own = self._replica, applier.code_state, census.chains[self._replica.node]
+        assert state is not None
+        newest = self.newest_effective = max(own.digests, default=BEFORE_LOG)
+        self.halt = None
+        has_records = applier.versions.cluster >= CLUSTER_VERSION_11
+        is_untrusted = state.is_guarded and own.unguarded_through > max(base.slot, own.trusted_through)
+        self._hold_through = own.unguarded_through if has_records and is_untrusted else BEFORE_LOG
+        if self._awaited_slot <= base.slot or census.needed is None:
+            self._awaited_slot, self._waiting_since_s = newest, now_s
+        if census.needed is None or newest <= base.slot:
+            return
+        found, basis = agreed(base, census.chains, replica.membership.voters, census.needed), Basis.FEWER
+        if found is None and is_urgent and self._proposed is None:
+            found, basis = self._decide_alone(census, state, base, now_s - self._waiting_since_s)
+        if found is None:
+            return
+        if basis is Basis.FEWER and replica.membership.is_quorum(found.nodes):
+            basis = Basis.QUORUM
+        codes = {census.codes[node] for node in found.nodes if node in census.codes}
+        code = codes.pop() if len(codes) == 1 else ""
+        self._proposed, self._repeat_at_s = found.point, now_s + REPEAT_S
+        self._awaited_slot, self._waiting_since_s = newest, now_s
+        if is_urgent:  # if the log then stays idle, the request tells the members that the certificate is chosen
+            self._ask_all_at_s = now_s + ASK_ALL_AFTER_S
+        self._queue(Certificate(base.digest, *found.point, code, basis), now_s if is_urgent else now_s + RIDE_WAIT_S)
+
+    def _decide_alone(
+        self, census: _Census, state: CodeState, base: Point, waited_s: float
+    ) -> tuple[Agreement | None, Basis]:
+        """Choose the state digest to declare correct when too few voters agree on one; None means keep waiting.
+
+        A digest from a trusted node, which ran the code in force, is preferred (V7). If there is none, the leader takes
+        its own, as far as the members' records allow (V8).
+        """
+        replica, chains = self._replica, census.chains
+        if waited_s < self._patience_s:
+            return None, Basis.FEWER
+        has_waited_long = waited_s >= self._options.verify_wait_s
+        reached = {node for node in chains if self._has_reached(node)}
+        in_force = [node for node, code in census.codes.items() if code == state.in_force]
+        found = best_trusted(base, chains, in_force)
+        if found is not None:
+            is_tie = census.is_complete and reached.issuperset(chains.keys() & census.codes.keys())
+            are_all_trusted = all(chain.trusted_through >= chain.unguarded_through for chain in chains.values())
+            needs_quorum = census.is_permanent and len(set(census.codes.values())) == 1 and are_all_trusted
+            return found if (is_tie or has_waited_long) and not needs_quorum else None, Basis.FEWER
+        own = chains[replica.node]
+        if not (state.is_guarded and own.unguarded_through > base.slot and extends(own, base)):
+            return None, Basis.FEWER
+        members = {*replica.membership.members} - replica.local_state.witnesses
+        if not self._hold_through:  # below cluster version 11
+            verdict: Basis | Halt = Basis.UNVERIFIED
+            may_decide = has_waited_long or reached.issuperset(members)
+        else:
+            records = {node: census.records.get(node) for node in (*members, *own.departed)}
+            verdict = review(own, base.slot, records, self._waived)
+            may_decide = has_waited_long or reached.issuperset(chains)  # a lagging member may yet prove to be trusted
+        if not may_decide:
+            return None, Basis.FEWER
+        if isinstance(verdict, Halt):
+            self.halt = verdict
+            return None, Basis.FEWER
+        return Agreement(Point(own.unguarded_through, own.digests[own.unguarded_through]), [replica.node]), verdict
+
+    def _has_reached(self, node: NodeId) -> bool:
+        """Return whether ``node`` has applied the slot whose state digest the leader wants to compare."""
+        report = None if node == self._replica.node else self._members[node].report
+        return report is None or report.applied_through >= self._awaited_slot
+
+    def _set_rule(self, census: _Census, state: CodeState, now_s: float) -> None:
+        """Queue a log entry that matches the code that the voters run, if one is needed.
+
+        If a voter's code is not the one in force, the entry makes replies wait for agreed digests (the guard). Once a
+        quorum runs the same code, the entry puts that code in force, and lifts the guard if no voter differs.
+        """
+        running = list(census.codes.values())
+        codes = dict.fromkeys(running)
+        entry: VerificationEntry | None = None
+        if not state.is_guarded:
+            entry = Guard() if census.is_permanent or codes.keys() != {state.in_force} else None
+        elif census.needed is not None and census.is_complete:
+            code = max(codes, key=running.count)
+            has_quorum = running.count(code) >= min(self._replica.membership.quorum_count, len(running))
+            stays_guarded = census.is_permanent or len(codes) > 1
+            # An unguarded slot must be certified while the log still names the code that it was written for.
+            is_certified = census.chains[self._replica.node].unguarded_through <= state.certified_slot
+            if has_quorum and is_certified and (code != state.in_force or not stays_guarded):
+                entry = CodeInForce(code, stays_guarded)
+        if entry is not None and (entry != self._proposed_rule or now_s >= self._repeat_rule_at_s):
+            self._proposed_rule, self._repeat_rule_at_s = entry, now_s + REPEAT_S
+            self._queue(entry, now_s)
+
+    def _is_outnumbered(self, census: _Census, state: CodeState, now_s: float) -> bool:
+        """Return whether to pause commands while voters that run the code in force fetch snapshots to recover.
+
+        This leader runs other code. Its next command could give a different result, and invalidate their states again.
+        The pause ends if they make no progress for ``verify_wait_s``.
+        """
+        is_short = census.needed is not None and census.needed < self._replica.membership.quorum_count
+        if not (
+            is_short
+            and self._code != state.in_force
+            and any(code == state.in_force and node not in census.chains for node, code in census.codes.items())
+        ):
+            self._outnumbered_since_s = None
+            return False
+        if self._outnumbered_since_s is None:
+            self._outnumbered_since_s, self._outnumbered_until_s = now_s, now_s + self._options.verify_wait_s
+        if now_s >= self._outnumbered_until_s:
+            self._outnumbered_since_s = now_s  # a transfer that starts later begins a new pause
+        return now_s < self._outnumbered_until_s
+
+    # --- proposing ---
+
+    def _queue(self, entry: VerificationEntry, send_at_s: float) -> None:
+        if entry not in self._unsent:
+            self._unsent.append(entry)
+        self._send_at_s = min(self._send_at_s, send_at_s)
+
+    def _submit(self, now_s: float) -> bool:
+        """Pass the queued verification entries to the Paxos core, if they are due or can share a batch with commands.
+
+        Returns False if the core's queue is full.
+        """
+        replica, is_due = self._replica, now_s >= self._send_at_s
+        if not (self._unsent and (is_due or replica.submissions_waiting)):
+            return True
+        while self._unsent:
+            if replica.submit(msgspec.msgpack.encode(self._unsent[0]), frees_space=True) is not None:
+                self._send_at_s = now_s + RIDE_WAIT_S
+                self._repeat_at_s = now_s + REPEAT_S
+                return False
+            self._unsent.popleft()
+            self.has_proposed = True
+        self._send_at_s = math.inf
+        if is_due:
+            replica.end_batch_delay()
+        return True
+
+
+def _has_taken_effect(entry: VerificationEntry, state: CodeState) -> bool:
+    """Return whether ``state`` already has the change of ``entry``: delay replies, or record the cluster's code."""
+    return state.is_guarded if entry == Guard() else entry == CodeInForce(state.in_force, state.is_guarded)

@@ -1,0 +1,406 @@
+"""Connects verified replies to the driver: holds replies back, answers the leader, and reacts to the ledger.
+
+``apply.deploys.verified_results`` knows which results are verified. ``Certifier`` does the leader's work, and
+``Recovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs one call
+per slot and one exchange of digests per heartbeat interval.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from replog.apply.deploys.verified_results import Basis, CodeState, Refutation
+from replog.apply.execution.command_loop import Outcome
+from replog.apply.submission_format import holds_only_verification
+from replog.errors import StateDiverged
+from replog.node.clients.position import NodePosition
+from replog.node.clients.registry import Clients
+from replog.node.event_log import EventLog
+from replog.node.settings import NodeOptions
+from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot, node_name
+from replog.paxos.messages import (
+    AcceptedSlot,
+    CompareReply,
+    CompareRequest,
+    DigestReport,
+    DigestRequest,
+    Outbound,
+    VerificationMessage,
+)
+from replog.paxos.replica import Replica
+from replog.paxos.replication.proposer import Role
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeState
+
+from .digest_certifier import Certifier, Send
+from .divergence_recovery import Recovery
+from .untrusted_slots import Halt, refusal_to_proceed
+
+CERTIFICATE_WAIT_S: Final = 0.005
+"""How long a batch of commands may wait for the certificate of the previous batch."""
+_AT_ONCE: Final = -math.inf
+
+
+def divergence_error(slot: Slot, digest: str, other: str) -> StateDiverged:
+    """Return the error that stops a node whose state differs from a quorum's although it runs the same code."""
+    return StateDiverged(
+        f"this replica's state differs from the others' at slot {slot} (digest {digest}, theirs {other}). Possible "
+        "causes: the state machine is not deterministic; its code, a library, the Python version or a [sessions] "
+        "setting differs between nodes; a command needed more memory than some nodes have; this node's stored state is "
+        "corrupt; or disks were rolled back to an earlier snapshot."
+    )
+
+
+class Verifier:
+    """Holds back a node's replies until its state digests are confirmed, while the members run different code.
+
+    It does nothing before cluster version 10, or without a code fingerprint.
+
+    The driver calls ``step`` when ``due_s`` has passed: before it takes the core's effects, and after applying.
+
+    Args:
+        send: Sends messages to peers.
+        deliver: Sends the outcomes of a slot to the clients.
+        pause_submissions: Holds the clients' commands back, or lets them go on.
+        hurry: Makes the node apply the slots up to the given one without delay.
+        is_newer_state_known: Returns whether a member's state has a machine version that this node's code supports.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        position: NodePosition,
+        clients: Clients,
+        options: NodeOptions,
+        log: EventLog,
+        *,
+        send: Send,
+        deliver: Callable[[Slot, Sequence[Outcome]], None],
+        pause_submissions: Callable[[bool], None],
+        hurry: Callable[[Slot], None],
+        is_newer_state_known: Callable[[], bool],
+    ) -> None:
+        self._replica, self._position, self._clients = replica, position, clients
+        self._options, self._log = options, log
+        self._send, self._deliver, self._pause_submissions = send, deliver, pause_submissions
+        self._hurry, self._is_newer_state_known = hurry, is_newer_state_known
+        self.code = self._position.applier.code
+        """This node's code fingerprint."""
+        self.recovery = Recovery(replica, options, self.code, send, log)
+        self._certifier: Certifier | None = None
+        self._state = self._position.applier.code_state
+        self._is_refutation_handled = False
+        self._withheld: deque[tuple[Slot, Sequence[Outcome]]] = deque()
+        self._messages: list[tuple[NodeId, VerificationMessage]] = []
+        self._request: tuple[NodeId, DigestRequest] | None = None
+        """The leader's request that is not fully answered yet."""
+        self._is_report_overdue = False
+        self._is_needed = False
+        """Whether the leader's last request says that this node's code is in force and that a snapshot would help."""
+        self._has_met_leader = False
+        self._is_asked = False
+        self._stop_slot: Slot | None = None
+        """The applied slot at the moment when the node began to stop."""
+        self._is_watching = False
+        """Whether each applied slot calls for a ``step``."""
+        self.is_guarding = False
+        """Whether this node leads while replies are guarded. The driver then reports proposed and chosen slots."""
+        self.is_paused = False
+        """Whether this node leads and must propose nothing that changes the state."""
+        self.halt: Halt | None = None
+        """Why this node, as the leader, can certify nothing."""
+        self._logged_halt: Halt | None = None
+        self.due_s = _AT_ONCE if self.code else math.inf
+        self.deadline_s = math.inf
+        """The time at which the driver must wake up for ``step``."""
+        replica.verification_listener = self._on_message
+
+    @property
+    def is_active(self) -> bool:
+        """Whether divergence is detected from digests that the leader logs, instead of from digests in heartbeats."""
+        return bool(self.code) and (self._state is not None or self._is_asked)
+
+    @property
+    def problem(self) -> str:
+        """Why this node is not ready to serve with its code or its state; empty if it is."""
+        if self.recovery.finding or self._position.applier.refutation is None:
+            return self.recovery.finding
+        return "its state must be replaced by a snapshot"
+
+    @property
+    def needed_code(self) -> str:
+        """The fingerprint of the code whose revealed results this node's code does not reproduce; empty if unknown."""
+        if (refutation := self._position.applier.refutation) is not None:
+            return refutation.certified_code
+        return self._state.in_force if self._state and self.halt and self.halt.contradicted else ""
+
+    # --- events ---
+
+    def wake(self) -> None:
+        """Make the driver call ``step`` at its next chance, because an input of the digest verification has changed."""
+        if self.code:
+            self.due_s = _AT_ONCE
+
+    def _on_message(self, sender: NodeId, message: VerificationMessage) -> None:
+        if self.code:
+            self._messages.append((sender, message))
+            self.due_s = _AT_ONCE
+
+    def on_peer_opened(self, peer: NodeId, now_s: float) -> None:
+        if self._certifier is not None:
+            self._certifier.on_peer_opened(peer, now_s)
+            self.wake()
+
+    def on_proposed(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
+        """Delay the next batch, so that it can carry the agreed digest (certificate) of the slots just proposed.
+
+        Otherwise each reply would take three commits instead of two. Slots without commands need no certificate.
+        """
+        if not holds_only_verification(records[-1].value):
+            self._replica.delay_next_batch(now_s + CERTIFICATE_WAIT_S)
+
+    def on_chosen(self, records: Sequence[AcceptedSlot], now_s: float) -> None:
+        """Ask the voters for their state digests once slots with commands are chosen, if this node is the leader."""
+        certifier, state = self._certifier, self._state
+        if certifier and state and not all(holds_only_verification(record.value) for record in records):
+            certifier.on_chosen(state, now_s)
+
+    def on_applied(self, outcomes: Sequence[Outcome]) -> None:
+        """Deliver the outcomes of the slot that was just applied, or hold them until the slot is verified (V3)."""
+        applier = self._position.applier
+        slot = applier.applied_through
+        if applier.verified_through == slot and applier.code_state is self._state and not self._is_watching:
+            self._deliver(slot, outcomes)
+            return
+        self.wake()
+        self._is_watching = True
+        self._follow_ledger(applier.code_state)
+        if applier.refutation is not None:
+            return
+        withheld, verified_through = self._withheld, applier.verified_through
+        while withheld and withheld[0][0] <= verified_through:
+            self._deliver(*withheld.popleft())
+        self._clients.reads.release_verified()
+        if slot <= verified_through:
+            self._deliver(slot, outcomes)
+        elif self._replica.is_leading or any(self._clients.is_awaited(key) for key, _, _ in outcomes):
+            withheld.append((slot, outcomes))
+
+    def on_state_replaced(self) -> None:
+        """Continue with the applier of an installed snapshot. Results of the previous state may have been wrong."""
+        self._state = self._position.applier.code_state
+        self._is_refutation_handled = True  # the core would forget a request for a snapshot when this one is installed
+        self._drop_withheld()
+        self.recovery.on_state_replaced()
+        self.wake()
+
+    def on_state_installed(self) -> None:
+        """Check the new state again after a snapshot install, since it may be too old for this node's code."""
+        self._is_refutation_handled = False
+        self.wake()
+
+    def _drop_withheld(self) -> None:
+        self._withheld.clear()
+        self._clients.reads.refuse_unverified()
+
+    def on_proceed(self, request: ProceedRequest) -> UpgradeAnswer:
+        """Stop waiting for the absent members that an operator names, on the leader (V8)."""
+        certifier, halt, applier = self._certifier, self.halt, self._position.applier
+        if certifier is None or halt is None:
+            chain, established_at = applier.digest_chain(()), self._replica.established_at
+            is_current = established_at is not None and applier.applied_through >= established_at
+            is_undecided = not is_current or chain.trusted_through < chain.unguarded_through
+            return UpgradeAnswer(request.request, UpgradeState.WAITING if is_undecided else UpgradeState.DONE)
+        if reason := refusal_to_proceed(halt, request.without):
+            return UpgradeAnswer(request.request, UpgradeState.REFUSED, reason)
+        certifier.waive(request.without)
+        self.wake()
+        return UpgradeAnswer(request.request, UpgradeState.PROPOSED)
+
+    # --- stopping ---
+
+    def prepare_to_stop(self) -> None:
+        """Prepare for shutdown: on the leader, collect the state digests of the applied slots without delay."""
+        self._stop_slot = self._position.applier.applied_through
+        if self._certifier is not None:
+            self._certifier.ask_now()
+        self.wake()
+
+    @property
+    def is_ready_to_stop(self) -> bool:
+        """Whether shutdown may proceed without the risk that a restart with new code changes results already applied.
+
+        That is so once the slots before ``prepare_to_stop`` are flushed or can be flushed, and this node, if it leads,
+        has logged their agreed digest. It is also true if waiting would not help, as without a quorum.
+        """
+        applier, replica, state, slot = self._position.applier, self._replica, self._state, self._stop_slot
+        if not self.code or state is None or applier.refutation is not None or applier.is_bare:
+            return True
+        if slot is None:
+            return False
+        is_connected = replica.membership.is_quorum({replica.node, *replica.peers_connected})
+        if replica.leader is None or not is_connected:
+            return True
+        can_flush = not state.is_guarded and applier.verified_through == applier.applied_through
+        is_certified = self._certifier is None or state.certified_slot >= min(slot, self._certifier.newest_effective)
+        return (can_flush or applier.durable_through >= slot) and is_certified
+
+    @property
+    def has_applied_its_votes(self) -> bool:
+        """Whether this node has applied every slot that it accepted, or cannot expect to.
+
+        A node that has done so before it stops is trusted for all slots that were chosen with its vote.
+        """
+        replica, applier = self._replica, self._position.applier
+        is_following = replica.leader not in (None, replica.node) and replica.leader in replica.peers_connected
+        goal = replica.accepted_through if is_following else BEFORE_LOG
+        return applier.refutation is not None or applier.applied_through >= goal
+
+    # --- steps ---
+
+    def step(self, now_s: float) -> bool:
+        """Handle the queued messages and expired timers. Return whether the Paxos core has new work.
+
+        Raises:
+            StateDiverged: A quorum that runs this node's code has certified another state.
+        """
+        applier, state = self._position.applier, self._state
+        refutation = applier.refutation
+        if refutation is not None:
+            self._clients.reads.refuse_waiting()
+        has_work = refutation is not None and not self._is_refutation_handled
+        if refutation is not None and has_work:
+            self._on_refuted(refutation, now_s)
+        elif refutation is None and state is not None and state.in_force == self.code:
+            self.recovery.on_code_in_force()
+        certifier = self._follow_ballot(now_s)
+        messages, self._messages = self._messages, []
+        for sender, message in messages:
+            self._handle(sender, message, now_s)
+        if self._request is not None:
+            self._report(*self._request)
+        if certifier is not None and state is not None:
+            certifier.is_stopping = self._stop_slot is not None
+            if not self._has_met_leader and self._replica.is_leading:
+                self._meet_leader(self._replica.chosen_through)
+            certifier.step(applier, state, now_s)
+        self._follow_certifier(certifier)
+        if self.recovery.deadline_s < math.inf:
+            is_newer = self._is_newer_state_known()
+            has_work |= self.recovery.step(now_s, is_needed=self._is_needed, is_newer_state_known=is_newer)
+        is_guarded = state is not None and state.is_guarded
+        self.is_guarding = certifier is not None and is_guarded and self._replica.is_leading
+        is_waiting = applier.verified_through < applier.applied_through
+        self._is_watching = is_guarded or is_waiting or self._request is not None
+        self.deadline_s = min(self.recovery.deadline_s, math.inf if certifier is None else certifier.deadline_s)
+        # An entry that waits to join a batch of commands must see each turn's submissions.
+        self.due_s = _AT_ONCE if certifier is not None and certifier.has_unsent else self.deadline_s
+        return has_work or (certifier is not None and certifier.has_proposed)
+
+    def _meet_leader(self, chosen_through: Slot) -> None:
+        """Tell the record where the log ends, so that a new member holds back only the results up to there (V11)."""
+        self._has_met_leader = True
+        self._position.applier.hold_results(BEFORE_LOG, chosen_through)
+
+    def _follow_certifier(self, certifier: Certifier | None) -> None:
+        """Pause or resume the leader's proposals, and log a halt."""
+        self.is_paused = certifier is not None and certifier.is_paused
+        self._pause_submissions(self.is_paused)
+        self._replica.freeze_log_time(is_frozen=certifier is not None and certifier.is_outnumbered)
+        halt = self.halt = None if certifier is None else certifier.halt
+        if halt is not None and halt != self._logged_halt and self._state is not None:
+            self._logged_halt = halt
+            slots = {"first_slot": halt.first_slot, "last_slot": halt.last_slot, "code_in_force": self._state.in_force}
+            if halt.contradicted:
+                self._log.warning("deploy_halted", **slots, revealed_by=[node_name(node) for node in halt.contradicted])
+            else:
+                self._log.warning("deploy_waiting", **slots, members=[node_name(node) for node in halt.awaited])
+
+    def _follow_ballot(self, now_s: float) -> Certifier | None:
+        """Return the ``Certifier``, which compares digests on a candidate or leader; None on a follower.
+
+        Each ballot of this node gets a new one.
+        """
+        replica = self._replica
+        if self._state is None or replica.role is Role.FOLLOWING:
+            self._certifier = None
+        elif self._certifier is None or self._certifier.ballot != replica.promise:
+            self._certifier = Certifier(replica, self._options, self.code, self._send, now_s)
+            self._certifier.guard_own_batches(self._state)
+        return self._certifier
+
+    def _follow_ledger(self, state: CodeState | None) -> None:
+        """Adopt the applier's verification state, and write a log event for each change, such as new code in force."""
+        before, self._state = self._state, state
+        if state is None or before is None or state is before or not self.code:
+            return
+        if state.in_force != before.in_force:
+            self._log.info("code_in_force", code=state.in_force, own_code=self.code)
+        if state.is_guarded and not before.is_guarded:
+            self._log.info("guard_on", slot=self._position.applier.applied_through, code_in_force=state.in_force)
+        elif before.is_guarded and not state.is_guarded and before.in_force:
+            self._log.info("guard_off", slot=self._position.applier.applied_through, code_in_force=state.in_force)
+        if state.basis is Basis.UNVERIFIED and state.certified_slot != before.certified_slot:
+            self._log.warning(
+                "slots_unverified",
+                first_slot=before.certified_slot + 1,
+                last_slot=state.certified_slot,
+                code_in_force=before.in_force,
+            )
+
+    def _on_refuted(self, refutation: Refutation, now_s: float) -> None:
+        if not refutation.is_explained:
+            digest, other = refutation.digest.hex(), refutation.certified_digest.hex()
+            self._log.warning("state_diverged", slot=refutation.last_slot, digest=digest, other=other)
+            raise divergence_error(refutation.last_slot, digest, other)
+        self._is_refutation_handled = True
+        self._drop_withheld()
+        self.recovery.on_refuted(self._position.applier, refutation, now_s)
+
+    def _handle(self, sender: NodeId, message: VerificationMessage, now_s: float) -> None:
+        match message:
+            case DigestRequest():
+                self._is_asked = True
+                self._is_needed = message.code_in_force == self.code and not message.is_snapshot_futile
+                if not self._has_met_leader:
+                    self._meet_leader(message.chosen_through)
+                self._is_report_overdue = self._request is not None
+                self._request = sender, message
+                if message.is_urgent:
+                    self._hurry(message.chosen_through)
+            case DigestReport():
+                if self._certifier is not None:
+                    self._certifier.on_report(sender, message, now_s)
+            case CompareRequest():
+                applier = self._position.applier
+                if applier.refutation is None and (result := applier.first_difference(message.hashes)) is not None:
+                    self._send([Outbound(sender, CompareReply(self.code, result))])
+            case CompareReply():
+                self.recovery.on_reply(sender, message)
+
+    def _report(self, leader: NodeId, request: DigestRequest) -> None:
+        """Send this node's digests once it has applied the slots that the leader asks about.
+
+        A node that lags also answers when a second request arrives, to show its code and its progress.
+        """
+        applier = self._position.applier
+        has_state = not applier.is_bare and applier.refutation is None and not self._replica.local_state.is_witness
+        is_final = not has_state or applier.applied_through >= request.chosen_through
+        if not (is_final or self._is_report_overdue):
+            return
+        self._request, self._is_report_overdue = None if is_final else self._request, False
+        chain = applier.digest_chain(()) if has_state else None
+        revealed = applier.hold_results(request.hold_through, request.chosen_through) if request.hold_through else None
+        report = DigestReport(
+            request.ballot,
+            request.number,
+            self.code,
+            self._options.verify_always,
+            applier.applied_through,
+            chain,
+            revealed,
+            self._replica.fetched_bytes or 0,
+        )
+        self._send([Outbound(leader, report)])

@@ -1,0 +1,327 @@
+"""The leader's part in changing versions: founding a cluster, finalizing, activating, and driving a migration.
+
+``apply.deploys.version_gate`` defines what the log entries do. ``Upgrades`` decides when to propose them, from the
+profiles that the members sent in their handshakes. A member that is not connected has no known profile, so it blocks
+every change.
+
+Finalizing takes two phases, because release 0.1 would skip the activation and then misapply later slots. First every
+member durably marks its state (``PrepareCluster``). From then on the old release refuses that state, and the member
+refuses peers of the old release. Only then is ``ActivateCluster`` proposed, so no old node can ever receive it, not
+even one that joins or is rolled back meanwhile.
+
+Activating a machine version takes one phase, because code that lacks the version stops before its slot. The entry names
+the membership that was checked, and has no effect if another membership precedes it in the log.
+"""
+
+from __future__ import annotations
+
+import math
+import platform
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import msgspec
+
+from replog.apply.deploys.versions import (
+    BASE_CLUSTER_VERSION,
+    CLUSTER_VERSION_10,
+    NEWEST_CLUSTER_VERSION,
+    Versions,
+    describe_range,
+    unsupported_machine,
+)
+from replog.apply.submission_format import (
+    ActivateCluster,
+    ActivateMachine,
+    FoundCluster,
+    MigrateStep,
+    PrepareCluster,
+    VersionEntry,
+)
+from replog.errors import UnsupportedVersion
+from replog.node.clients.position import NodePosition
+from replog.node.event_log import EventLog
+from replog.node.interface.applier_port import ApplierPort
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.replica import Replica
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
+
+REPEAT_S: Final = 1.0
+"""How long a leader waits for a proposed entry to take effect before it proposes the entry again."""
+OUTDATED_WAIT_S: Final = 5.0
+"""How long a node whose code is too new for its state waits for a member that can send it a newer state."""
+_PYTHON: Final = platform.python_version()
+_NOT_APPLIED: Final = "the log entry is not applied yet"
+
+_Plan = tuple[UpgradeState, str, VersionEntry | None]
+"""How far a request has come, the reason to report, and the entry to propose."""
+
+
+def own_profile(applier: ApplierPort) -> Profile:
+    """Return the release and supported versions that this node announces to its peers and clients."""
+    local = applier.local_versions
+    return msgspec.structs.replace(
+        CLIENT_PROFILE,
+        cluster_max=NEWEST_CLUSTER_VERSION,
+        cluster_version=0 if _is_empty(applier) else applier.versions.cluster,
+        prepared_version=local.durable,
+        founding_version=local.founding,
+        python=_PYTHON,
+        machine="" if applier.is_bare else local.machine[-TEXT_CHARACTERS_MAX:],
+        machine_min=local.machine_min,
+        machine_max=local.machine_max,
+        oldest_machine=applier.versions.oldest_machine,
+    )
+
+
+def _is_empty(applier: ApplierPort) -> bool:
+    """Return whether this node has applied no batch of commands yet, so that its cluster version may still be unset."""
+    return not applier.log_time_ms and applier.versions.cluster == BASE_CLUSTER_VERSION
+
+
+def _is_outdated(applier: ApplierPort) -> bool:
+    """Return whether the applier has stopped because its state needs a machine version that the code has dropped."""
+    return applier.refutation is not None and applier.refutation.is_outdated
+
+
+def _too_new(applier: ApplierPort) -> UnsupportedVersion:
+    return unsupported_machine(applier.local_versions, applier.versions, applier.applied_through + 1)
+
+
+class Upgrades:
+    """Tracks what the members support, and proposes the log entries that change a version.
+
+    Args:
+        flush_soon: Makes a flush of the state due.
+        is_paused: Returns whether a deploy keeps the leader from changing the state, and so from migrating.
+    """
+
+    due_s, deadline_s = -math.inf, math.inf
+
+    def __init__(
+        self,
+        replica: Replica,
+        position: NodePosition,
+        log: EventLog,
+        flush_soon: Callable[[], None],
+        is_paused: Callable[[], bool],
+    ) -> None:
+        self._replica = replica
+        self._position = position
+        self._log = log
+        self._flush_soon, self._is_paused = flush_soon, is_paused
+        applier = position.applier
+        self.profile = own_profile(applier)
+        """This node's profile. The object is replaced when the profile changes, and the peers must then be told."""
+        self.profiles: dict[NodeId, Profile] = {}
+        """The profiles of the connected peers."""
+        self._founding_version = min(self.profile.founding_version, self.profile.cluster_max)
+        """A new cluster's first version: the newest that this node and every voter that it has met allow.
+
+        It never rises, because a witness would obey a second ``FoundCluster`` that the other members ignore.
+        """
+        self._versions, self._local = applier.versions, applier.local_versions
+        self._is_busy = True
+        """Whether ``step`` has work even if no version has changed."""
+        self._proposed: VersionEntry | None = None
+        self._repeat_at_s = 0.0
+        """When the last proposed entry counts as lost, so that it may be proposed again."""
+        self._unaudited: dict[str, Any] | None = None
+        """The audit fields of the change that this node proposed and has not seen in force."""
+        self._give_up_at_s = math.inf
+        """When a node with an outdated state stops waiting for a snapshot."""
+        if _is_outdated(applier) and len(replica.membership.members) == 1:
+            raise _too_new(applier)
+
+    def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
+        self.profiles[peer] = profile
+        if peer in self._replica.membership.voters:
+            # A newer release may have formatted the peer's directory.
+            self._founding_version = min(self._founding_version, profile.founding_version, profile.cluster_max)
+
+    def on_peer_closed(self, peer: NodeId) -> None:
+        self.profiles.pop(peer, None)
+
+    def step(self, now_s: float) -> bool:
+        """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed.
+
+        Raises:
+            UnsupportedVersion: The code is too new for this node's state, and no member has a newer state.
+        """
+        applier = self._position.applier
+        if not self._is_busy and applier.versions is self._versions and applier.local_versions is self._local:
+            return False
+        self._follow(applier)
+        progress = applier.versions.migration
+        self._is_busy = not applier.is_bare and (_is_empty(applier) or progress is not None)
+        if _is_outdated(applier):
+            self._is_busy = True
+            self._await_snapshot(applier, now_s)
+            return False
+        if self.is_founding():
+            return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
+        if progress is not None and not (progress.error or self._is_paused()):
+            return self._propose(MigrateStep(applier.versions.machine, progress.steps), now_s)
+        return False
+
+    def is_newer_state_known(self) -> bool:
+        """Return whether a connected member's state needs no machine version that this node's code has dropped."""
+        return any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values())
+
+    def _await_snapshot(self, applier: ApplierPort, now_s: float) -> None:
+        """Wait for a peer's snapshot, because this node's state machine code is too new for its own state.
+
+        Raises ``UnsupportedVersion`` if no member has a state that this code can run, once all members have connected
+        or the wait has timed out.
+        """
+        if self.is_newer_state_known():
+            self._give_up_at_s = math.inf
+            return
+        self._give_up_at_s = min(self._give_up_at_s, now_s + OUTDATED_WAIT_S)
+        if now_s >= self._give_up_at_s or all(self._profiles_of(self._replica.membership.members).values()):
+            raise _too_new(applier)
+
+    def _follow(self, applier: ApplierPort) -> None:
+        """React to a change of the applier's versions: log it, schedule a flush and update the advertised versions."""
+        before, versions, local = self._versions, applier.versions, applier.local_versions
+        is_switched = (before.machine, before.oldest_machine) != (versions.machine, versions.oldest_machine)
+        if is_switched or local.prepared > self._local.prepared:
+            self._flush_soon()
+        if versions != before:
+            self._proposed = None
+            self._log_change(before, versions)
+            self._audit_done(versions)
+        self._versions, self._local = versions, local
+        if (profile := own_profile(applier)) != self.profile:
+            self.profile = profile
+
+    def _log_change(self, before: Versions, after: Versions) -> None:
+        if (after.cluster, after.machine) != (before.cluster, before.machine):
+            self._log.info("versions_activated", cluster_version=after.cluster, machine_version=after.machine)
+        if after.migration is not None and after.migration.error:
+            self._log.warning("migration_paused", machine_version=after.machine, reason=after.migration.error)
+        elif after.migration is None and before.migration is not None:
+            self._log.info("migration_finished", machine_version=after.machine)
+
+    # --- founding ---
+
+    def is_founding(self) -> bool:
+        """Return whether this is a new cluster whose log must first record its versions, so submissions wait."""
+        return _is_empty(self._position.applier) and self._founding_version > BASE_CLUSTER_VERSION
+
+    # --- an operator's request ---
+
+    def on_request(self, request: UpgradeRequest, now_s: float, asker: dict[str, str]) -> UpgradeAnswer:
+        """Check an operator's request on the leader, and propose the next log entry for it if one is due.
+
+        Args:
+            asker: The fields that identify the caller and the request in the audit log.
+        """
+        versions = self._position.applier.versions
+        if not self._is_current() or self.is_founding():
+            state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
+        elif request.machine_version:
+            state, reason, entry = self._plan_activation(request, versions)
+        else:
+            state, reason, entry = self._plan_finalization(versions)
+        if entry is not None and self._propose(entry, now_s):
+            facts = {**asker, "version": entry.version}
+            if self._unaudited is None or self._unaudited | {"other": asker["other"]} != facts:  # each try reconnects
+                self._log.info("audit_proposed", **facts)
+            self._unaudited = facts
+        failures = versions.migration.failures if versions.migration else 0
+        return UpgradeAnswer(request.request, state, reason, versions.cluster, versions.machine, failures)
+
+    def _plan_finalization(self, versions: Versions) -> _Plan:
+        target = NEWEST_CLUSTER_VERSION
+        if versions.cluster >= target:
+            return UpgradeState.DONE, "", None
+        profiles = self._profiles_of(self._replica.membership.members)
+        for name, profile in profiles.items():
+            if profile is not None and profile.cluster_max < target:
+                has = describe_range(profile.cluster_min, profile.cluster_max)
+                reason = f"{name} runs replog {profile.release}, which has cluster {has} and lacks {target}"
+                return UpgradeState.REFUSED, f"{reason}; upgrade it to {self.profile.release} first", None
+        if reason := _unreached(profiles):
+            return UpgradeState.UNREACHED, reason, None
+        if unprepared := [name for name, one in profiles.items() if one is None or one.prepared_version < target]:
+            reason = f"the state of {', '.join(unprepared)} is not marked with cluster version {target} yet"
+            return UpgradeState.PROPOSED, reason, PrepareCluster(target)
+        return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateCluster(target)
+
+    def _plan_activation(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+        target, progress = request.machine_version, versions.migration
+        if target == versions.machine:
+            if progress is None:
+                return UpgradeState.DONE, "", None
+            if not progress.error:
+                return UpgradeState.MIGRATING, f"{progress.steps:,} steps of the migration are done", None
+            if request.resume_after != progress.failures:
+                reason = (
+                    f"state machine version {target} is in force, but its migration is paused because step "
+                    f"{progress.steps + 1:,} failed: {progress.error}. The step's writes were undone. Deploy a "
+                    "corrected migrate_step, then activate the version again."
+                )
+                return UpgradeState.PAUSED, reason, None
+        elif reason := _why_impossible(target, versions):
+            return UpgradeState.REFUSED, reason, None
+        membership = self._replica.membership
+        profiles = self._profiles_of(node for node in membership.members if node not in membership.witnesses)
+        for name, profile in profiles.items():
+            if profile is not None and not profile.machine_min <= target <= profile.machine_max:
+                has = describe_range(profile.machine_min, profile.machine_max)
+                reason = f"{name} runs {profile.machine} with {has}; deploy code that has version {target} first"
+                return UpgradeState.REFUSED, reason, None
+        if reason := _unreached(profiles):
+            return UpgradeState.UNREACHED, reason, None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
+
+    def _profiles_of(self, members: Iterable[NodeId]) -> dict[str, Profile | None]:
+        """Return the profile of each member by name, or None for a member that is not connected."""
+        known = self.profiles | {self._replica.node: self.profile}
+        return {node_name(member): known.get(member) for member in members}
+
+    def _audit_done(self, versions: Versions) -> None:
+        facts = self._unaudited
+        if facts and facts["version"] <= (
+            versions.cluster if facts["what"] == "finalize_upgrade" else versions.machine
+        ):
+            self._log.info("audit_done", **facts)
+            self._unaudited = None
+
+    # --- proposing ---
+
+    def _is_current(self) -> bool:
+        """Return whether this node leads and has applied every slot that was chosen before its election."""
+        established_at = self._replica.established_at
+        return established_at is not None and self._position.applier.applied_through >= established_at
+
+    def _propose(self, entry: VersionEntry, now_s: float) -> bool:
+        """Propose ``entry``, unless it was proposed a moment ago. Return whether it was proposed."""
+        if not self._is_current() or (entry == self._proposed and now_s < self._repeat_at_s):
+            return False
+        if self._replica.submit(msgspec.msgpack.encode(entry), frees_space=not isinstance(entry, MigrateStep)):
+            return False
+        self._proposed, self._repeat_at_s = entry, now_s + REPEAT_S
+        return True
+
+
+def _why_impossible(target: int, versions: Versions) -> str:
+    """Return why the log does not allow a switch to machine version ``target``, or an empty string."""
+    if target < versions.machine:
+        return f"version {versions.machine} is in force, and a version cannot be taken back; activate a newer one"
+    if versions.cluster < CLUSTER_VERSION_10:
+        return f"cluster version {versions.cluster} has no state machine versions; run `replog upgrade finalize` first"
+    if versions.migration is not None:
+        return f"the migration to version {versions.machine} is unfinished; see `replog upgrade status`"
+    return ""
+
+
+def _unreached(profiles: dict[str, Profile | None]) -> str:
+    """Return an error text that names the members whose supported versions are unknown; empty if there are none."""
+    names = ", ".join(name for name, profile in profiles.items() if profile is None)
+    return names and (
+        f"the leader is not connected to {names}, so it cannot tell which versions run there; start every member, "
+        "or remove a lost one with `replog member remove`"
+    )

@@ -1,0 +1,448 @@
+"""Dispatch client requests: submissions and reads go to the Paxos core, and the rest to ``Clients``.
+
+A request is rejected if the client lacks the required role (``authorization``) or exceeds its rate limit (``quotas``).
+If a frame holds more requests than one driver iteration has time for, the rest waits until the other clients have been
+served. An error that concerns one client must not affect another.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+
+from replog.apply.metadata import Safe
+from replog.apply.outcomes import SessionGone, SubmissionRefused
+from replog.apply.submission_format import CloseSession, Commands, Submission
+from replog.node.clients.audit import Audit
+from replog.node.clients.inbox import ClientInbox
+from replog.node.clients.quotas import MemoryQuota, Rates
+from replog.node.clients.refusals import REASONS, lacking, refusal_of
+from replog.node.clients.registry import Clients
+from replog.node.clients.submission_queue import SubmissionQueue
+from replog.node.clients.watchers import Watchers
+from replog.node.deploys.upgrades import Upgrades
+from replog.node.event_log import EventLog
+from replog.node.interface.authorization import Caller
+from replog.node.interface.client_link import ClientLink
+from replog.node.interface.events import ChangeMembers, ClientMessages, ClientOpened
+from replog.node.interface.io_ports import ClientPort
+from replog.node.interface.member_change_permissions import label_refusal
+from replog.node.interface.state_store_jobs import SendPiece
+from replog.node.settings import NodeOptions
+from replog.node.state_jobs.scheduler import StateJobs
+from replog.node.state_jobs.witnesses import REASON
+from replog.paxos.ballot import NodeId, Slot, node_name
+from replog.paxos.effects import NoHandOver, Refusal
+from replog.paxos.replica import Replica
+from replog.paxos.shared.outbox import Size
+from replog.wire.client_messages import (
+    NO_STATE,
+    NOT_ALLOWED,
+    STATUS_PARTS,
+    ChangeMembersAnswer,
+    ChangeMembersRequest,
+    ClientMessage,
+    CompactRequest,
+    FetchState,
+    Follow,
+    NoteSafe,
+    Ping,
+    Pong,
+    Query,
+    Status,
+    StatusRequest,
+    Submit,
+    TransferAnswer,
+    TransferRequest,
+    admit,
+)
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.watch_messages import WatchCancel, WatchNext, WatchStart
+
+from .peer_handler import PeerHandler
+
+HAND_OVER_INTERVAL_S = 1.0
+"""The minimum time between requested leadership transfers. Each transfer briefly stalls all clients."""
+_CLOCK_CHECK_MESSAGES = 4
+"""The number of messages handled between clock checks. Each message takes a few microseconds."""
+_RATE_LIMITED = "{} exceeds the rate limit ([node] tenant_commands_per_s_max or tenant_bytes_per_s_max); send less"
+
+
+class ClientDispatcher:
+    """Queues the messages of all clients and handles them in fair order.
+
+    Args:
+        status: Returns the requested part of the node's status report, as JSON.
+        quota: Tracks the memory that each client's queued requests use.
+        shrink_log: Starts returning the log's free space to the disk.
+        proceed: Handles an operator's request to go on without absent members.
+    """
+
+    due_s, deadline_s = -math.inf, math.inf
+
+    def __init__(
+        self,
+        replica: Replica,
+        peer_handler: PeerHandler,
+        clients: Clients,
+        watchers: Watchers,
+        client_port: ClientPort,
+        jobs: StateJobs,
+        options: NodeOptions,
+        status: Callable[[str], bytes],
+        log: EventLog,
+        quota: MemoryQuota,
+        upgrades: Upgrades,
+        shrink_log: Callable[[], None],
+        proceed: Callable[[ProceedRequest], UpgradeAnswer],
+    ) -> None:
+        self._shrink_log, self._on_proceed = shrink_log, proceed
+        self._replica = replica
+        self._peer_handler = peer_handler
+        self._clients = clients
+        self._watchers = watchers
+        self._client_port = client_port
+        self._jobs = jobs
+        self._upgrades = upgrades
+        self._options = options
+        self._status = status
+        self._status_asked: list[tuple[ClientLink, StatusRequest]] = []
+        self._log = log
+        self._quota = quota
+        self._audit = Audit(log)
+        self._rates = Rates(options.tenant_commands_per_s_max, options.tenant_bytes_per_s_max)
+        self._submission_queue = SubmissionQueue(replica, quota, self._submit_to_core, upgrades.is_founding)
+        self.pause_submissions = self._submission_queue.pause
+        self._handed_over_s = -math.inf
+        self.inbox = ClientInbox(quota)
+        """The client events that ``serve`` has yet to handle. The driver appends to it."""
+        self._callers: dict[int, Caller] = {}
+        self.submissions = 0
+        self.refusals: Counter[str] = Counter()
+        """The number of rejected submissions, by reason code."""
+        self.reads = self.reads_stale = 0
+        """The numbers of accepted linearizable reads and of stale reads."""
+
+    def sizes(self) -> list[Size]:
+        return [Size("reads under way", self._clients.reads.under_way, self._replica.options.reads_waiting_max)]
+
+    # --- backpressure ---
+
+    def held_up_s(self, client: int, now_s: float) -> float:
+        """Return how long to stop reading from a client that is over its quota or rate limit (backpressure).
+
+        Infinity means until the driver has handled enough queued requests to free capacity.
+        """
+        tenant = self.inbox.tenants.get(client, client)
+        if self._quota.is_over_quota(tenant):
+            return math.inf
+        if self._replica.submissions_waiting > self._replica.options.queue_submissions_max // 2:
+            return math.inf
+        return self._rates.debt_s(tenant, now_s) if self._rates.are_limited else 0.0
+
+    # --- events ---
+
+    def is_awaited(self) -> bool:
+        """Return whether any queued client request can be handled now."""
+        return self.inbox.count > 0 or (self._submission_queue.queue.count > 0 and self._submission_queue.is_due())
+
+    def serve(self, is_over: Callable[[], bool], now_s: float) -> None:
+        """Handle queued client events until ``is_over`` returns true. At least one event is handled."""
+        inbox, self._audit.now_s = self.inbox, now_s
+        while inbox.count:
+            event = inbox.take()
+            if isinstance(event, ClientMessages):
+                if rest := self._on_messages(event, is_over, now_s):
+                    inbox.put_back(ClientMessages(event.client, rest))
+            elif isinstance(event, ClientOpened):
+                self._on_opened(event)
+            else:
+                self._on_closed(event.client)
+            if inbox.count and is_over():
+                break
+        if self._submission_queue.queue.count:
+            self._submission_queue.go_on(now_s)
+        if now_s >= self._clients.reads.overdue_at_s:
+            self._clients.reads.refuse_overdue(now_s, is_leading=self._replica.is_leading)
+        if self._clients.subscriptions.are_any:
+            self._clients.subscriptions.send_away(now_s)
+
+    def _on_opened(self, event: ClientOpened) -> None:
+        link = self._client_port.find(event.client)
+        if link is not None:
+            self._callers[event.client] = Caller(link, event.name, event.roles, event.wire_version)
+            self._clients.open(link)
+
+    def _on_closed(self, client: int) -> None:
+        caller = self._callers.pop(client, None)
+        if caller is not None:
+            self._clients.close(caller.link)
+            self._watchers.forget(caller.link)
+
+    def _on_messages(self, event: ClientMessages, is_over: Callable[[], bool], now_s: float) -> list[ClientMessage]:
+        """Handle a client's messages until the event-loop iteration's time budget is spent.
+
+        Returns the unhandled messages, or an empty list if the client has disconnected.
+        """
+        caller = self._callers.get(event.client)
+        if caller is None:
+            return []
+        messages = event.messages if caller.may_all else self._permitted(caller, event.messages)
+        for position, message in enumerate(messages, 1):
+            if type(message) is Submit:
+                self._submit(caller, message, now_s)
+            else:
+                self._answer(caller, message, now_s)
+            if position % _CLOCK_CHECK_MESSAGES:
+                continue
+            if caller.link.is_closed:
+                self._on_closed(event.client)  # also drops the client's other queued messages
+                return []
+            if is_over() and position < len(messages):
+                return messages[position:]
+        return []
+
+    def _answer(self, caller: Caller, message: ClientMessage, now_s: float) -> None:
+        link, clients = caller.link, self._clients
+        match message:
+            case Query():
+                self._query(caller, message, now_s)
+            case Ping():
+                clients.enqueue(link, Pong(message.nonce))
+            case WatchNext():
+                self._watchers.next(link, message.watch)
+            case WatchStart():
+                if not self._is_rate_limited(caller, message, 1, now_s):
+                    self._watchers.start(link, message)
+            case WatchCancel():
+                self._watchers.cancel(link, message.watch)
+            case Follow():
+                clients.attempt(link, clients.subscriptions.follow, caller, message, self._options.follow_credit_max)
+            case StatusRequest():
+                self._status_asked.append((link, message))
+            case TransferRequest():
+                self._transfer(caller, message, now_s)
+            case ChangeMembersRequest():
+                self._change_members(caller, message)
+            case UpgradeRequest():
+                self._upgrade(caller, message, now_s)
+            case ProceedRequest():
+                self._proceed(caller, message)
+            case CompactRequest():
+                self._compact(caller, message)
+            case FetchState() if not self._jobs.has_state:
+                clients.enqueue(link, refusal_of(message, NO_STATE, REASON))
+            case FetchState():
+                self._audit.on_state_read(caller)
+                self._jobs.send(SendPiece(link, message.snapshot, message.position))
+            case NoteSafe():
+                self._jobs.note_safe(Safe(message.backup_time_ms, Slot(message.archived_through)))
+                clients.enqueue(link, Pong(message.request))
+
+    def close_idle_clients(self, now_s: float) -> None:
+        """Disconnect idle clients, which may have vanished without closing. A live client reconnects when needed."""
+        for link in self._clients.idle_links(now_s - self._options.idle_timeout_s, now_s):
+            self._log.info("client_idle", other=link.peer_address)
+            link.close()
+
+    # --- rejections ---
+
+    def _permitted(self, caller: Caller, messages: list[ClientMessage]) -> list[ClientMessage]:
+        """Return the messages that the caller's roles permit, and send a refusal for each of the others."""
+        permitted: list[ClientMessage] = []
+        for message in messages:
+            if caller.may(message) or self._closes_known_session(caller, message):
+                permitted.append(message)
+            else:
+                self._refuse(caller, message, NOT_ALLOWED, lacking(caller, message))
+        return permitted
+
+    def _closes_known_session(self, caller: Caller, message: ClientMessage) -> bool:
+        """Return whether the message closes a client session that this node knows to be open or closed.
+
+        Such a message is exempt from the role check: closing needs only the session's secret. Otherwise a client that
+        lost its role could never learn the outcome of its last command.
+        """
+        submission = admit(message, caller.name) if isinstance(message, Submit) else None
+        return isinstance(submission, CloseSession) and self._jobs.is_open(submission) is not None
+
+    def _refuse(self, caller: Caller, message: ClientMessage, code: str, reason: str) -> None:
+        self.refusals[code] += type(message) is Submit
+        self._audit.on_refused(caller, type(message).__name__, reason)
+        self._clients.enqueue(caller.link, refusal_of(message, code, reason))
+
+    def _is_rate_limited(self, caller: Caller, message: Submit | Query | WatchStart, count: int, now_s: float) -> bool:
+        """Return whether the request exceeds the caller's rate limit, and send a refusal if it does."""
+        if not self._rates.are_limited:
+            return False
+        match message:
+            case Submit():
+                size = len(message.submission)
+            case Query():
+                size = sum(map(len, message.requests))
+            case WatchStart():
+                size = len(message.prefix)
+        if self._rates.take(caller.tenant, count, size, now_s):
+            return False
+        self._refuse(caller, message, Refusal.OVERLOADED.value, _RATE_LIMITED.format(caller.who))
+        return True
+
+    # --- messages ---
+
+    def _submit(self, caller: Caller, message: Submit, now_s: float) -> None:
+        self.submissions += 1
+        submission = admit(message, caller.name)
+        if isinstance(submission, Commands):
+            count = len(submission.payloads)
+        elif isinstance(submission, SubmissionRefused):
+            self.refusals[submission.code] += 1
+            self._audit.on_refused(caller, "Submit", submission.reason)
+            self._clients.enqueue(caller.link, submission)
+            return
+        elif isinstance(submission, CloseSession) and self._jobs.is_open(submission) is False:
+            self._clients.on_submit(caller.link, message, submission, None)
+            self._clients.on_outcomes([(submission.key, SessionGone(submission.session), 0)])
+            return  # keeps clients from filling the log by closing sessions that do not exist
+        else:
+            count = 1
+        if not (self._rates.are_limited and self._is_rate_limited(caller, message, count, now_s)):
+            self._submission_queue.put(caller, message, submission, count)
+
+    def _submit_to_core(self, caller: Caller, message: Submit, submission: Submission) -> None:
+        """Pass a submission to the Paxos core, and record where its reply goes."""
+        link, clients, replica, space = caller.link, self._clients, self._replica, self._jobs.space
+        if not clients.may_submit(link, submission.key) and replica.is_leading:
+            refusal: Refusal | None = Refusal.STORAGE_FULL if replica.is_refusing_for_space else Refusal.OVERLOADED
+        elif space.is_short or replica.is_refusing_for_space:
+            is_exhausted = replica.is_out_of_space or (self._jobs.is_full and self._jobs.is_behind())
+            refusal = space.submit(message.submission, submission, is_exhausted=is_exhausted)
+        else:
+            refusal = replica.submit(message.submission)
+        if refusal is not None:
+            self.refusals[refusal.value] += 1
+        try:
+            clients.on_submit(link, message, submission, refusal)
+        except Exception as error:
+            clients.drop(link, error)
+
+    def _query(self, caller: Caller, message: Query, now_s: float) -> None:
+        reads = self._clients.reads
+        if self._is_rate_limited(caller, message, max(1, len(message.requests)), now_s):
+            return
+        if message.is_stale and not self._jobs.has_state:
+            self._clients.enqueue(caller.link, refusal_of(message, NO_STATE, REASON))
+            self._clients.redirect_to_leader(caller.link)
+            return
+        if message.is_stale:
+            self.reads_stale += len(message.requests)
+            reads.answer_soon(caller, message, now_s)
+            return
+        replica = self._replica
+        is_on_follower = message.is_local and not replica.is_leading and self._jobs.has_state
+        is_full = (replica.is_leading or is_on_follower) and reads.under_way >= replica.options.reads_waiting_max
+        start_read = replica.read_on_follower if is_on_follower else replica.read
+        read_id = reads.begin(caller, message, now_s)
+        refusal = Refusal.OVERLOADED if is_full else start_read(read_id)
+        if refusal is None:
+            self.reads += len(message.requests)
+        else:
+            reads.refuse(read_id, refusal)
+
+    def step(self, now_s: float) -> bool:
+        """Answer the queued status requests, and write all queued messages to the clients.
+
+        This runs at the end of a driver iteration, because earlier the Paxos core may know of a membership or leader
+        that the rest of the node has not adopted yet. Reports are expensive, so each is built once for all requesters.
+        A membership change that was just chosen is written to the audit log first, so that no client sees an unaudited
+        change.
+        """
+        if self._audit.proposed_change is not None and self._replica.is_own_change_chosen:
+            self._audit.on_change_chosen()
+        if self._status_asked:
+            asked, self._status_asked = self._status_asked, []
+            reports: dict[str, bytes] = {}
+            for link, message in asked:
+                self._clients.attempt(link, self._send_report, link, message, reports)
+        self._clients.send()
+        return False
+
+    def _send_report(self, link: ClientLink, message: StatusRequest, reports: dict[str, bytes]) -> None:
+        part = message.part if message.part in STATUS_PARTS else ""
+        if part not in reports:
+            reports[part] = self._status(part)
+        self._clients.enqueue(link, Status(message.request, reports[part]), len(reports[part]))
+
+    def _require_leader(self, caller: Caller, message: ClientMessage) -> bool:
+        """Return whether this node is the leader. If it is not, reject the request and redirect the client."""
+        if not self._replica.is_leading:
+            self._clients.enqueue(
+                caller.link, refusal_of(message, Refusal.NOT_LEADER.value, REASONS[Refusal.NOT_LEADER])
+            )
+            self._clients.redirect_to_leader(caller.link)
+        return self._replica.is_leading
+
+    def _transfer(self, caller: Caller, message: TransferRequest, now_s: float) -> None:
+        if not self._require_leader(caller, message):
+            return
+        target = NodeId(message.target) if message.target else None
+        refusal = None if target == self._replica.node else self._hand_over(target, now_s)
+        reason, may_pass = (refusal.reason, refusal.may_pass) if refusal else ("", False)
+        self._audit.on_asked(caller, "transfer_leadership", reason, to=node_name(target) if target else "anybody")
+        self._clients.enqueue(caller.link, TransferAnswer(message.request, refusal is None, reason, may_pass))
+
+    def _change_members(self, caller: Caller, message: ChangeMembersRequest) -> None:
+        if not self._require_leader(caller, message):
+            return
+        addresses = self._peer_handler.address_book.addresses
+        if caller.label and (reason := label_refusal(caller.label, message, self._replica.membership, addresses)):
+            self._refuse(caller, message, NOT_ALLOWED, reason)
+            return
+        version = self._replica.membership.version
+        asked = ChangeMembers(message.voters, message.learners, message.if_version or None, message.described)
+        refusal = self._peer_handler.change(asked, is_dry_run=message.is_dry_run)
+        if refusal is not None:
+            answer = ChangeMembersAnswer(message.request, version, refusal.code.value, refusal.reason, refusal.may_pass)
+        else:
+            answer = ChangeMembersAnswer(message.request, version + (not message.is_dry_run))
+        if not message.is_dry_run:
+            if refusal is None:
+                self._audit.on_change_proposed(caller, answer.version)
+            else:
+                self._audit.on_refused(caller, "change_members", answer.reason)
+        self._clients.enqueue(caller.link, answer)
+
+    def _upgrade(self, caller: Caller, message: UpgradeRequest, now_s: float) -> None:
+        if not self._require_leader(caller, message):
+            return
+        what = "activate_version" if message.machine_version else "finalize_upgrade"
+        audited = {"who": caller.who, "what": what, "other": caller.link.peer_address}
+        answer = self._upgrades.on_request(message, now_s, audited)
+        if answer.state in (UpgradeState.REFUSED, UpgradeState.UNREACHED):
+            self._audit.on_refused(caller, what, answer.reason)
+        self._clients.enqueue(caller.link, answer)
+
+    def _proceed(self, caller: Caller, message: ProceedRequest) -> None:
+        if not self._require_leader(caller, message):
+            return
+        answer = self._on_proceed(message)
+        if answer.state in (UpgradeState.PROPOSED, UpgradeState.REFUSED):
+            without = [node_name(node) for node in message.without]
+            self._audit.on_asked(caller, "proceed_with_deploy", answer.reason, without=without)
+        self._clients.enqueue(caller.link, answer)
+
+    def _compact(self, caller: Caller, message: CompactRequest) -> None:
+        if message.is_log:
+            self._shrink_log()
+        else:
+            self._jobs.compact_state()
+        self._audit.on_asked(caller, "compact", "", store="log" if message.is_log else "state")
+        self._clients.enqueue(caller.link, Pong(message.request))
+
+    def _hand_over(self, target: NodeId | None, now_s: float) -> NoHandOver | None:
+        if now_s < self._handed_over_s + HAND_OVER_INTERVAL_S:
+            return NoHandOver("leadership was moved a moment ago", may_pass=True)
+        refusal = self._replica.transfer_leadership(target)
+        if refusal is None:
+            self._handed_over_s = now_s
+        return refusal

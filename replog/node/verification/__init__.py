@@ -1,1 +1,0 @@
-"""Verified replies: while nodes run different code, reveal only results that a certificate covers (sans-IO)."""

@@ -1,0 +1,171 @@
+"""The leader's rules for founding a cluster, finalizing an upgrade and driving a migration."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, NEWEST_CLUSTER_VERSION, Versions
+from replog.apply.submission_format import FoundCluster, OpenSession, decode_submission, session_key
+from replog.node.interface.authorization import Role
+from replog.node.interface.events import ClientMessages, PeerClosed, PeerOpened, PeerProfileChanged
+from replog.paxos.ballot import Slot
+from replog.paxos.values import Batch, decode_value
+from replog.wire.client_messages import NOT_ALLOWED, RequestRefused, Submit
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import BASE_PROFILE, Profile
+from tests.unit.apply.accounts import AccountsV2
+from tests.unit.node.drivers import SECRET, DrivenNode, Drivers
+
+OLD, NEW = BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
+
+
+def cluster_of(founding_version: int = OLD) -> Drivers:
+    cluster = Drivers(machine=lambda _clock: AccountsV2(), founding_version=founding_version)
+    exchange_profiles(cluster)
+    return cluster
+
+
+def exchange_profiles(cluster: Drivers) -> None:
+    """Send each node's version profile to its peers, as repeated handshakes do."""
+    for one in cluster.nodes:
+        for other in cluster.nodes:
+            if one is not other:
+                one.driver.put(PeerProfileChanged(other.number, other.driver.upgrades.profile))
+
+
+def ask(cluster: Drivers, node: DrivenNode, machine_version: int = 0) -> UpgradeAnswer:
+    node.request(UpgradeRequest(1, machine_version))
+    cluster.settle()
+    answer: UpgradeAnswer = node.received(UpgradeAnswer)[-1]
+    return answer
+
+
+def follower_of(cluster: Drivers) -> DrivenNode:
+    return next(node for node in cluster.nodes if not node.is_leading)
+
+
+def test_a_submission_that_arrives_during_the_first_election_follows_the_founding_entry() -> None:
+    cluster = cluster_of(NEW)
+    opening = Submit(0, msgspec.msgpack.encode(OpenSession(session_key(SECRET))), SECRET)
+    while not (leaders := [node for node in cluster.nodes if node.driver.replica.role.value != "following"]):
+        cluster.clock.now_s += 0.005
+        for node in cluster.nodes:
+            node.turn()
+    leaders[0].request(opening)
+    cluster.until(lambda: leaders[0].driver.applier.sessions_open)
+    values = [decode_value(record.value) for record in leaders[0].driver.read_log(Slot(1), Slot(9), 9)]
+    first = next(value for value in values if isinstance(value, Batch))
+    assert list(map(decode_submission, first.submissions)) == [FoundCluster(NEW, 2)]
+
+
+def test_a_voter_of_the_previous_release_makes_a_new_cluster_start_at_the_old_version() -> None:
+    cluster = cluster_of(NEW)
+    for node in cluster.nodes:
+        node.driver.put(PeerProfileChanged(cluster[node.number % 3 + 1].number, BASE_PROFILE))
+    assert cluster.leader().driver.applier.versions == Versions()
+
+
+def founded_beside(profile: Profile, *, is_replaced: bool = False) -> int:
+    """Return the cluster version of a new cluster in which each node has met a voter with ``profile``.
+
+    Args:
+        is_replaced: Whether that voter then reconnects with this release.
+    """
+    cluster = cluster_of(NEW)
+    for node in cluster.nodes:
+        voter = cluster[node.number % 3 + 1].number
+        node.driver.put(PeerProfileChanged(voter, profile))
+        if is_replaced:
+            node.driver.put(PeerClosed(voter))
+            node.driver.put(PeerOpened(voter, profile=cluster[voter].driver.upgrades.profile))
+    return cluster.leader().driver.applier.versions.cluster
+
+
+@pytest.mark.parametrize("formatted_for", [CLUSTER_VERSION_10, NEW])
+def test_a_new_cluster_starts_at_a_version_that_the_release_of_each_voter_has(formatted_for: int) -> None:
+    profile = Profile("0.2.0", cluster_max=CLUSTER_VERSION_10, cluster_version=0, founding_version=formatted_for)
+    assert founded_beside(profile) == CLUSTER_VERSION_10
+
+
+def test_the_founding_version_does_not_rise_when_an_older_voter_leaves() -> None:
+    """A witness would obey a second ``FoundCluster`` with a higher version, which the other members ignore."""
+    profile = Profile("0.2.0", cluster_max=CLUSTER_VERSION_10, cluster_version=0, founding_version=CLUSTER_VERSION_10)
+    assert founded_beside(profile, is_replaced=True) == CLUSTER_VERSION_10
+
+
+def test_a_cluster_at_version_10_is_finalized() -> None:
+    cluster = cluster_of(CLUSTER_VERSION_10)
+    leader = cluster.leader()
+    assert leader.driver.applier.versions == Versions(CLUSTER_VERSION_10, 2)
+    while ask(cluster, leader).state is not UpgradeState.DONE:
+        cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
+        exchange_profiles(cluster)
+    assert leader.driver.applier.versions == Versions(NEW, 2)
+
+
+def test_finalizing_waits_until_every_member_has_a_durable_mark() -> None:
+    cluster = cluster_of()
+    leader = cluster.leader()
+    slow = follower_of(cluster)
+    slow.held_jobs = []
+    for _ in range(2):
+        assert ask(cluster, leader).state is UpgradeState.PROPOSED
+        cluster.until(lambda: all(node.driver.applier.local_versions.prepared == NEW for node in cluster.nodes))
+        exchange_profiles(cluster)
+    assert f"n{slow.number}" in ask(cluster, leader).reason
+    assert leader.driver.applier.versions.cluster == OLD
+
+    held, slow.held_jobs = slow.held_jobs, None
+    for job in held:
+        slow.perform(job)
+    cluster.settle()
+    exchange_profiles(cluster)
+    with capture_logs() as lines:
+        assert [ask(cluster, leader).state for _ in range(2)] == [UpgradeState.PROPOSED, UpgradeState.DONE]
+    assert [(line["what"], line["version"]) for line in lines if line["event"] == "audit_done"] == [
+        ("finalize_upgrade", NEW)
+    ]
+    applied_through = leader.driver.applied_through
+    assert (ask(cluster, leader).state, leader.driver.applied_through) == (UpgradeState.DONE, applied_through)
+
+
+def test_a_member_of_the_previous_release_or_without_a_connection_blocks_finalizing() -> None:
+    cluster = cluster_of()
+    leader = cluster.leader()
+    member = follower_of(cluster).number
+    leader.driver.put(PeerProfileChanged(member, BASE_PROFILE))
+    with capture_logs() as lines:
+        assert ask(cluster, leader).state is UpgradeState.REFUSED
+    assert [line["what"] for line in lines if line["event"] == "audit_refused"] == ["finalize_upgrade"]
+    exchange_profiles(cluster)
+    leader.driver.put(PeerClosed(member))
+    assert ask(cluster, leader).state is UpgradeState.UNREACHED
+    assert leader.driver.applier.local_versions.prepared == OLD
+
+
+def test_only_an_admin_may_change_a_version() -> None:
+    cluster = cluster_of()
+    leader = cluster.leader()
+    link = leader.connect_client("client/shop", frozenset({Role.READ, Role.WRITE, Role.BACKUP}))
+    leader.driver.put(ClientMessages(link.number, [UpgradeRequest(1), UpgradeRequest(2, 2)]))
+    cluster.settle()
+    assert [one.code for one in link.received if isinstance(one, RequestRefused)] == [NOT_ALLOWED] * 2
+
+
+def test_a_new_leader_finishes_the_migration() -> None:
+    cluster = cluster_of()
+    leader = cluster.leader()
+    leader.submit(*(b"%02d" % number for number in range(20)))
+    while ask(cluster, leader).state is not UpgradeState.DONE:
+        cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
+        exchange_profiles(cluster)
+    leader.request(UpgradeRequest(1, 2))
+    while (progress := leader.driver.applier.versions.migration) is None or progress.steps < 3:
+        for node in cluster.nodes:
+            node.turn()
+    leader.is_partitioned = True
+    others = [node for node in cluster.nodes if node is not leader]
+    cluster.until(lambda: all(node.driver.applier.versions == Versions(NEW, 2) for node in others))
+    assert others[0].driver.applier.query(b"") == b",".join([b"v1+"] * 20)

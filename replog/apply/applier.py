@@ -31,7 +31,7 @@ from .change_feed import ChangeFeed
 from .deploys.command_history import CommandHistory
 from .deploys.revealed_record import RevealedRecord
 from .deploys.state_compatibility_check import check_state
-from .deploys.verified_results import CodeState, Ledger, Refutation
+from .deploys.verified_results import CodeState, Refutation, VerifiedResults
 from .deploys.version_gate import VersionGate
 from .deploys.versions import (
     BASE_CLUSTER_VERSION,
@@ -47,7 +47,7 @@ from .execution.command_loop import CommandLoop, Outcome, SlotRun
 from .execution.fixed_stack import is_raising_warnings, warnings_never_raised
 from .execution.space_estimate import SpaceEstimate, estimate_space
 from .execution.state_access import Reader, StagedState
-from .execution.time_slice import Pace, never
+from .execution.time_slice import TimeSlice, never
 from .execution.traceback_log import TracebackLog
 from .first_release.replay import SWITCH_KEY, FirstReleaseReplay
 from .limits import OFFSET_BITS
@@ -66,7 +66,7 @@ from .metadata import (
     write_safe,
 )
 from .sessions.session_handler import SessionHandler
-from .sessions.session_table import SessionOptions, Sessions
+from .sessions.session_table import SessionOptions, SessionTable
 from .submission_format import (
     Commands,
     Control,
@@ -79,7 +79,7 @@ from .submission_format import (
     decode_submission,
 )
 from .timers.timer_runner import TimerRunner
-from .timers.timer_table import Timers
+from .timers.timer_table import TimerTable
 
 _A = TypeVar("_A")
 _T = TypeVar("_T")
@@ -166,12 +166,12 @@ class Applier:
         self.genesis = store.get_record(GENESIS_KEY) or b""
         """The hash of the cluster's first batch. Empty before that batch, or if an older release applied it."""
         self.safe, self._has_unflushed_metadata = read_safe(store), False
-        self.is_bare = store.get_record(BARE_KEY) is not None
+        self.is_stateless = store.get_record(BARE_KEY) is not None
         """Whether this is a witness, which applies membership changes and skips all other slots."""
         options = options or SessionOptions()
-        self._sessions = Sessions(read_settings(store, options).over(options), _stored_sessions(store))
+        self._sessions = SessionTable(read_settings(store, options).over(options), _stored_sessions(store))
         self._session_handler = SessionHandler(self._sessions, SessionSettings.of(options), self.restored, store)
-        self._timers = Timers(store)
+        self._timers = TimerTable(store)
         self._loop = CommandLoop(
             machine, store, StagedState(store, self._timers), self._digest, self._sessions, tracebacks
         )
@@ -181,16 +181,16 @@ class Applier:
         self._current_steps: Iterator[bool] | None = None
         self.is_inside_slot = False
         """Whether a slot is partly applied. The state must not be read or flushed until the slot is finished."""
-        self._pace = Pace()
-        self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._pace)
+        self._time_slice = TimeSlice()
+        self._first_release = FirstReleaseReplay(machine, store, self._sessions, options, self._loop, self._time_slice)
         self._outcomes: list[Outcome] = []
         self.code = code
-        self._ledger, self._history = Ledger(store, code, record), CommandHistory()
+        self._verified, self._history = VerifiedResults(store, code, record), CommandHistory()
         self.verified_through = self.applied_through
         """The last slot whose results may leave this node, unless the state is refuted (``verified_results``)."""
-        self.revealed_at_start = self._ledger.record.slot
+        self.revealed_at_start = self._verified.record.slot
         """The last slot whose results this node had revealed when this applier was created."""
-        self.code_state: CodeState | None = self._ledger.state
+        self.code_state: CodeState | None = self._verified.state
         """The code in force, the guard and the newest certificate; None before cluster version 10."""
         self.refutation: Refutation | None = None
         """The certificate that this state contradicts, if any. Such a state must not be revealed or flushed."""
@@ -200,12 +200,12 @@ class Applier:
         self.local_versions: LocalVersions
         """What this node's code and stored state support. The object is replaced when that changes."""
         self._follow_gate()
-        self._timer_runner = TimerRunner(self._timers, self._loop, self._pace)
+        self._timer_runner = TimerRunner(self._timers, self._loop, self._time_slice)
         self.next_timer_ms = self._timers.next_ms
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
         if self.log_time_ms:
             self._check_versions()
-        if not self.is_bare and self.refutation is None:
+        if not self.is_stateless and self.refutation is None:
             check_state(machine, store, is_new=not self.log_time_ms)
 
     def _check_versions(self) -> None:
@@ -214,7 +214,7 @@ class Applier:
         If the code is too new for the state, a peer's newer snapshot may still work. The node then discards its state,
         as it does after a digest mismatch. ``node.deploys.upgrades`` stops the node if no peer has such a snapshot.
         """
-        if self.is_bare:
+        if self.is_stateless:
             return
         slot = Slot(self.applied_through + 1)
         self._gate.check(slot, self.versions)
@@ -227,7 +227,7 @@ class Applier:
         """Copy the current cluster and state machine versions into attributes, which every driver iteration reads."""
         self.versions, self.local_versions = self._gate.versions, self._gate.local
         self._timers.is_enabled = self.versions.cluster >= CLUSTER_VERSION_10
-        self._ledger.is_record_binding = self.versions.cluster >= CLUSTER_VERSION_11
+        self._verified.is_record_binding = self.versions.cluster >= CLUSTER_VERSION_11
 
     @property
     def has_failed(self) -> bool:
@@ -276,7 +276,7 @@ class Applier:
         """
         if self._failure is not None or self._reads.failure is not None:
             self.raise_failure()
-        self._pace.is_time_over = is_over
+        self._time_slice.is_time_over = is_over
         try:
             if is_raising_warnings():
                 with warnings_never_raised():
@@ -323,13 +323,18 @@ class Applier:
         is_first = not self.log_time_ms
         if isinstance(decoded, Batch):
             time_ms = self._begin_batch(decoded, value, run)
-            sessions, loop, session_handler, pace = self._sessions, self._loop, self._session_handler, self._pace
+            sessions, loop, session_handler, time_slice = (
+                self._sessions,
+                self._loop,
+                self._session_handler,
+                self._time_slice,
+            )
             if self.next_timer_ms is not None and self.next_timer_ms <= time_ms:
                 yield from self._timer_runner.fire_due(run, time_ms)
             for data in decoded.submissions:
-                if pace.left <= 0 and pace.should_yield():
+                if time_slice.left <= 0 and time_slice.should_yield():
                     yield True
-                pace.left -= 1
+                time_slice.left -= 1
                 try:
                     submission = decode_submission(data)
                 except MalformedSubmission:
@@ -351,17 +356,17 @@ class Applier:
                     continue
                 if submission.first_sequence <= session.last_sequence:
                     for _ in session_handler.answer_duplicates(submission, session, run):
-                        if pace.should_yield():
+                        if time_slice.should_yield():
                             yield True
-                        pace.left -= 1
+                        time_slice.left -= 1
                 payloads = session_handler.new_payloads(submission, session, run)
                 if payloads is None:
                     continue
                 while payloads:
-                    ran = loop.run(session, payloads[: pace.left if pace.left > 0 else 1], run, time_ms)
+                    ran = loop.run(session, payloads[: time_slice.left if time_slice.left > 0 else 1], run, time_ms)
                     payloads = payloads[ran:]
-                    pace.left -= ran
-                    if payloads and pace.should_yield():
+                    time_slice.left -= ran
+                    if payloads and time_slice.should_yield():
                         yield True
                     elif loop.needs_cleanup:
                         yield False
@@ -378,14 +383,14 @@ class Applier:
         elif isinstance(decoded, Membership):
             before, self.membership = self.membership, follow(self._store, self.membership, decoded)
             if self.membership is decoded:
-                self._ledger.on_membership(slot, before, decoded)
+                self._verified.on_membership(slot, before, decoded)
         if run.recorded_writes is not None:
             self._history.add(run, run.recorded_writes)
         digest = self._digest.close(slot)
         if self._first_release.is_active:
             yield from self._first_release.end_slot(run)
-            self._checkpoint = (slot if self.digest and not self.is_bare else BEFORE_LOG, self.digest)
-        elif slot % self._sessions.options.digest_interval_slots == 0 and not self.is_bare:
+            self._checkpoint = (slot if self.digest and not self.is_stateless else BEFORE_LOG, self.digest)
+        elif slot % self._sessions.options.digest_interval_slots == 0 and not self.is_stateless:
             self._checkpoint = (slot, digest)
         self._end_slot(run, is_first)
 
@@ -394,25 +399,25 @@ class Applier:
         time_ms = batch.time_ms if batch.time_ms > self.log_time_ms else self.log_time_ms
         if not self.log_time_ms or (self.restored is not None and not self.restored.has_resumed):
             self._begin_timeline(encoded, time_ms)
-        if self._ledger.is_checking:
+        if self._verified.is_checking:
             run.recorded_writes = {}
         self.log_time_ms = time_ms
         self._sessions.expire(time_ms)
-        self._pace.begin_slot()
+        self._time_slice.begin_slot()
         return time_ms
 
     def _end_slot(self, run: SlotRun, is_first: bool) -> None:
         """Record a finished slot as applied, and advance the last slot whose results may be sent to clients."""
-        slot, ledger, digest = run.slot, self._ledger, self._digest
-        if self.is_bare or (ledger.state is None and self.versions.cluster < CLUSTER_VERSION_10):
+        slot, results, digest = run.slot, self._verified, self._digest
+        if self.is_stateless or (results.state is None and self.versions.cluster < CLUSTER_VERSION_10):
             self.verified_through = slot
         else:
-            verified = ledger.end_slot(slot, digest.value, is_effective=digest.was_effective, is_first=is_first)
-            if ledger.refutation is None:
+            verified = results.end_slot(slot, digest.value, is_effective=digest.was_effective, is_first=is_first)
+            if results.refutation is None:
                 self.verified_through = verified
-            if ledger.state is not self.code_state and run.recorded_writes is None:
+            if results.state is not self.code_state and run.recorded_writes is None:
                 self._history.clear()
-            self.code_state, self.refutation = ledger.state, ledger.refutation
+            self.code_state, self.refutation = results.state, results.refutation
         if digest.retained is not None:
             self.feed.end_slot(slot, run.written_bytes)
         self.applied_through = slot
@@ -431,7 +436,7 @@ class Applier:
             return
         match entry:
             case _ if isinstance(entry, VerificationEntry):
-                self._ledger.entries.append(entry)
+                self._verified.entries.append(entry)
             case Tick():
                 pass  # the timers have fired at the start of the batch
             case _ if isinstance(entry, VersionEntry):
@@ -447,7 +452,7 @@ class Applier:
             self.slots_malformed += 1
             self._log.warning("slot_malformed", slot=slot, bytes=len(value), reason=str(error))
             return NoOp()
-        if not (self.is_bare and isinstance(decoded, Batch)):
+        if not (self.is_stateless and isinstance(decoded, Batch)):
             return decoded
         self._gate.apply_as_witness(slot, decoded.submissions)
         self._follow_gate()
@@ -457,7 +462,7 @@ class Applier:
 
     def strip(self) -> None:
         """Turn this replica into a witness that keeps no state. The change persists across restarts."""
-        self.is_bare, self._checkpoint = True, (BEFORE_LOG, b"")
+        self.is_stateless, self._checkpoint = True, (BEFORE_LOG, b"")
 
     def inherit_genesis(self, genesis: bytes) -> None:
         """Adopt the id of the log's first batch from the previous state, if a snapshot of an older release lacks it."""
@@ -490,7 +495,7 @@ class Applier:
 
     @property
     def timers_pending(self) -> int:
-        return 0 if self.is_bare else self._timers.count
+        return 0 if self.is_stateless else self._timers.count
 
     @property
     def timers_fired(self) -> int:
@@ -529,7 +534,7 @@ class Applier:
     def estimate_space(self, submission: Commands) -> SpaceEstimate:
         """Run a submission's commands on trial, without effect, and return how they would change the state's size."""
         self.raise_failure()
-        if self.is_bare or self.refutation is not None:
+        if self.is_stateless or self.refutation is not None:
             return SpaceEstimate()
         slot, time_ms, version = Slot(self.applied_through + 1), self.log_time_ms, self.versions.machine
         commands = (
@@ -554,17 +559,21 @@ class Applier:
         """Return the latest slot at which replicas compare digests, and this replica's digest there."""
         return self._checkpoint
 
-    def settings_to_tell(self) -> bytes:
+    def settings_to_propose(self) -> bytes:
         """Return the log entry that this node must propose if it is the leader, or empty bytes if there is none.
 
         The entry either ends the replay of a log that was migrated from replog's first release, or puts this node's
         configured client session limits into effect.
         """
-        return b"" if self.is_bare else self._first_release.switch_entry() or self._session_handler.settings_to_tell()
+        return (
+            b""
+            if self.is_stateless
+            else self._first_release.switch_entry() or self._session_handler.settings_to_propose()
+        )
 
     def is_open(self, session: int, key: bytes) -> bool | None:
         """Return whether the session is open, or None if this replica has not applied the slot that opens it."""
-        is_known = not self.is_bare and session >> OFFSET_BITS <= self.applied_through
+        is_known = not self.is_stateless and session >> OFFSET_BITS <= self.applied_through
         is_known = is_known and self.verified_through == self.applied_through and self.refutation is None
         return self._sessions.find(session, key) is not None if is_known else None
 
@@ -588,14 +597,14 @@ class Applier:
 
         The result includes the digest after each of ``slots``, if it is known.
         """
-        return self._ledger.chain(slots)
+        return self._verified.chain(slots)
 
     def hold_results(self, through: Slot, chosen_through: Slot) -> Revealed:
         """Reveal no new result up to slot ``through`` without a certificate, and return what was revealed (V11).
 
         ``chosen_through`` is the leader's commit position.
         """
-        return self._ledger.record.hold(through, chosen_through)
+        return self._verified.record.hold(through, chosen_through)
 
     def command_hashes(self, first: Slot, last: Slot) -> dict[Slot, bytes]:
         """Return a hash of each command's reply and writes, for the recorded slots of a range."""
@@ -642,10 +651,10 @@ class Applier:
         self.raise_failure()
         if self._is_flushing or self._current_steps is not None:
             return False
-        if self.is_bare:
+        if self.is_stateless:
             self._store.put_record(BARE_KEY, b"1")
         self._session_handler.write_settings()
-        self._ledger.write(self._store)
+        self._verified.write(self._store)
         version = self._gate.local.prepared
         write_meta(self._store, Meta(self.applied_through, self.log_time_ms, self.digest, *self._checkpoint, version))
         self._is_flushing, self._has_unflushed_metadata = (
@@ -685,7 +694,7 @@ def _stored_sessions(store: StateStore) -> Iterator[tuple[int, bytes]]:
     )
 
 
-def _records_of(sessions: Sessions) -> Iterator[tuple[bytes, bytes | None]]:
+def _records_of(sessions: SessionTable) -> Iterator[tuple[bytes, bytes | None]]:
     return ((SESSION_PREFIX + number.to_bytes(8, "big"), data) for number, data in sessions.take_changes())
 
 

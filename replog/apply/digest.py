@@ -71,7 +71,7 @@ class RunningDigest:
         self.was_effective = False
         """Whether the last finished slot had any write or outcome."""
 
-    def tell(
+    def add_outcome(
         self, key: bytes, message: Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
     ) -> None:
         """Add the outcome of a submission made under session key ``key`` to the current slot."""

@@ -173,7 +173,7 @@ class Certificate(ControlEntry, frozen=True, tag=14):
     Attributes:
         previous_digest: The digest of the certificate that this one extends. It is void unless that is the newest.
         code: The fingerprint of the nodes that computed the digest; empty if they had several.
-        basis: A ``ledger.Basis``.
+        basis: A ``deploys.verified_results.Basis``.
     """
 
     previous_digest: Digest

@@ -11,7 +11,7 @@ from replog.apply.metadata import read_safe
 from replog.client.admin.file_compaction import CompactionResult
 from replog.errors import Refused, StorageFull
 from replog.paxos.ballot import node_name
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.layout import open_directory
 from replog.storage.log.group_commit import SHRUNK_TAIL_BYTES
 from replog.storage.log.interface import LogStore
@@ -57,7 +57,7 @@ def compact_directory(
         )
 
 
-def _delete_old_slots(log: LogStore, recovered: Recovered, state: LmdbStateStore) -> None:
+def _delete_old_slots(log: LogStore, recovered: RecoveredState, state: LmdbStateStore) -> None:
     """Delete the slots that the state includes and the archive has, except for a short tail.
 
     Only a running node knows which slots a cluster with witnesses still needs (W1, W2), or needs from a removed node

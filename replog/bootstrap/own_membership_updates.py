@@ -62,7 +62,7 @@ async def keep_membership(node: Node) -> None:
         change = next_change(placement, node.node, membership)
         if change is None or not node.replica.leader:
             continue
-        known = node.driver.peer_handler.address_book.told
+        known = node.driver.peer_handler.address_book.advertised
         endpoints = [placement.address, *placement.founders.values(), *(address for _, address in known)]
         if problem := await request_change(change, endpoints, node.config.tls):
             waits.note(problem)

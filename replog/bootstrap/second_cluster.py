@@ -17,7 +17,7 @@ SECOND_CLUSTER_FILE: Final = "second-cluster"
 
 async def stop_if_second_cluster(node: Node) -> None:
     """Wait until a handshake proves a second founding, record that in the data directory, and raise ``Refused``."""
-    while not node.link_handler.handshake.has_met_first_cluster:
+    while not node.message_handler.handshake.has_met_first_cluster:
         await pause()
     path = node.config.data_dir
     with formatting(path):

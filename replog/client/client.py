@@ -54,7 +54,7 @@ from .core.reads import AdminRequest, Answer, Read
 from .core.retry import Backoff
 from .dialer import Dialer
 from .io_loop import IoLoop
-from .log_subscription import FollowedLog, Follower
+from .log_subscription import FollowedLog, LogSubscription
 from .members import ChangeRequest, Members, advice_for, lost_to_another, members_of, wanted
 from .options import ClientOptions
 from .pending_submits import Call, Receipt
@@ -101,7 +101,7 @@ class Client(AsyncCalls):
             self._options.dial_timeout_s,
             partial(dial, name=name_checked(name), credentials=credentials_of(self._tls)),
         )
-        self._followers: weakref.WeakSet[Follower] = weakref.WeakSet()
+        self._followers: weakref.WeakSet[LogSubscription] = weakref.WeakSet()
         self._refusal: Exception | None = RuntimeError(
             "this client is not running: use `async with replog.connect(...) as client`"
         )
@@ -316,7 +316,7 @@ class Client(AsyncCalls):
         """
         first = count_checked(from_slot, "from_slot", "slots")
         self._check_usable()
-        follower = Follower(self._endpoints, self._options, self._dial, first, genesis_checked(genesis))
+        follower = LogSubscription(self._endpoints, self._options, self._dial, first, genesis_checked(genesis))
         self._followers.add(follower)
         return FollowedLog(follower, self._io_loop.cluster)
 

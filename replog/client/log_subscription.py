@@ -50,7 +50,7 @@ class NodeUnresponsive(Exception):
     """The node does not respond, or may be partitioned from the rest of the cluster."""
 
 
-class Follower:
+class LogSubscription:
     """A client-side reader that tails the committed log, like ``tail -f``. It is not a replica in the follower role.
 
     It reads from any reachable node, and fails over to another node when the connection is lost.
@@ -258,7 +258,7 @@ class FollowedLog(AsyncIterator[LogEntry]):
     slot.
     """
 
-    def __init__(self, follower: Follower, cluster: bytes) -> None:
+    def __init__(self, follower: LogSubscription, cluster: bytes) -> None:
         self._follower = follower
         self._cluster = cluster
         self._entries: AsyncGenerator[LogEntry, None] | None = None

@@ -93,7 +93,7 @@ class LocalReads:
 
     def _open_link(self) -> _InProcessLink:
         self._link = _InProcessLink(self._bridge, self)
-        self._bridge.to_node(self._bridge.node.link_handler.open_in_process, self._link)
+        self._bridge.to_node(self._bridge.node.message_handler.open_in_process, self._link)
         return self._link
 
     def _send_queued(self) -> None:
@@ -174,5 +174,5 @@ class _InProcessLink:
     def close(self) -> None:
         if not self.is_closed:
             self.is_closed = True
-            self._bridge.node.link_handler.on_client_closed(self)
+            self._bridge.node.message_handler.on_client_closed(self)
             self._bridge.to_program(self._reads.give_up)

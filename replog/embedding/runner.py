@@ -19,7 +19,7 @@ from replog.apply.deploys.revealed_record import RECORD_BYTES
 from replog.bootstrap.blank_start import BlankStart
 from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
 from replog.bootstrap.second_cluster import refuse_second_cluster, stop_if_second_cluster
-from replog.client.admin.status_poll import ask_part, look, report_fields
+from replog.client.admin.status_poll import ask_part, poll_cluster, report_fields
 from replog.errors import ConfigError, Lacking, SetBack, Unavailable
 from replog.net.resolver import describe_dns_error
 from replog.net.tls.credentials import Credentials
@@ -169,13 +169,13 @@ async def _admin_listener(
 
 
 async def _ask_all(trust: TlsPolicy, addresses: Sequence[str]) -> dict[str, Any]:
-    observation = await look(addresses, timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)
+    observation = await poll_cluster(addresses, timeout_s=ADMIN_TIMEOUT_S, tls=trust.client_credentials)
     nodes = {name: attrs.asdict(status) for name, status in sorted(observation.statuses.items())}
     return {"report": report_fields(observation.report), "nodes": nodes}
 
 
 async def _ask_history(trust: TlsPolicy, addresses: Sequence[str]) -> dict[str, Any]:
-    return {"nodes": await ask_part(addresses, "history", timeout_s=ADMIN_TIMEOUT_S, tls=trust.shown)}
+    return {"nodes": await ask_part(addresses, "history", timeout_s=ADMIN_TIMEOUT_S, tls=trust.client_credentials)}
 
 
 class _ListeningSockets:
@@ -337,7 +337,7 @@ async def _listen(of: Node) -> Sequence[trio.SocketListener]:
     if told:
         of.log.warning("links_not_protected", reason=told)
     others = [
-        split_address(address)[0] for node, address in of.driver.peer_handler.address_book.told if node != of.node
+        split_address(address)[0] for node, address in of.driver.peer_handler.address_book.advertised if node != of.node
     ]
     if listeners and (alone := unreachable_reason(split_address(of.address)[0], hosts, others)):
         of.log.warning("listens_alone", reason=alone)

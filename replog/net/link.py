@@ -26,11 +26,11 @@ from replog.paxos.cluster_identity import UNKNOWN
 from replog.process.fork import close_descriptor, own
 from replog.process.operating_system import set_user_timeout, unacknowledged_bytes
 from replog.wire.codec import FRAME_BYTES_MAX, FrameSplitter, Kind
-from replog.wire.connection_byte_counters import Flow
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 from replog.wire.principal import ANONYMOUS
 from replog.wire.version_negotiation import BASE_PROFILE
 
-from .memory_budget import Budget
+from .memory_budget import MemoryBudget
 from .reactor import Reactor, current_reactor
 from .readiness import current_readiness
 from .tls.channel import TlsError, TlsSocket
@@ -88,7 +88,7 @@ class Link:
         *,
         payload_bytes_max: int = FRAME_BYTES_MAX,
         write_buffer_bytes_max: int = WRITE_BUFFER_BYTES_MAX,
-        budget: Budget | None = None,
+        budget: MemoryBudget | None = None,
     ) -> None:
         sock.setblocking(False)
         if sock.family in (socket.AF_INET, socket.AF_INET6):
@@ -143,10 +143,12 @@ class Link:
         return self._bytes_received if self._tls is None else self._tls.bytes_received
 
     @property
-    def flow(self) -> Flow:
+    def flow(self) -> ConnectionByteCounters:
         """The received, acknowledged and unacknowledged byte counts. Reading this costs a system call."""
         in_flight_bytes = 0 if self.is_closed else unacknowledged_bytes(self._sock)
-        return Flow(self.bytes_received, self.bytes_sent - in_flight_bytes, in_flight_bytes + self.unsent_bytes)
+        return ConnectionByteCounters(
+            self.bytes_received, self.bytes_sent - in_flight_bytes, in_flight_bytes + self.unsent_bytes
+        )
 
     # --- TLS ---
 

@@ -16,7 +16,7 @@ import attrs
 
 
 class Holder(Protocol):
-    """The interface that a ``Budget`` needs from a link."""
+    """The interface that a ``MemoryBudget`` needs from a link."""
 
     @property
     def bytes_sent(self) -> int: ...
@@ -34,7 +34,7 @@ class _Share:
     """The link's total of sent and received bytes at the previous progress check."""
 
 
-class Budget:
+class MemoryBudget:
     """The memory budget that all untrusted links of one node share."""
 
     def __init__(self, bytes_max: int) -> None:
@@ -70,13 +70,13 @@ class Budget:
         if share is not None:
             self.held_bytes -= share.held_bytes
 
-    def look(self) -> None:
+    def enforce(self) -> None:
         """Close links without progress if over half of the budget is in use. Call this periodically."""
         if self.is_tight:
-            for link in list(self._standing()):
+            for link in list(self._local_state()):
                 self._close(link)
 
-    def _standing(self) -> Iterator[Holder]:
+    def _local_state(self) -> Iterator[Holder]:
         for link, share in self._shares.items():
             moved_bytes = link.bytes_sent + link.bytes_received
             if moved_bytes == share.moved_bytes:

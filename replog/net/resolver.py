@@ -67,7 +67,7 @@ def describe_dns_error(error: BaseException) -> str:
     return "unknown host"
 
 
-class Names:
+class Resolver:
     """The process-wide DNS cache. It can be used from any thread and any event loop."""
 
     def __init__(self) -> None:
@@ -216,4 +216,4 @@ def _waker(event: anyio.Event) -> Callable[[], None]:
     return wake
 
 
-NAMES: Final = Names()
+NAMES: Final = Resolver()

@@ -14,7 +14,7 @@ import crc32c
 
 from replog.paxos.ballot import NodeId
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
 
 from .driver.driver import Driver
@@ -41,7 +41,7 @@ class Origin:
     seeds: Mapping[NodeId, str]
     paxos: PaxosOptions
     options: NodeOptions
-    recovered: Recovered
+    recovered: RecoveredState
     seed: int
     now_s: float
     time_ms: int

@@ -28,7 +28,7 @@ from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.apply.execution.fixed_stack import share_process
 from replog.apply.execution.traceback_log import TracebackLog
 from replog.errors import leaves
-from replog.net.memory_budget import Budget
+from replog.net.memory_budget import MemoryBudget
 from replog.net.reactor import trio_reactor
 from replog.net.rpc import Answer, ask
 from replog.paxos.ballot import node_name
@@ -58,22 +58,22 @@ from .interface.events import (
     StopApplying,
 )
 from .interface.io_ports import Ports
-from .monitoring.event_loop_stalls import LongTurns
+from .monitoring.event_loop_stalls import EventLoopStalls
 from .monitoring.sampler import Sampler
 from .monitoring.status import report
-from .monitoring.status_provider import told
+from .monitoring.status_provider import encode_status_part
 from .recording.interceptors import DriverDependencies
 from .recording.recorder import Recorder
 from .runtime.alarm import Alarm
-from .runtime.disk_rollback_check import ASKED_WITHIN_S, RollbackCheck
-from .runtime.handshake import Handshake, PeerMemory
-from .runtime.incoming_message_handler import LinkHandler
-from .runtime.log_worker import LogPort
-from .runtime.state_worker import StatePort
-from .runtime.wiped_disk_probe import IdentityRequests
+from .runtime.disk_rollback_check import ASKED_WITHIN_S, DiskRollbackCheck
+from .runtime.handshake import Handshake, PeerIncarnations
+from .runtime.incoming_message_handler import IncomingMessageHandler
+from .runtime.log_worker import LogWorker
+from .runtime.state_worker import StateWorker
+from .runtime.wiped_disk_probe import WipedDiskProbe
 from .settings import ReplicaConfig
 from .transport.certificate_reloader import CertificateReloader
-from .transport.connection_failure_log import LinkLog
+from .transport.connection_failure_log import ConnectionFailureLog
 from .transport.tls_policy import TlsPolicy
 from .transport.transport import Transport
 
@@ -91,7 +91,7 @@ class Node:
         machine: The state machine.
         log_store: The Paxos log. The caller opens and closes it.
         state_store: The state machine's storage. The caller opens and closes it.
-        memory: Stores the data directory id with which each peer was accepted.
+        known_peers: Stores the data directory id with which each peer was accepted.
         revealed: The memory of the node's ``RevealedRecord``. The caller maps and unmaps it.
         recorder: Records this run for replay. The caller closes it.
     """
@@ -102,7 +102,7 @@ class Node:
         machine: StateMachine,
         log_store: LogStore,
         state_store: StateStore,
-        memory: PeerMemory,
+        known_peers: PeerIncarnations,
         revealed: mmap.mmap | bytearray,
         *,
         recorder: Recorder | None = None,
@@ -129,9 +129,9 @@ class Node:
         self._cancel_scope = trio.CancelScope(shield=True)
         self._began_s = trio.current_time()
         self._clock = trio.lowlevel.current_clock().current_time  # ``trio.current_time`` at a quarter of its cost
-        self.long_turns = LongTurns(self.log)
+        self.loop_stalls = EventLoopStalls(self.log)
         self.admin_address = ""  # address of the admin HTTP listener; empty if there is none
-        self.log_port = LogPort(
+        self.log_port = LogWorker(
             log_store,
             config,
             self.log,
@@ -141,15 +141,15 @@ class Node:
             is_state_full=lambda: self.is_full() or self.driver.jobs.space.is_low,
             state_reader=lambda: state_store.long_reader,
         )
-        self.state_port = StatePort(state_store, self.put)
-        self.link_handler = LinkHandler(identity, config.node.idle_timeout_s, self.log, self.put)
-        self._link_log = LinkLog(self.log, trio.current_time)
+        self.state_port = StateWorker(state_store, self.put)
+        self.message_handler = IncomingMessageHandler(identity, config.node.idle_timeout_s, self.log, self.put)
+        self._connection_log = ConnectionFailureLog(self.log, trio.current_time)
         self.transport = Transport(
             self.node,
-            self.link_handler,
+            self.message_handler,
             config.transport,
-            self._link_log,
-            Budget(config.node.clients_bytes_max),
+            self._connection_log,
+            MemoryBudget(config.node.clients_bytes_max),
             TlsPolicy(config.tls),
             member_count=len(config.members),
         )
@@ -163,14 +163,14 @@ class Node:
         self.driver: Driver
         self.driver, self._driver_input = self._create_driver(machine, revealed, recorder)
         driver, trust = self.driver, self.transport.trust
-        self.sampler = Sampler(driver, self.log_port, log_store, state_store, self.long_turns, config.data_dir)
-        self.rollback_check = RollbackCheck(
+        self.sampler = Sampler(driver, self.log_port, log_store, state_store, self.loop_stalls, config.data_dir)
+        self.rollback_check = DiskRollbackCheck(
             driver.replica, driver.peer_handler, self.log, self.put_and_run_turn, partial(_request_watermark, trust)
         )
-        self._identity_requests = IdentityRequests(identity, driver.identity_check, trust, self.put_and_run_turn)
+        self._wiped_disk_probe = WipedDiskProbe(identity, driver.wiped_disk_detector, trust, self.put_and_run_turn)
         self.address = config.bind or driver.peer_handler.address_book.own_address  # empty if no address is known
-        self.link_handler.open(
-            Handshake(identity, config, memory, driver, self.transport.peer_links), driver, self.transport
+        self.message_handler.open(
+            Handshake(identity, config, known_peers, driver, self.transport.peer_links), driver, self.transport
         )
         own(self)
 
@@ -197,11 +197,11 @@ class Node:
         dependencies = DriverDependencies(
             make_applier=partial(make_applier, record=self._record),
             state_store=state_store,
-            ports=Ports(log=self.log_port, state=self.state_port, peers=self.transport, clients=self.link_handler),
+            ports=Ports(log=self.log_port, state=self.state_port, peers=self.transport, clients=self.message_handler),
             clock=self._clock,
             stopwatch=time.perf_counter,
-            log=self._link_log,
-            status=lambda part: told(self, part),
+            log=self._connection_log,
+            status=lambda part: encode_status_part(self, part),
         )
         origin = Origin(
             node=self.node,
@@ -254,12 +254,12 @@ class Node:
                 await nursery.start(self._run_task, self.transport.run, listeners, name=self.transport.run)
                 for task in (
                     self._alarm.ring_forever,
-                    self.link_handler.check_idle_clients_forever,
+                    self.message_handler.check_idle_clients_forever,
                     self.log_port.run,
                     self.state_port.run,
                     self.certificates.run,
                     self.rollback_check.run,
-                    self._identity_requests.run,
+                    self._wiped_disk_probe.run,
                     self.sampler.run,
                 ):
                     nursery.start_soon(self._run_task, task, name=task)
@@ -371,15 +371,15 @@ class Node:
         driver, now_s = self.driver, self._clock()
         self._driver_input.turn(now_s, time.time_ns() // 1_000_000)
         took_s = self._clock() - now_s
-        self.long_turns.total_s += took_s
+        self.loop_stalls.total_s += took_s
         if took_s >= LONG_TURN_S:
             driver.times.on_long_turn(took_s)
-            self.long_turns.on_turn(took_s, now_s, driver.applied_through)
+            self.loop_stalls.on_turn(took_s, now_s, driver.applied_through)
         if driver.is_due:
             self._schedule_turn()
         if driver.deadline_s != self._alarm.at_s:
             self._alarm.set(driver.deadline_s)
-        self.link_handler.on_turn_taken()
+        self.message_handler.on_turn_taken()
         if self.on_changed is not None:
             self.on_changed()
 
@@ -462,7 +462,9 @@ class Node:
 
 
 async def _request_watermark(trust: TlsPolicy, address: str) -> Answer[Status]:
-    return await ask(address, StatusRequest(1, "memory"), Status, timeout_s=ASKED_WITHIN_S, tls=trust.shown)
+    return await ask(
+        address, StatusRequest(1, "memory"), Status, timeout_s=ASKED_WITHIN_S, tls=trust.client_credentials
+    )
 
 
 def is_cancellation(error: BaseException) -> bool:

@@ -350,7 +350,7 @@ class CompareReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8
 
 
 VerificationMessage = DigestRequest | DigestReport | CompareRequest | CompareReply
-"""The messages of verified replies. The core passes them on to ``Replica.verification_listener``."""
+"""The messages of safe deploys. The core passes them on to ``Replica.verification_listener``."""
 
 Message = (
     Heartbeat

@@ -9,7 +9,7 @@ from .membership import Membership
 from .messages import AcceptedSlot
 
 
-class Recovered(msgspec.Struct, frozen=True):
+class RecoveredState(msgspec.Struct, frozen=True):
     """The Paxos state that the log store reads from disk when it is opened.
 
     Attributes:

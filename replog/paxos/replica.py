@@ -15,13 +15,13 @@ from collections.abc import Callable, Collection, Sequence
 from typing import assert_never
 
 from .ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
-from .catch_up.requester import CatchUp
+from .catch_up.requester import CatchUpRequester
 from .catch_up.responder import CatchUpResponder
 from .catch_up.witness_retention import floor_for, spared_through
 from .disk_rollback import EMPTY_WATERMARK, Watermark
 from .effects import Effects, NoChange, NoHandOver, NoticeKind, Refusal, SendChunk
 from .leader.election import Election
-from .leader.leader_health import Fitness
+from .leader.leader_health import LeaderHealth
 from .leader.leadership import Leadership
 from .leader.priority import PreferredLeader
 from .membership import Member, Membership
@@ -54,15 +54,15 @@ from .messages import (
 )
 from .options import PaxosOptions
 from .reconfiguration.change import MembershipChange
-from .recovered_state import Recovered
+from .recovered_state import RecoveredState
 from .replication.acceptor import Acceptor
 from .replication.batcher import Batcher
 from .replication.follower_reads import FollowerReads
 from .replication.learner import Learner
 from .replication.log_time import LogTime
 from .replication.proposer import Proposer, Role
-from .replication.read_index import Reads
-from .replication.state_digest_comparison import Divergence
+from .replication.read_index import ReadIndex
+from .replication.state_digest_comparison import StateDigestComparison
 from .shared.local_state import LocalState
 from .shared.outbox import Outbox
 from .shared.peers import Peer, Peers
@@ -84,7 +84,7 @@ class Replica:
         *,
         node: NodeId,
         options: PaxosOptions,
-        recovered: Recovered,
+        recovered: RecoveredState,
         random: random_module.Random,
         checksum: Callable[[bytes], int],
         now_s: float,
@@ -102,16 +102,16 @@ class Replica:
         self._is_quorum_full = False
         self._proposer = Proposer(options, outbox, local_state, peers, self._waiting, checksum)
         self._learner = Learner(options, recovered, outbox, local_state, checksum)
-        self._catch_up = CatchUp(options, outbox, local_state, peers, checksum, random)
+        self._catch_up = CatchUpRequester(options, outbox, local_state, peers, checksum, random)
         self._responder = CatchUpResponder(options, outbox, local_state)
-        self._reads = Reads(options, outbox, local_state)
+        self._reads = ReadIndex(options, outbox, local_state)
         self._follower_reads = FollowerReads(options, outbox, peers, random)
         self._election = Election(options, outbox, local_state, peers, random, now_s, priority)
         self.failure_detector = self._election.failure_detector
-        self._divergence = Divergence(outbox, local_state, peers)
+        self._divergence = StateDigestComparison(outbox, local_state, peers)
         self._log_time = LogTime(options, outbox, local_state, peers, now_s, time_ms)
         self._pending_writes = PendingWrites(node)
-        self._fitness = Fitness(options, outbox, local_state, self._pending_writes)
+        self._health = LeaderHealth(options, outbox, local_state, self._pending_writes)
         self._leadership = Leadership(
             options,
             outbox,
@@ -120,7 +120,7 @@ class Replica:
             proposer=self._proposer,
             reads=self._reads,
             election=self._election,
-            fitness=self._fitness,
+            health=self._health,
             divergence=self._divergence,
             log_time=self._log_time,
             preferred=PreferredLeader(options, peers, self._election),
@@ -137,7 +137,7 @@ class Replica:
             leadership=self._leadership,
         )
         self.verification_listener: Callable[[NodeId, VerificationMessage], None] = lambda _sender, _message: None
-        """Receives the members' messages about verified replies, which the driver handles."""
+        """Receives the members' messages about safe deploys, which the driver handles."""
         self._now_s, self._time_ms = now_s, time_ms
         self.has_heard_of_watchers = False
         """Whether a peer has reported that it serves watches since the driver last reset this flag."""
@@ -378,7 +378,7 @@ class Replica:
 
     def on_applied(self, applied_through: Slot, digest_slot: Slot, digest: bytes, log_time_ms: int = 0) -> None:
         """Record the state machine's position and log time, and its ``digest`` at ``digest_slot``."""
-        self._fitness.on_applied(has_progressed=applied_through != self._local_state.applied_through)
+        self._health.on_applied(has_progressed=applied_through != self._local_state.applied_through)
         self._local_state.on_applied(applied_through)
         self._log_time.on_stamp(log_time_ms)
         self._divergence.on_digest(digest_slot, digest)
@@ -414,7 +414,7 @@ class Replica:
 
     def avoid_leading(self, *, is_avoided: bool) -> None:
         """Set whether this node leads only if no other voter can."""
-        self._fitness.is_outvoted = is_avoided
+        self._health.is_outvoted = is_avoided
 
     def on_state_replaced(self) -> None:
         """Record that a snapshot has replaced the state. The log below the snapshot is not compacted yet."""
@@ -428,7 +428,7 @@ class Replica:
         before, applied_before = self._local_state.chosen_through, self._local_state.applied_through
         self._local_state.on_installed(applied_through)
         self._catch_up.wants_snapshot = False
-        self._fitness.on_applied(has_progressed=self._local_state.applied_through != applied_before)
+        self._health.on_applied(has_progressed=self._local_state.applied_through != applied_before)
         if self._local_state.chosen_through > before:
             self._learner.on_installed()
             self._acceptor.forget_chosen(before)
@@ -448,13 +448,13 @@ class Replica:
 
     def on_storage_full(self, is_full: bool) -> None:
         """Record whether the disk is nearly full. If it is, refuse new commands and try to transfer leadership."""
-        self._fitness.is_full = is_full
+        self._health.is_full = is_full
         self._update_space()
         self._leadership.transfer_if_unfit()
 
     def on_log_exhausted(self, is_exhausted: bool) -> None:
         """Record whether the log has used up its emergency reserve. Heartbeat replies tell the leader."""
-        self._fitness.is_out_of_space = is_exhausted
+        self._health.is_out_of_space = is_exhausted
 
     def _update_space(self) -> None:
         """Refuse new commands if this node is nearly full, or if full disks leave no quorum that could accept them."""
@@ -462,7 +462,7 @@ class Replica:
         writable = {self.node, *(node for node, reply in replies.items() if not reply.is_out_of_space)}
         is_quorum = self.membership.is_quorum
         self._is_quorum_full = not is_quorum(writable) and is_quorum({self.node, *replies})
-        self._waiting.is_full = self._fitness.is_full or self._is_quorum_full
+        self._waiting.is_full = self._health.is_full or self._is_quorum_full
 
     # --- effects ---
 
@@ -670,7 +670,7 @@ class Replica:
     @property
     def is_out_of_space(self) -> bool:
         """Whether this node's log, or those of a quorum, cannot even take the commands that free space."""
-        return self._fitness.is_out_of_space or self._is_quorum_full
+        return self._health.is_out_of_space or self._is_quorum_full
 
     @property
     def accepted_through(self) -> Slot:
@@ -680,7 +680,7 @@ class Replica:
     @property
     def is_storage_full(self) -> bool:
         """Whether this node refuses new commands because its disk is nearly full, as set by ``on_storage_full``."""
-        return self._fitness.is_full
+        return self._health.is_full
 
     @property
     def is_leading(self) -> bool:
@@ -700,15 +700,15 @@ class Replica:
     @property
     def problem(self) -> str:
         """Why this node has stopped voting or is stalled; empty if it is healthy."""
-        return self._local_state.abstain_reason or self._fitness.problem
+        return self._local_state.abstain_reason or self._health.problem
 
     @property
-    def memory(self) -> Watermark:
+    def watermark(self) -> Watermark:
         """This node's highest slot and promise, to compare with what peers remember and so detect a disk rollback.
 
         It is empty if this node has stopped voting because it distrusts its disk.
         """
-        return EMPTY_WATERMARK if self._local_state.abstain_reason else self._acceptor.memory
+        return EMPTY_WATERMARK if self._local_state.abstain_reason else self._acceptor.watermark
 
     def is_damaged(self, slot: Slot) -> bool:
         """Return whether the log record of ``slot`` is known to be corrupt, so that rereading it is useless."""
@@ -818,8 +818,8 @@ class Replica:
             fetched_bytes=catch_up.fetched_bytes,
             contradiction=self._divergence.contradiction,
             agreed_through=self._divergence.agreed_through,
-            is_storage_full=self._fitness.is_full,
-            is_disk_stuck=self._fitness.is_disk_stuck,
+            is_storage_full=self._health.is_full,
+            is_disk_stuck=self._health.is_disk_stuck,
             oldest_write_at_s=writes[0].asked_at_s if writes else None,
             clock_offset_ms=log_time.offset_ms,
             is_clock_astray=self.node in log_time.astray,

@@ -18,7 +18,7 @@ from typing import Final
 import attrs
 
 from replog.errors import ConfigError
-from replog.net.tls.certificate import Certificate, ChainLink
+from replog.net.tls.certificate import ChainLink, X509Certificate
 from replog.net.tls.chain import Chain, chain_of
 from replog.net.tls.credentials import FOLDER_FILES, Credentials, TlsOptions, certificate_in, check_key, links_in
 
@@ -34,7 +34,7 @@ class IssuedCertificate:
     """The certificate of a node or client, and the directory that holds it."""
 
     folder: Path
-    certificate: Certificate
+    certificate: X509Certificate
     chain: Chain
 
     @property

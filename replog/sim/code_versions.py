@@ -25,7 +25,7 @@ class Code:
     """What a simulated process runs.
 
     Attributes:
-        fingerprint: If empty, the process does not take part in verified replies.
+        fingerprint: If empty, the process does not take part in safe deploys.
         behaviour: Creates the state machine.
         by_slot: Other behaviours for single slots, as in code that branches on ``command.slot``.
     """

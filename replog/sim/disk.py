@@ -24,7 +24,7 @@ from replog.paxos.ballot import BALLOT_ZERO, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.log.interface import Identity
 from replog.storage.log.journal.format import (
     BLOCK_BYTES,
@@ -53,7 +53,7 @@ class SimLogStore(MemoryLogStore):
         self._is_promise_damaged = False
         self._is_failing = False
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredState:
         """Recover the log at startup. If the promise is corrupt, mark the log untrusted so the node stops voting."""
         if self._is_promise_damaged:
             self.distrust_if("the promise record is damaged")

@@ -25,11 +25,11 @@ from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.events import Event, StateJobDone
 from replog.node.interface.io_ports import Ports
 from replog.node.interface.state_store_jobs import CompactState, Job, OpenSnapshot, ReadChunk, Scrub
-from replog.node.recording.event_formatting import event_line, stands_line
+from replog.node.recording.event_formatting import event_line, summary_line
 from replog.node.recording.format import Beginning, Call, Entry, JobDone, Put, RecordedEvent, Seen, Turn, read_frames
 from replog.node.recording.interceptors import DriverDependencies, Jobs, intercepted
 from replog.node.recording.recorder import NEWEST, OLDER
-from replog.node.recording.redactor import Contents
+from replog.node.recording.redactor import Redactor
 from replog.node.recording.tape import WatchedValue, unchanged
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import Slot, node_name
@@ -128,7 +128,7 @@ class _ReadingTape:
 
     def __init__(self, beginning: Beginning, say: Say) -> None:
         self.node = beginning.node
-        self.contents = Contents(is_kept=True)
+        self.redactor = Redactor(is_kept=True)
         self.put: Callable[[RecordedEvent], None]
         self.differs: _Differs | None = None
         self._say = say
@@ -248,12 +248,12 @@ class _ReplayedNode:
     def _take(self, turn: Turn) -> None:
         tape, driver = self.tape, self._driver
         tape.begin(turn.entries, turn.over_at)
-        ended = stands = text = ""
+        ended = summary = text = ""
         try:
             for event in turn.events:
                 self._put(event)
             driver.turn(turn.now_s, turn.time_ms)
-            stands = stands_line(driver)
+            summary = summary_line(driver)
         except KeyboardInterrupt:
             raise
         except E as error:
@@ -265,9 +265,9 @@ class _ReplayedNode:
         if ended != turn.error:
             tape.differ(_ending(turn.error, ""), _ending(ended, text))
         tape.end()
-        if stands != turn.stands:
-            tape.differ(f"stands at {turn.stands}", f"stands at {stands}")
-        position = stands.rpartition(",")[0]
+        if summary != turn.summary:
+            tape.differ(f"stands at {turn.summary}", f"stands at {summary}")
+        position = summary.rpartition(",")[0]
         if position and position != self._last_position:
             self._say(f"    stands at {position}")
             self._last_position = position

@@ -31,11 +31,11 @@ from replog.state_machine import version_range
 from .checkers.linearizability import History, judge
 from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from .clients.client import Client, ClientParameters
-from .clients.session_hijacker import Adversary
-from .clients.subscriber import Follower
+from .clients.session_hijacker import SessionHijacker
+from .clients.subscriber import Subscriber
 from .code_versions import Behaviour, releases
 from .disk import SimDisk
-from .faults.injector import Faults
+from .faults.injector import FaultInjector
 from .host.host import Host
 from .host.options import HostOptions
 from .network import Network
@@ -142,7 +142,7 @@ class Simulation:
             self.checker.log_time_ahead_max_ms = shared.paxos.clock_offset_max_s * 1000
         self.history = History()
         self.hosts = {node: self._host(node, options) for node, options in drawn.hosts.items()}
-        # Verified replies begin with cluster version 10, and a change of behaviour before that is not survivable.
+        # Safe deploys begin with cluster version 10, and a change of behaviour before that is not survivable.
         self._codes = releases(workload, deployed, may_change_behaviour=shared.founding_version >= CLUSTER_VERSION_10)
         for host in self.hosts.values():
             host.code = self._codes[0]
@@ -151,7 +151,7 @@ class Simulation:
         self._healed = set(self.hosts)
         self._timers_due_ms = 0
         """The log time up to which all timers must fire after the faults end."""
-        self.faults = Faults(
+        self.faults = FaultInjector(
             self.scheduler, self.network, self.hosts, self.membership, self._codes if drawn.has_deploys else ()
         )
 
@@ -173,11 +173,11 @@ class Simulation:
             for number in range(random.randint(2, 4))
         ]
         self.adversaries = [
-            Adversary(number, self.scheduler, self.hosts, self.history, self.clients, mean_gap_s=0.1)
+            SessionHijacker(number, self.scheduler, self.hosts, self.history, self.clients, mean_gap_s=0.1)
             for number in range(random.choice((0, 0, 1)))
         ]
         self.followers = [
-            Follower(number, self.scheduler, self.hosts, parameters.links, self.checker)
+            Subscriber(number, self.scheduler, self.hosts, parameters.links, self.checker)
             for number in range(random.choice((0, 1, 2)))
         ]
 

@@ -55,7 +55,7 @@ GUARD_ALWAYS_RATE = 0.04
 """The share of nodes that ask for a permanent guard."""
 
 
-class Drawn(NamedTuple):
+class SwarmParameters(NamedTuple):
     """The parameters of one simulation. ``hosts`` covers the initial members and the spare nodes."""
 
     membership: Membership
@@ -73,7 +73,7 @@ def draw(
     are_commands_long: bool = False,
     is_deploy_given: bool = False,
     may_start_old: bool = True,
-) -> Drawn:
+) -> SwarmParameters:
     """Choose all parameters of a simulation except its fault schedule.
 
     Args:
@@ -105,7 +105,7 @@ def draw(
     if upgrades.random() < (OLD_UPGRADE_RATE if is_old else UPGRADE_RATE) and not is_deploy_given:
         rollback_rate = upgrades.choice((0.02, 0.3))
         hosts = {node: attrs.evolve(options, rollback_rate=rollback_rate) for node, options in hosts.items()}
-    return Drawn(
+    return SwarmParameters(
         membership,
         hosts,
         faults,

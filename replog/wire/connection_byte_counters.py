@@ -8,7 +8,7 @@ HANGS: Final = "accepts connections but does not answer"
 """The problem text for a node whose kernel accepts connections while its process does not respond."""
 
 
-class Flow(NamedTuple):
+class ConnectionByteCounters(NamedTuple):
     """The progress of a connection, in bytes.
 
     Attributes:

@@ -18,7 +18,7 @@ from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.messages import Revealed
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 
 _FIELDS: Final = struct.Struct("<QQQ16s")
 _COPY_BYTES: Final = _FIELDS.size + 8
@@ -42,7 +42,7 @@ class RevealedRecord:
         self,
         memory: mmap.mmap | bytearray | None = None,
         owner: bytes = b"",
-        recovered: Recovered | None = None,
+        recovered: RecoveredState | None = None,
         applied_through: Slot = BEFORE_LOG,
     ) -> None:
         self._memory = bytearray(RECORD_BYTES) if memory is None else memory
@@ -61,7 +61,7 @@ class RevealedRecord:
                 return True
         return False
 
-    def _assume_nothing(self, recovered: Recovered, applied_through: Slot) -> None:
+    def _assume_nothing(self, recovered: RecoveredState, applied_through: Slot) -> None:
         """Start without a record: the node may have revealed any slot of its log.
 
         A node with nothing to replay may be a new member, which the leader could not ask to hold results back. It holds

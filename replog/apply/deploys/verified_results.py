@@ -1,14 +1,14 @@
 """Decides which of a node's results are verified, from the certificates and guard entries in the log.
 
 A result is *verified* if it is certain to stay true, whatever code the other nodes run. That is the case if the code in
-force computed it in an unguarded slot, or if a certificate covers it. docs/internals/verified-replies.md has the rules
+force computed it in an unguarded slot, or if a certificate covers it. docs/internals/safe-deploys.md has the rules
 (V1 to V11) and their reasons.
 
 Only *effective* slots matter: those that write or answer something. A slot that holds only a certificate needs no
 certificate itself, so an idle log stays idle. Two equal states agree on whether their next slot is effective, because
 every call of the user's code leaves a write or an outcome.
 
-The node flushes only verified state (V5). The ledger therefore needs to store just one digest, and a restarted node or
+The node flushes only verified state (V5). It therefore needs to store just one digest, and a restarted node or
 the receiver of a snapshot starts verified. Its ``RevealedRecord`` has what it revealed after that flush (V10).
 """
 
@@ -103,7 +103,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Stored(msgspec.Struct, array_like=True, frozen=True):
-    """The stored form of a ``Ledger``: its ``CodeState``, and the last slot that had an effect, with its digest."""
+    """The stored form of ``VerifiedResults``: its ``CodeState``, and the last effective slot with its digest."""
 
     state: CodeState
     slot: Slot
@@ -115,7 +115,7 @@ def _read(records: Records) -> _Stored | None:
     return msgspec.msgpack.decode(stored, type=_Stored) if stored else None
 
 
-class Ledger:
+class VerifiedResults:
     """Tracks which of this node's results are verified, by comparing its digests with those that the leader logs.
 
     Args:

@@ -38,7 +38,7 @@ from replog.apply.limits import (
 )
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.sessions.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
-from replog.apply.sessions.session_table import CachedReplies, Session, Sessions
+from replog.apply.sessions.session_table import CachedReplies, Session, SessionTable
 from replog.apply.timers.timer_table import WRITTEN_TAG
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
@@ -50,14 +50,14 @@ from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
 from .state_access import StagedState
 from .traceback_log import Trace, TracebackLog, capture
 
-Told = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
+OutcomeMessage = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
 _forget_frames: Final = BaseException.with_traceback
 _TIMER_OVERHEAD_BYTES: Final = 64
 _TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
 RECORDED_BYTES_MAX: Final = 16 * 2**20
 """A slot's writes beyond this size are not recorded."""
 Writes = Mapping[bytes, bytes | None]
-Outcome = tuple[bytes, Told, int]
+Outcome = tuple[bytes, OutcomeMessage, int]
 """A message for a client: its session key, the message, and an upper bound on the size of the replies in it."""
 
 
@@ -112,7 +112,7 @@ class SlotRun:
         """How many more commands this slot may run. Opening a session counts as one."""
         return 0 if self.is_full else SLOT_COMMANDS_MAX - self.offset
 
-    def tell(self, key: bytes, message: Told, weight: int = 0, rejected: Sequence[int] = ()) -> None:
+    def add_outcome(self, key: bytes, message: OutcomeMessage, weight: int = 0, rejected: Sequence[int] = ()) -> None:
         """Add a client's message to the outcomes and the digest, and count ``weight`` bytes of replies.
 
         ``rejected`` has the positions of the rejections among the message's replies.
@@ -124,7 +124,7 @@ class SlotRun:
             size += sum(uncounted_bytes(message.replies[position]) for position in rejected)
             compared = replace(message, failed=sorted({*message.failed, *rejected}))
         self.outcomes.append((key, message, size))
-        self.digest.tell(key, compared)
+        self.digest.add_outcome(key, compared)
         self.replies_bytes += weight
         if self.replies_bytes >= SLOT_REPLIES_BYTES_MAX:
             self.is_full = True
@@ -192,7 +192,7 @@ class CommandLoop:
         store: StateStore,
         state: StagedState,
         digest: RunningDigest,
-        sessions: Sessions,
+        sessions: SessionTable,
         tracebacks: TracebackLog | None = None,
     ) -> None:
         self._machine = machine
@@ -389,7 +389,9 @@ class CommandLoop:
         run.replies, run.failed, run.rejected, run.weight = [], [], [], 0
         slot, offset, first_sequence, count = run.slot, run.offset, session.last_sequence + 1, len(replies)
         session.keep(kept := CachedReplies(first_sequence, slot, offset, replies, failed, weight, rejected))
-        run.tell(session.key, Replies(session.number, first_sequence, slot, offset, replies, failed), weight, rejected)
+        run.add_outcome(
+            session.key, Replies(session.number, first_sequence, slot, offset, replies, failed), weight, rejected
+        )
         if rejected and session.number:
             self._sessions.limit_rejections(session, kept)
         run.offset = offset + count

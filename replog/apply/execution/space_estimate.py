@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from replog.apply.limits import SLOT_WRITES_BYTES_MAX
-from replog.apply.timers.timer_table import Timers
+from replog.apply.timers.timer_table import TimerTable
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import StateStore
 
@@ -31,7 +31,7 @@ class SpaceEstimate(NamedTuple):
 
 
 def estimate_space(
-    machine: StateMachine, store: StateStore, timers: Timers, commands: Iterable[Command]
+    machine: StateMachine, store: StateStore, timers: TimerTable, commands: Iterable[Command]
 ) -> SpaceEstimate:
     """Run ``commands`` on trial, up to the limit of one slot's writes. Raises ``StorageError``."""
     sizes: dict[bytes, int] = {}

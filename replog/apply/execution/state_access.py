@@ -20,7 +20,7 @@ from weakref import ref
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, Versions, read_versions
 from replog.apply.limits import NUMBER_MAX
-from replog.apply.timers.timer_table import Timer, Timers
+from replog.apply.timers.timer_table import Timer, TimerTable
 from replog.errors import StorageError
 from replog.state_machine import (
     KEY_BYTES_MAX,
@@ -209,7 +209,7 @@ class StagedState(Reader):
         "timers",
     )
 
-    def __init__(self, store: StateStore, timers: Timers | None = None) -> None:
+    def __init__(self, store: StateStore, timers: TimerTable | None = None) -> None:
         super().__init__(store)
         self.timers = timers
         self.timer_writes: dict[bytes, Timer | None] = {}
@@ -404,7 +404,7 @@ class StagedState(Reader):
             self._refuse(ValueError(f"one command schedules or cancels at most {WRITES_MAX:,} timers"))
         return name
 
-    def _is_timer_known(self, timers: Timers, name: bytes) -> bool:
+    def _is_timer_known(self, timers: TimerTable, name: bytes) -> bool:
         """Return whether a timer with this name is pending or staged, so that scheduling it again adds none."""
         try:
             return self.timer_writes.get(name) is not None or _with_stack(timers.is_pending, name)

@@ -16,7 +16,7 @@ def never() -> bool:
     return False
 
 
-class Pace:
+class TimeSlice:
     """Decides how much work to apply between two checks of the clock.
 
     The amount doubles while time remains, and drops to 1 when a time slice runs out.

@@ -25,10 +25,10 @@ import xxhash
 
 from replog.apply.execution.command_loop import CommandLoop, SlotRun
 from replog.apply.execution.state_access import StagedState
-from replog.apply.execution.time_slice import Pace
+from replog.apply.execution.time_slice import TimeSlice
 from replog.apply.limits import FAILURE_BYTES_MAX
 from replog.apply.outcomes import Replies
-from replog.apply.sessions.session_table import Session, SessionOptions, Sessions
+from replog.apply.sessions.session_table import Session, SessionOptions, SessionTable
 from replog.apply.submission_format import CloseSession, Commands, SessionSettings
 from replog.errors import StorageError, error_text
 from replog.state_machine import KEY_BYTES_MAX, Command, StateMachine
@@ -81,13 +81,13 @@ class FirstReleaseReplay:
         self,
         machine: StateMachine,
         store: StateStore,
-        sessions: Sessions,
+        sessions: SessionTable,
         options: SessionOptions,
         loop: CommandLoop,
-        pace: Pace,
+        time_slice: TimeSlice,
     ) -> None:
         self._machine, self._store, self._sessions = machine, store, sessions
-        self._options, self._loop, self._pace = options, loop, pace
+        self._options, self._loop, self._time_slice = options, loop, time_slice
         self._phase = store.get_record(FIRST_RELEASE_KEY)
         self._is_switch_due = False
         self.is_active = False
@@ -143,8 +143,8 @@ class FirstReleaseReplay:
             return
         for payload in submission.payloads[session.last_sequence + 1 - submission.first_sequence :]:
             self._run(payload, session, run, time_ms)
-            self._pace.left -= 1
-            yield self._pace.should_yield()
+            self._time_slice.left -= 1
+            yield self._time_slice.should_yield()
         sessions.touch(session, run.slot, time_ms)
 
     def _run(self, payload: bytes, session: Session, run: SlotRun, time_ms: int) -> None:
@@ -185,8 +185,8 @@ class FirstReleaseReplay:
         for key, value in self._store.scan(b"", None):
             rows.update(b"/%d/%d/%b" % (len(key), len(value), key))
             rows.update(value)
-            self._pace.left -= 1
-            if self._pace.should_yield():
+            self._time_slice.left -= 1
+            if self._time_slice.should_yield():
                 yield True
         run.digest.restart(rows.digest())
         self._set_phase(SWITCHED)

@@ -18,7 +18,7 @@ from replog.apply.submission_format import CloseSession, Commands, OpenSession, 
 from replog.paxos.ballot import Slot
 from replog.storage.state.interface import StateStore
 
-from .session_table import Session, Sessions
+from .session_table import Session, SessionTable
 
 
 class SessionHandler:
@@ -31,7 +31,7 @@ class SessionHandler:
     """
 
     def __init__(
-        self, sessions: Sessions, wanted: SessionSettings, restored: Restored | None, store: StateStore
+        self, sessions: SessionTable, wanted: SessionSettings, restored: Restored | None, store: StateStore
     ) -> None:
         self._sessions = sessions
         self._store = store
@@ -47,7 +47,7 @@ class SessionHandler:
         """The session settings that are in effect."""
         return SessionSettings.of(self._sessions.options)
 
-    def settings_to_tell(self) -> bytes:
+    def settings_to_propose(self) -> bytes:
         """Return the log entry that puts this node's configured session limits into effect; empty if not needed."""
         is_known = self._are_settings_logged and self.settings == self._wanted
         return b"" if is_known else msgspec.msgpack.encode(self._wanted)
@@ -68,7 +68,7 @@ class SessionHandler:
             case CloseSession(number, key):
                 if self._sessions.find(number, key) is not None:
                     self._sessions.close(number)
-                run.tell(key, SessionGone(number))
+                run.add_outcome(key, SessionGone(number))
             case SessionSettings():
                 self._sessions.options = submission.over(self._sessions.options)
                 self._are_settings_logged = True
@@ -79,24 +79,26 @@ class SessionHandler:
         A session's id is its slot and its position in that slot, so opening one uses up a position.
         """
         if not run.capacity:
-            run.tell(
+            run.add_outcome(
                 key, SubmissionRefused(0, 0, "overloaded", "the slot is full and cannot open another session; retry")
             )
             return
         session = self._sessions.open(key, run.slot, run.offset, time_ms)
-        run.tell(key, SessionOpened(key, session.number))
+        run.add_outcome(key, SessionOpened(key, session.number))
         run.offset += 1
 
     def resolve_session(self, submission: Commands, run: SlotRun) -> Session | None:
         """Return the submission's session, or report ``SessionGone`` or ``SequenceGap`` and return None."""
         session = self._sessions.find(submission.session, submission.key)
         if session is None:
-            run.tell(submission.key, SessionGone(submission.session))
+            run.add_outcome(submission.key, SessionGone(submission.session))
             return None
         first, expected = submission.first_sequence, session.last_sequence + 1
         is_ahead = first > expected and session.number >= self._first_number
         if is_ahead or run.offset + len(submission.payloads) > SLOT_COMMANDS_MAX or run.is_full:
-            run.tell(session.key, SequenceGap(session.number, min(first, expected), submission.acknowledged_below))
+            run.add_outcome(
+                session.key, SequenceGap(session.number, min(first, expected), submission.acknowledged_below)
+            )
             return None
         return session
 
@@ -108,7 +110,7 @@ class SessionHandler:
             self.commands_repeated += repeated
             for replies, weight, rejected in session.replies(first, first + repeated - 1):
                 yield
-                run.tell(session.key, replies, weight, rejected)
+                run.add_outcome(session.key, replies, weight, rejected)
 
     def new_payloads(self, submission: Commands, session: Session, run: SlotRun) -> list[bytes] | None:
         """Return the submission's commands that have not run yet, as many as the session's reply cache has room for.
@@ -120,7 +122,7 @@ class SessionHandler:
         payloads = submission.payloads[repeated:] if repeated > 0 else submission.payloads
         if session.number < self._first_number:
             if payloads:
-                run.tell(session.key, SessionGone(session.number))
+                run.add_outcome(session.key, SessionGone(session.number))
             return None
         session.forget_below(acknowledged_below if acknowledged_below < expected else expected)
         kept_max = self._sessions.options.replies_kept_max
@@ -130,4 +132,6 @@ class SessionHandler:
 
     def report_gap(self, submission: Commands, session: Session, run: SlotRun) -> None:
         """Report the sequence number from which the client must resend."""
-        run.tell(session.key, SequenceGap(session.number, session.last_sequence + 1, submission.acknowledged_below))
+        run.add_outcome(
+            session.key, SequenceGap(session.number, session.last_sequence + 1, submission.acknowledged_below)
+        )

@@ -139,7 +139,7 @@ class Session:
             del self.kept[:gone]
 
     def replies(self, first_sequence: int, last_sequence: int) -> Iterator[tuple[Replies, int, list[int]]]:
-        """Yield the cached replies for a range of sequence numbers, as arguments for ``SlotRun.tell``.
+        """Yield the cached replies for a range of sequence numbers, as arguments for ``SlotRun.add_outcome``.
 
         This uses binary search, because a client may request one reply thousands of times in a slot.
         """
@@ -174,7 +174,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Record)
 
 
-class Sessions:
+class SessionTable:
     """The table of open sessions, least recently used first."""
 
     def __init__(self, options: SessionOptions, stored: Iterable[tuple[int, bytes]]) -> None:

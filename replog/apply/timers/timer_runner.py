@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from replog.apply.execution.command_loop import CommandLoop, SlotRun
-from replog.apply.execution.time_slice import Pace
+from replog.apply.execution.time_slice import TimeSlice
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
 from replog.apply.sessions.session_table import Session
 
-from .timer_table import FIRED_TAG, Timers
+from .timer_table import FIRED_TAG, TimerTable
 
 
 class TimerRunner:
     """Runs timers through the command loop, and counts them."""
 
-    def __init__(self, timers: Timers, loop: CommandLoop, pace: Pace) -> None:
-        self._timers, self._loop, self._pace = timers, loop, pace
+    def __init__(self, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice) -> None:
+        self._timers, self._loop, self._time_slice = timers, loop, time_slice
         self.fired = self.failed = 0
         self.late_ms = 0
         """How far log time had passed the time of the last timer that fired."""
@@ -29,7 +29,7 @@ class TimerRunner:
 
         A timer is removed before it runs. It can therefore schedule its own name again, and it is gone if it fails.
         """
-        loop, pace = self._loop, self._pace
+        loop, time_slice = self._loop, self._time_slice
         for _ in range(TIMERS_PER_SLOT_MAX):
             timer = self._timers.take_due(time_ms) if run.capacity else None
             if timer is None:
@@ -44,8 +44,8 @@ class TimerRunner:
             self.fired += 1
             self.failed += loop.commands_failed - failed_before
             self.late_ms = time_ms - timer.at_ms
-            pace.left -= 1
-            if pace.should_yield():
+            time_slice.left -= 1
+            if time_slice.should_yield():
                 yield True
             elif loop.needs_cleanup:
                 yield False

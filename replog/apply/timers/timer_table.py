@@ -42,7 +42,7 @@ TimerWrites = Mapping[bytes, Timer | None]
 """The timers that one command has scheduled, by name. None cancels a timer."""
 
 
-class Timers:
+class TimerTable:
     """The pending timers of one state."""
 
     def __init__(self, store: StateStore) -> None:

@@ -279,12 +279,12 @@ def _compare_with_members(rows: Sequence[_Row], endpoints: Sequence[str], *, is_
     if shown is None:
         return ["there is no valid certificate to connect to the cluster with"]
 
-    async def look() -> Members:
+    async def poll() -> Members:
         async with connect(endpoints, name="replog cert check", tls=shown) as client:
             return await client.members(is_stale=True, timeout=2.0)
 
     try:
-        members = trio.run(look)
+        members = trio.run(poll)
     except ReplogError as error:
         return [f"cannot query the cluster: {error}"]
     belong = {*members.voters, *members.learners}

@@ -66,9 +66,9 @@ def bundle(
 async def _gather(endpoints: tuple[str, ...], timeout_s: float) -> tuple[ClusterObservation, dict[str, Any]]:
     """Return the cluster's status and each reachable node's diagnostics. Raise ``Unavailable`` if none responds."""
     from replog.cli.support.slow_slots_view import answered
-    from replog.client.admin.status_poll import ask_part, look
+    from replog.client.admin.status_poll import ask_part, poll_cluster
 
-    observation = answered(await look(endpoints, timeout_s=timeout_s))
+    observation = answered(await poll_cluster(endpoints, timeout_s=timeout_s))
     addresses = [member.address for member in observation.report.members if member.up]
     return observation, await ask_part(addresses, "debug", timeout_s=timeout_s)
 

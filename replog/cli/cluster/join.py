@@ -134,9 +134,9 @@ def _resumable() -> Iterator[None]:
 
 async def _advice_without_leader(endpoints: tuple[str, ...]) -> str:
     """Find out why no leader answers, and return what to do. Mention disaster recovery only for a lost quorum."""
-    from replog.client.admin.status_poll import look
+    from replog.client.admin.status_poll import poll_cluster
 
-    report = (await look(endpoints, timeout_s=_DIAGNOSIS_S)).report
+    report = (await poll_cluster(endpoints, timeout_s=_DIAGNOSIS_S)).report
     if report.is_unreachable:
         return "rejoin needs a quorum of the other nodes; start them, and name them in --endpoints or REPLOG_ENDPOINTS."
     if report.verdict != "no_quorum":
@@ -229,7 +229,7 @@ def _check_replaced(members: Members, wanted: _JoinRequest) -> None:
 
 async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
     from replog.client import connect
-    from replog.client.admin.status_poll import look
+    from replog.client.admin.status_poll import poll_cluster
     from replog.joining import rejoin_directory
     from replog.storage.datadir.layout import REJOIN_FILE
 
@@ -240,7 +240,7 @@ async def _rejoin(wanted: _JoinRequest, is_learner: bool) -> _Joined:
         except Unavailable as error:
             error.add_note(await _advice_without_leader(wanted.endpoints))
             raise
-        observation = await look(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
+        observation = await poll_cluster(wanted.endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
         status = await client.status(timeout=deadline.left_s)
         joined = _intact_member(wanted.directory, members, status, observation.statuses.values())
         if joined is not None:
@@ -343,9 +343,9 @@ def _print_certificate_hint(name: str) -> None:
 
 async def _state_machine_of(endpoints: tuple[str, ...], deadline: Deadline) -> str:
     """Return the members' state machine as ``module:Class``, or "" unless they report one name that can be imported."""
-    from replog.client.admin.status_poll import look
+    from replog.client.admin.status_poll import poll_cluster
 
-    observation = await look(endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
+    observation = await poll_cluster(endpoints, timeout_s=min(ASK_S, deadline.left_s / 3))
     names = {status.versions.machine for status in observation.statuses.values()} - {""}
     name = names.pop() if len(names) == 1 else ""
     return "" if name.startswith("__main__:") or "<locals>" in name else name

@@ -65,7 +65,7 @@ def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0
 
     from replog.client.admin.status_poll import survey
 
-    async def look() -> tuple[Members, ClusterReport]:
+    async def poll() -> tuple[Members, ClusterReport]:
         deadline = Deadline.in_seconds(timeout)
         report = await survey(endpoints, timeout_s=timeout / 4)  # a survey may ask a hanging node twice
         async with _client(endpoints) as client:
@@ -76,7 +76,7 @@ def list_members(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 5.0
                 note("there is no leader, so this may be out of date")
         return members, report
 
-    members, report = trio.run(look)
+    members, report = trio.run(poll)
     if json:
         print_json(_fields(members) | _seen_fields(report))
     else:
@@ -250,14 +250,14 @@ def wait(
 
     name = _node(node)
 
-    async def look() -> MemberReport:
+    async def poll() -> MemberReport:
         deadline = Deadline.in_seconds(timeout)
         report = await survey(endpoints, timeout_s=look_timeout_s(timeout))
         if report.leader and name not in (*report.membership.voters, *report.membership.learners):
             raise Refused(f"{name} is not a member; `replog member list` shows the members.")
         return await wait_until_near(name, endpoints, deadline.left_s)
 
-    seen = trio.run(look)
+    seen = trio.run(poll)
     with done():
         if json:
             print_json({"node": name, "applied_through": seen.applied_through})

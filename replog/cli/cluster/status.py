@@ -49,10 +49,10 @@ def status(
     if watch:
         return _watch(endpoints, interval_s=interval, timeout_s=timeout, is_json=json)
 
-    async def look() -> ClusterReport:
+    async def poll() -> ClusterReport:
         return await survey(endpoints, timeout_s=timeout)
 
-    report = trio.run(look)
+    report = trio.run(poll)
     if json:
         print_json(report_fields(report))
     else:

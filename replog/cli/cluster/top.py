@@ -38,7 +38,7 @@ async def _show_forever(endpoints: tuple[str, ...], interval_s: float, timeout_s
     from rich.live import Live
 
     from replog.cli_kit.printing import print_json, print_text, stdout_console
-    from replog.client.admin.status_poll import look
+    from replog.client.admin.status_poll import poll_cluster
 
     console, observation = stdout_console(), None
     live = Live(console=console, auto_refresh=False) if console.is_terminal and not is_json else None
@@ -47,7 +47,7 @@ async def _show_forever(endpoints: tuple[str, ...], interval_s: float, timeout_s
     try:
         while True:
             began_s = trio.current_time()
-            observation = await look(endpoints, timeout_s=timeout_s, earlier=observation)
+            observation = await poll_cluster(endpoints, timeout_s=timeout_s, earlier=observation)
             if is_json:
                 print_json(fields(observation), is_line=True)
             elif live is not None:

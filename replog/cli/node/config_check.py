@@ -22,10 +22,10 @@ def unknown_hosts(addresses: Iterable[str]) -> dict[str, str]:
     """Resolve the addresses concurrently, and return the reason for each one whose DNS lookup fails or times out."""
     import trio
 
-    from replog.net.resolver import Names, UnknownHost
+    from replog.net.resolver import Resolver, UnknownHost
     from replog.wire.addresses import split_address
 
-    names = Names()
+    names = Resolver()
     wanted = dict.fromkeys(addresses)
     problems = dict.fromkeys(wanted, f"the DNS lookup timed out after {LOOK_UP_S:.0f} s")
 

@@ -183,7 +183,7 @@ class _Keeper:
                 self._given_up.add(name)
         self._ended_at_s.pop(name, None)
 
-    async def look(self) -> ClusterReport:
+    async def poll(self) -> ClusterReport:
         """Poll the cluster's status. Stop any replica that another command has removed, and delete its directory."""
         from replog.client.admin.status_poll import is_removed, survey
 
@@ -367,7 +367,7 @@ async def _show_live(screen: _Screen) -> None:
         print_text((line, "cyan"))
     with Live(console=console, auto_refresh=False, vertical_overflow="crop") as live:
         while True:
-            report = await screen.keeper.look()
+            report = await screen.keeper.poll()
             now_s = trio.current_time()
             screen.rate = rate.add(now_s, report)
             if lines := screen.new_tracebacks():  # above the live view, where they stay in the scrollback
@@ -386,11 +386,11 @@ async def _show_lines(screen: _Screen) -> None:
     print_line(f"data       {screen.data_text}")
     for hint in (*screen.exports(), *screen.hints()):
         print_line(f"try it     {hint}")
-    for page in pages(await screen.keeper.look())[:1]:
+    for page in pages(await screen.keeper.poll())[:1]:
         print_line(f"page       {page}")
     printed: list[str] = []
     while True:
-        report = await screen.keeper.look()
+        report = await screen.keeper.poll()
         lines = [verdict_line(report).plain, *(f"note       {one}" for one in screen.keeper.remarks())]
         if lines != printed:
             printed = lines
@@ -406,7 +406,7 @@ async def _show_json(screen: _Screen) -> None:
 
     printed: object = None
     while True:
-        report = await screen.keeper.look()
+        report = await screen.keeper.poll()
         change = (report.verdict, report.leader, report.membership, dict(screen.cluster.pids), screen.keeper.remarks())
         if change != printed:
             printed = change

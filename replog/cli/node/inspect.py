@@ -31,9 +31,9 @@ def inspect(directory: Path, /, *, slots: Range | None = None, json: AsJson = Fa
         directory: The node's data directory.
         slots: The slots to list, from A up to but excluding B. Defaults to the newest ten.
     """
-    from replog.storage.datadir.inspection import inspect as look
+    from replog.storage.datadir.inspection import inspect as inspect_directory
 
-    report = look(directory, slots)
+    report = inspect_directory(directory, slots)
     if json:
         print_json(_directory_fields(report))
     else:
@@ -128,7 +128,7 @@ def _log_lines(log: LogReport) -> list[tuple[str, str]]:
 def _state_lines(state: StateReport | None) -> list[tuple[str, str]]:
     if state is None:
         return [("state", "none yet")]
-    if state.is_bare:
+    if state.is_stateless:
         return [
             (
                 "state",

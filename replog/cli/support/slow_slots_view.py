@@ -11,7 +11,7 @@ import trio
 from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.printing import new_table, note, print_json, print_table, stdout_console
-from replog.client.admin.status_poll import ClusterObservation, look
+from replog.client.admin.status_poll import ClusterObservation, poll_cluster
 from replog.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
     """
 
     async def ask() -> ClusterObservation:
-        return answered(await look(endpoints, timeout_s=timeout_s))
+        return answered(await poll_cluster(endpoints, timeout_s=timeout_s))
 
     found = [slot for status in trio.run(ask).statuses.values() for slot in status.slow]
     slots = sorted(found, key=lambda slot: -slot.total_ms)[:SHOWN]

@@ -28,29 +28,29 @@ _WORTH_BYTES = 16 * 2**20
 """Less space than this is not worth advising the operator to delete or compact."""
 
 
-def differences(standing: Iterable[tuple[str, int, str]]) -> list[str]:
+def differences(states: Iterable[tuple[str, int, str]]) -> list[str]:
     """Return a message for each slot at which the replicas' state digests differ.
 
     Args:
-        standing: The node name, applied slot and digest of each replica.
+        states: The node name, applied slot and digest of each replica.
     """
     found: dict[int, dict[str, list[str]]] = {}
-    for node, slot, digest in standing:
+    for node, slot, digest in states:
         found.setdefault(slot, {}).setdefault(digest, []).append(node)
     return [_difference(slot, list(nodes.values())) for slot, nodes in sorted(found.items()) if len(nodes) > 1]
 
 
-def agreeing(standing: Sequence[tuple[str, int, str]]) -> tuple[int, int]:
+def agreeing(states: Sequence[tuple[str, int, str]]) -> tuple[int, int]:
     """Return how many replicas are known to have identical state, and how many may have it.
 
-    ``standing`` holds each replica's name, applied slot and state digest. Digests can be compared only at the same
+    ``states`` holds each replica's name, applied slot and state digest. Digests can be compared only at the same
     slot, so a replica at another slot counts only towards the second number.
     """
     at_slots: dict[int, Counter[str]] = {}
-    for _node, slot, digest in standing:
+    for _node, slot, digest in states:
         at_slots.setdefault(slot, Counter())[digest] += 1
     most = {slot: max(digests.values()) for slot, digests in at_slots.items()}
-    may = (count + len(standing) - at_slots[slot].total() for slot, count in most.items())
+    may = (count + len(states) - at_slots[slot].total() for slot, count in most.items())
     return max(most.values(), default=0), min(may, default=0)
 
 
@@ -147,20 +147,20 @@ def judge(
         cluster_id: The cluster to evaluate. If empty, the one that most nodes belong to.
         membership: The newest reported membership.
     """
-    standing = analyze_quorum(
+    analysis = analyze_quorum(
         members, voter_count, cluster_id or own_cluster([member.cluster_id for member in members])
     )
-    contradictions, problems = [*_contradictions(standing.members), *_rival_histories(standing)], _problems(standing)
+    contradictions, problems = [*_contradictions(analysis.members), *_rival_histories(analysis)], _problems(analysis)
     return ClusterReport(
-        cluster_id=next((member.cluster_id for member in standing.members if member.cluster_id), ""),
-        verdict=_verdict(standing, contradictions, problems),
-        summary=_summary(standing, contradictions, problems),
-        can_write=standing.can_write,
-        failures_survived=standing.spare,
-        leader=standing.leader.node if standing.leader else None,
+        cluster_id=next((member.cluster_id for member in analysis.members if member.cluster_id), ""),
+        verdict=_verdict(analysis, contradictions, problems),
+        summary=_summary(analysis, contradictions, problems),
+        can_write=analysis.can_write,
+        failures_survived=analysis.spare,
+        leader=analysis.leader.node if analysis.leader else None,
         members=tuple(members),
-        gaps=tuple(standing.reach.gaps),
-        next_steps=tuple(_reformatted_steps(standing) or _next_steps(standing)),
+        gaps=tuple(analysis.reach.gaps),
+        next_steps=tuple(_reformatted_steps(analysis) or _next_steps(analysis)),
         membership=membership,
     )
 
@@ -178,28 +178,28 @@ def _contradictions(members: Sequence[MemberReport]) -> list[str]:
     )
 
 
-def _rival_histories(standing: QuorumAnalysis) -> list[str]:
+def _rival_histories(analysis: QuorumAnalysis) -> list[str]:
     return [
         f"{member.node} has a different log and remembers other data directories for {' and '.join(member.disowned)}"
-        for member in standing.rivals
+        for member in analysis.rivals
     ]
 
 
-def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
+def _reformatted_steps(analysis: QuorumAnalysis) -> list[str]:
     """Return the operator advice for a cluster that lost its quorum because data directories were reformatted.
 
     The caller shows this advice instead of all other advice. For any other cluster, return an empty list.
     """
     section = 'see "a majority was formatted again" in docs/operate/disaster-recovery.md'
-    if rivals := " and ".join(member.node for member in standing.rivals):
+    if rivals := " and ".join(member.node for member in analysis.rivals):
         return [
             f"stop the clients and keep every data directory: {rivals} may hold the only copy of acknowledged "
             f"commands. Compare the directories with `replog inspect DIR`; {section}."
         ]
-    if not standing.reformatted or standing.total - len(standing.reformatted) >= standing.quorum:
+    if not analysis.reformatted or analysis.total - len(analysis.reformatted) >= analysis.quorum:
         return []
-    lost = " and ".join(standing.reformatted)
-    others = [member for member in standing.members if not member.is_reformatted]
+    lost = " and ".join(analysis.reformatted)
+    others = [member for member in analysis.members if not member.is_reformatted]
     longest = max(others, key=lambda member: member.chosen_through or 0, default=None)
     keep = "keep every other data directory and every backup"
     if longest is not None and longest.chosen_through:
@@ -211,75 +211,75 @@ def _reformatted_steps(standing: QuorumAnalysis) -> list[str]:
     ]
 
 
-def _verdict(standing: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> Verdict:
-    if standing.spare < 0:
-        if not standing.is_hidden:
+def _verdict(analysis: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> Verdict:
+    if analysis.spare < 0:
+        if not analysis.is_hidden:
             return "no_quorum"
-        return "refused" if standing.refusing else "hidden"
-    if contradictions or _is_split(standing):
+        return "refused" if analysis.refusing else "hidden"
+    if contradictions or _is_split(analysis):
         return "contradicted"
-    if deploy_halt(standing.members):
+    if deploy_halt(analysis.members):
         return "halted"
-    is_whole = standing.can_write and standing.up == standing.total
+    is_whole = analysis.can_write and analysis.up == analysis.total
     return "healthy" if is_whole and not problems else "degraded"
 
 
-def _is_split(standing: QuorumAnalysis) -> bool:
+def _is_split(analysis: QuorumAnalysis) -> bool:
     """Return whether voters have different states at one slot, and no quorum is seen to share a state."""
-    states = _states([member for member in standing.members if member.up and member.is_voter])
-    return bool(differences(states)) and agreeing(states)[0] < standing.quorum
+    states = _states([member for member in analysis.members if member.up and member.is_voter])
+    return bool(differences(states)) and agreeing(states)[0] < analysis.quorum
 
 
-def _summary(standing: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> str:
-    if _is_unreachable(standing):
+def _summary(analysis: QuorumAnalysis, contradictions: list[str], problems: list[str]) -> str:
+    if _is_unreachable(analysis):
         return _UNREACHABLE
-    if standing.is_hidden:
-        whole = f"{standing.hidden} of {standing.total} {_plural(standing.total, 'voter')} cannot be queried from here"
-        return f"{whole}, {_reported_leader(standing) or 'so it is unknown whether writes work'}"
-    is_whole = not any(map(standing.is_heard, standing.members))
-    voters = f"{standing.up} of {standing.total} {_plural(standing.total, 'voter')} {'up' if is_whole else 'reached'}"
-    if standing.spare < 0:
-        roles = {member.role for member in standing.members if member.up}
+    if analysis.is_hidden:
+        whole = f"{analysis.hidden} of {analysis.total} {_plural(analysis.total, 'voter')} cannot be queried from here"
+        return f"{whole}, {_reported_leader(analysis) or 'so it is unknown whether writes work'}"
+    is_whole = not any(map(analysis.is_heard, analysis.members))
+    voters = f"{analysis.up} of {analysis.total} {_plural(analysis.total, 'voter')} {'up' if is_whole else 'reached'}"
+    if analysis.spare < 0:
+        roles = {member.role for member in analysis.members if member.up}
         stale = ", stale reads still answer" * bool(roles - {"witness"})
         stopped = f"writes and linearizable reads stop{stale}" if roles else "nothing answers"
-        needed = f"{standing.quorum} needed"
-        if standing.up >= standing.quorum:
-            needed = f"none of which hears {'another' if standing.quorum == 2 else f'{standing.quorum - 1} others'}"
-        cut = [what for what, _ in _lost_links(standing)]
+        needed = f"{analysis.quorum} needed"
+        if analysis.up >= analysis.quorum:
+            needed = f"none of which hears {'another' if analysis.quorum == 2 else f'{analysis.quorum - 1} others'}"
+        cut = [what for what, _ in _lost_links(analysis)]
         late = [
-            why for member in standing.members if member.is_left_behind and (why := _why_late(member, standing.members))
+            why for member in analysis.members if member.is_left_behind and (why := _why_late(member, analysis.members))
         ]
-        waiting = [f"{member.node} waits for its disk" for member in standing.members if _is_stalled(member)]
+        waiting = [f"{member.node} waits for its disk" for member in analysis.members if _is_stalled(member)]
         return ", ".join(
-            [f"{voters}, {needed}: {stopped}", *waiting, *contradictions, *late, *cut, *_other_clusters(standing)]
+            [f"{voters}, {needed}: {stopped}", *waiting, *contradictions, *late, *cut, *_other_clusters(analysis)]
         )
-    parts = [voters, _what_works(standing), _fault_tolerance(standing) if is_whole and standing.can_write else ""]
+    parts = [voters, _what_works(analysis), _fault_tolerance(analysis) if is_whole and analysis.can_write else ""]
     return ", ".join([*(part for part in parts if part), *contradictions, *problems])
 
 
-def _is_unreachable(standing: QuorumAnalysis) -> bool:
+def _is_unreachable(analysis: QuorumAnalysis) -> bool:
     """Return whether no node answered at all. The number of voters is then unknown, so the summary must not give it."""
-    return not standing.foreign_nodes and all(
-        member.node == UNNAMED and not (member.up or member.is_refusing) for member in standing.members
+    return not analysis.foreign_nodes and all(
+        member.node == UNNAMED and not (member.up or member.is_refusing) for member in analysis.members
     )
 
 
-def _reported_leader(standing: QuorumAnalysis) -> str:
+def _reported_leader(analysis: QuorumAnalysis) -> str:
     """Describe the leader that the reachable nodes report, for use when no quorum is visible."""
-    leader, says = standing.word
+    leader, says = analysis.word
     sources = " and ".join("itself" if node == leader else node for node in says)
     return f"{leader} leads, according to {sources}" if leader else ""
 
 
-def _what_works(standing: QuorumAnalysis) -> str:
-    leader = standing.leader
-    if halt := deploy_halt(standing.members):
+def _what_works(analysis: QuorumAnalysis) -> str:
+    leader = analysis.leader
+    if halt := deploy_halt(analysis.members):
         return f"{halt.reason}: writes and reads wait"
     if leader is None:
-        word = _reported_leader(standing)
+        word = _reported_leader(analysis)
         return f"{word}, and can't be reached from here" if word else "electing a leader, writes wait"
-    if standing.followers < standing.quorum:
-        return f"{leader.node} leads, but {standing.followers} of {standing.quorum} needed follow it: writes wait"
+    if analysis.followers < analysis.quorum:
+        return f"{leader.node} leads, but {analysis.followers} of {analysis.quorum} needed follow it: writes wait"
     if leader.is_storage_full:
         return f"{leader.node} leads, its {_what_is_full(leader)}: writes refused, reads OK"
     if leader.is_stuck:
@@ -287,12 +287,12 @@ def _what_works(standing: QuorumAnalysis) -> str:
     return f"{leader.node} leads, writes OK"
 
 
-def _fault_tolerance(standing: QuorumAnalysis) -> str:
-    if standing.total == 1:
+def _fault_tolerance(analysis: QuorumAnalysis) -> str:
+    if analysis.total == 1:
         return "a lone voter survives no failure"
-    if standing.spare == 0:
+    if analysis.spare == 0:
         return "one more failure stops writes"
-    return f"survives {standing.spare} {_plural(standing.spare, 'failure')}"
+    return f"survives {analysis.spare} {_plural(analysis.spare, 'failure')}"
 
 
 def _is_stalled(member: MemberReport) -> bool:
@@ -305,9 +305,9 @@ def _what_is_full(member: MemberReport) -> str:
     return "log has reached `[log] bytes_max`" if member.is_quota_full else "disk is full"
 
 
-def _problems(standing: QuorumAnalysis) -> list[str]:
+def _problems(analysis: QuorumAnalysis) -> list[str]:
     """Return the problems, other than down voters, that make the cluster degraded."""
-    members = standing.members
+    members = analysis.members
     up = [member for member in members if member.up]
     silent = [f"{member.node} does not vote" for member in up if member.is_voter and not member.is_voting]
     late = [why for member in up if (why := _why_late(member, members))]
@@ -319,16 +319,16 @@ def _problems(standing: QuorumAnalysis) -> list[str]:
     learners = [
         f"learner {member.node} {'refuses' if member.is_refusing else 'down'}"
         for member in members
-        if not member.up and _is_learner(member) and not standing.is_heard(member)
+        if not member.up and _is_learner(member) and not analysis.is_heard(member)
     ]
     clocks = [f"{member.node}: {member.problem}" for member in up if not member.is_clock_right]
-    lost = [*(what for what, _ in _lost_links(standing)), *_not_following(standing)]
+    lost = [*(what for what, _ in _lost_links(analysis)), *_not_following(analysis)]
     unknown = [
         f"{address} is not a member's address" for address in _unknown_addresses(members) if not _down_members(members)
     ]
     losing = [] if deploy_halt(members) else outvoted(members)
     code = [f"{member.node}'s code computes other results" for member in losing]
-    others = [*_divergences(up), *code, *clocks, *_other_clusters(standing), *unknown]
+    others = [*_divergences(up), *code, *clocks, *_other_clusters(analysis), *unknown]
     return [*silent, *lost, *late, *full, *learners, *others]
 
 
@@ -345,25 +345,25 @@ def _why_late(member: MemberReport, members: Sequence[MemberReport]) -> str:
     return f"{member.node} is {lag:,} slots behind" if lag > LAG_SLOTS_MAX and member.is_voter else ""
 
 
-def _not_following(standing: QuorumAnalysis) -> Iterator[str]:
+def _not_following(analysis: QuorumAnalysis) -> Iterator[str]:
     """Yield a message for each member that is connected to the leader but does not recognize it as leader.
 
     Members that are fetching a snapshot, or checking their disk for a rollback, are not reported.
     """
-    leader = standing.leader
+    leader = analysis.leader
     if leader is None:
         return
-    for member in standing.members:
-        is_linked = standing.reach.is_linked(leader.node, member.node)
+    for member in analysis.members:
+        is_linked = analysis.reach.is_linked(leader.node, member.node)
         is_late = member.is_doubted or (member.is_fetching and not member.leader)
-        if member.up and is_linked and not (standing.follows(member) or is_late):
+        if member.up and is_linked and not (analysis.follows(member) or is_late):
             yield f"{member.node} follows {member.leader or 'no leader'}"
 
 
-def _lost_links(standing: QuorumAnalysis) -> Iterator[tuple[str, str]]:
+def _lost_links(analysis: QuorumAnalysis) -> Iterator[tuple[str, str]]:
     """Yield a description and the reasons for each broken connection. A fully isolated node is reported once."""
-    up = [member.node for member in standing.members if member.up]
-    lost = standing.reach.gaps
+    up = [member.node for member in analysis.members if member.up]
+    lost = analysis.reach.gaps
     cut_off = [node for node in up if sum(gap.concerns(node) for gap in lost) == len(up) - 1 > 1]
     if len(cut_off) == len(up):
         cut_off = []
@@ -394,15 +394,15 @@ def _states(up: Sequence[MemberReport]) -> list[tuple[str, int, str]]:
     ]
 
 
-def _divergence_advice(standing: QuorumAnalysis) -> str:
+def _divergence_advice(analysis: QuorumAnalysis) -> str:
     """Tell the operator whether a node whose state has diverged will exit by itself.
 
     It exits only if a quorum of voters agrees on a different state.
     """
-    seen, possible = agreeing(_states([member for member in standing.members if member.up and member.is_voter]))
-    if seen >= standing.quorum:
+    seen, possible = agreeing(_states([member for member in analysis.members if member.up and member.is_voter]))
+    if seen >= analysis.quorum:
         return "the divergent node exits at the next state comparison"
-    if possible >= standing.quorum:
+    if possible >= analysis.quorum:
         return (
             "the nodes are at different slots, so it is unknown whether a majority agrees; if one does, the divergent "
             "node exits at the next state comparison. Check again"
@@ -413,12 +413,12 @@ def _divergence_advice(standing: QuorumAnalysis) -> str:
     )
 
 
-def _other_clusters(standing: QuorumAnalysis) -> list[str]:
+def _other_clusters(analysis: QuorumAnalysis) -> list[str]:
     """Return a message if nodes of other clusters answered. They do not count towards this cluster's quorum."""
-    if not standing.foreign_nodes:
+    if not analysis.foreign_nodes:
         return []
-    clusters = 1 + len({member.cluster_id for member in standing.foreign_nodes})
-    where = ", ".join(member.address for member in standing.foreign_nodes)
+    clusters = 1 + len({member.cluster_id for member in analysis.foreign_nodes})
+    where = ", ".join(member.address for member in analysis.foreign_nodes)
     return [f"another cluster answers at {where}: the addresses belong to {clusters} different clusters"]
 
 
@@ -444,19 +444,19 @@ def lag_of(member: MemberReport, members: Sequence[MemberReport]) -> int:
     return max(0, newest - (member.applied_through or 0))
 
 
-def _unresponsive(standing: QuorumAnalysis) -> list[MemberReport]:
+def _unresponsive(analysis: QuorumAnalysis) -> list[MemberReport]:
     """Return the members that neither this client nor any peer can reach."""
-    unknown = _unknown_addresses(standing.members)
+    unknown = _unknown_addresses(analysis.members)
     return [
         member
-        for member in standing.members
-        if not (member.up or member.is_refusing or standing.is_heard(member) or member.address in unknown)
+        for member in analysis.members
+        if not (member.up or member.is_refusing or analysis.is_heard(member) or member.address in unknown)
     ]
 
 
-def _next_steps(standing: QuorumAnalysis) -> list[str]:
-    members = standing.members
-    silent = _unresponsive(standing)
+def _next_steps(analysis: QuorumAnalysis) -> list[str]:
+    members = analysis.members
+    silent = _unresponsive(analysis)
     hanging = [_label(member) for member in silent if member.problem == HANGS]
     gone = [member for member in silent if member.problem != HANGS]
     down = [member for member in gone if not _is_learner(member)]
@@ -470,7 +470,7 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
     elif _divergences([member for member in members if member.up]):
         steps.append(
             "check that every node runs the same, deterministic state machine "
-            f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(standing)}.'
+            f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(analysis)}.'
         )
     steps += code_advice(members)
     if len(silent) == len(members):
@@ -481,7 +481,7 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
     elif down:
         replacing = (
             'run `replog join --replace`, never `replog init`; see "replace a dead node" in docs/operate/membership.md'
-            if standing.spare >= 0 or standing.is_hidden
+            if analysis.spare >= 0 or analysis.is_hidden
             else "never run `replog init`. `replog join --replace` needs a quorum, so bring the other nodes back "
             'first; see "no quorum" in docs/operate/troubleshooting.md'
         )
@@ -499,10 +499,10 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
     for member in members:
         if member.up and not member.is_voting and member.is_voter:
             why = member.problem or "its disk is not trusted"
-            steps.append(f"{member.node} has stopped voting: {why}; {standing.recovery_advice(member)}.")
+            steps.append(f"{member.node} has stopped voting: {why}; {analysis.recovery_advice(member)}.")
     steps += [
         f'{what}: {why}; see "two nodes cannot connect" in docs/operate/troubleshooting.md.'
-        for what, why in _lost_links(standing)
+        for what, why in _lost_links(analysis)
     ]
     if not all(member.is_clock_right for member in members):
         steps.append('correct the clocks (chrony, ntpd); see "a clock is wrong" in docs/operate/troubleshooting.md.')
@@ -511,27 +511,27 @@ def _next_steps(standing: QuorumAnalysis) -> list[str]:
             f"log time is {format_span(ahead_ms)} ahead of the clocks: if the clocks are correct now, they catch up "
             f'in about {format_span(ahead_ms / SLEW)}; see "a clock is wrong" in docs/operate/troubleshooting.md.'
         )
-    if standing.leader is None and standing.spare >= 0 and not standing.word[0] and not deploy_halt(members):
+    if analysis.leader is None and analysis.spare >= 0 and not analysis.word[0] and not deploy_halt(members):
         steps.append(
             "an election takes under a second, or several times SYNC p99; if there is still no leader after that, "
             "check the network between the nodes."
         )
-    steps += _disk_steps(standing, silent)
+    steps += _disk_steps(analysis, silent)
     steps += [f"{member.node}: {lack}" for member in members for lack in member.lacks]
     for warning in dict.fromkeys(warning for member in members for warning in member.warnings):
         steps.append(f"{', '.join(member.node for member in members if warning in member.warnings)}: {warning}")
-    return [*steps, *_endpoint_steps(standing)]
+    return [*steps, *_endpoint_steps(analysis)]
 
 
-def _endpoint_steps(standing: QuorumAnalysis) -> Iterator[str]:
+def _endpoint_steps(analysis: QuorumAnalysis) -> Iterator[str]:
     """Yield advice about polled addresses that do not belong to this cluster."""
-    if unknown := " and ".join(_unknown_addresses(standing.members)):
-        away = " or ".join(_down_members(standing.members))
+    if unknown := " and ".join(_unknown_addresses(analysis.members)):
+        away = " or ".join(_down_members(analysis.members))
         yield (
             f"{f'unless {away} is there: ' * bool(away)}take {unknown} out of the endpoints (--endpoints, "
             "REPLOG_ENDPOINTS), or let nodes join there (`replog join`)."
         )
-    if standing.foreign_nodes:
+    if analysis.foreign_nodes:
         yield "specify the endpoints of one cluster only; if you did, a member's address is wrong."
 
 
@@ -557,10 +557,10 @@ def _compact_step(members: Sequence[MemberReport]) -> str:
     return f"run `replog compact` to return {sizes} to the disk."
 
 
-def _disk_steps(standing: QuorumAnalysis, silent: Sequence[MemberReport]) -> Iterator[str]:
+def _disk_steps(analysis: QuorumAnalysis, silent: Sequence[MemberReport]) -> Iterator[str]:
     """Yield advice about full or stalled disks, exhausted log quotas and exhausted address space."""
-    members = standing.members
-    if standing.spare < 0 and (stalled := [member.node for member in members if _is_stalled(member)]):
+    members = analysis.members
+    if analysis.spare < 0 and (stalled := [member.node for member in members if _is_stalled(member)]):
         yield f"check the disk of {' and '.join(stalled)}: the cluster resumes when that disk responds."
     if any(member.is_storage_full and not (member.is_quota_full or member.is_address_space_full) for member in members):
         yield "free some disk space; the node then resumes by itself."

@@ -63,7 +63,7 @@ class ClusterObservation:
     statuses: Mapping[str, NodeStatus]
 
 
-async def look(
+async def poll_cluster(
     endpoints: Sequence[str],
     *,
     timeout_s: float,
@@ -117,7 +117,7 @@ async def _poll_all(endpoints: Sequence[str], timeout_s: float, tls: TlsChoice |
     views: dict[str, _PollResult] = {}
     credentials = read_once(tls)
 
-    async def look(address: str) -> None:
+    async def poll_cluster(address: str) -> None:
         answer = await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=credentials)
         view = views[address] = _view(answer)
         begin(view.members.values())
@@ -126,7 +126,7 @@ async def _poll_all(endpoints: Sequence[str], timeout_s: float, tls: TlsChoice |
         for address in addresses:
             if address not in views:
                 views[address] = _PollResult(address)
-                tasks.start_soon(look, address)
+                tasks.start_soon(poll_cluster, address)
 
     async with anyio.create_task_group() as tasks:
         begin(endpoints)

@@ -21,7 +21,7 @@ from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSIO
 
 from .cluster_report import ClusterReport
 from .deploy_advice import code_advice
-from .status_poll import look
+from .status_poll import poll_cluster
 
 _POLL_INTERVAL_S: Final = 0.1
 _ANSWER_TIMEOUT_S: Final = 2.0
@@ -101,7 +101,7 @@ async def ask_upgrade_status(
     endpoints: Sequence[str], *, timeout_s: float, tls: TlsChoice | Credentials = None
 ) -> UpgradeStatus:
     """Poll every member for its versions. Raise ``Unavailable`` if no node reports its status."""
-    report = (await look(endpoints, timeout_s=timeout_s, tls=tls)).report
+    report = (await poll_cluster(endpoints, timeout_s=timeout_s, tls=tls)).report
     status = upgrade_status_of(report)
     if status is None:
         problem = next((f"{one.address}: {one.problem}" for one in report.members if one.problem), report.summary)

@@ -12,7 +12,7 @@ import random as random_module
 from replog.client.options import ClientOptions
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
-from replog.wire.connection_byte_counters import HANGS, Flow
+from replog.wire.connection_byte_counters import HANGS, ConnectionByteCounters
 
 from .endpoints import Endpoints
 from .keepalive import AdaptiveTimeout, IdleDetector, Verdict
@@ -185,7 +185,7 @@ class Connection:
 
     # --- failure detection ---
 
-    def judge(self, flow: Flow, now_s: float, *, is_waiting: bool) -> Verdict:
+    def judge(self, flow: ConnectionByteCounters, now_s: float, *, is_waiting: bool) -> Verdict:
         """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
         if self.state is State.LEADERLESS:
             if self._awaited not in ("", self.address) and not self._endpoints.failed_lately(self._awaited, now_s):

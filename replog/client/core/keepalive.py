@@ -6,7 +6,7 @@ import enum
 import math
 
 from replog.client.options import ClientOptions
-from replog.wire.connection_byte_counters import Flow
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 
 SLOWER_TIMES = 4
 SLOWEST_TIMES = SLOWER_TIMES**2
@@ -91,7 +91,7 @@ class _Ping:
         self._delivered = 0
         self._steps = 0
 
-    def follow(self, flow: Flow, now_s: float) -> None:
+    def follow(self, flow: ConnectionByteCounters, now_s: float) -> None:
         if self._end < 0:
             self._end, self._delivered = flow.delivered + flow.waiting, flow.delivered
             self.times = RESENT_TIMES
@@ -124,7 +124,7 @@ class IdleDetector:
         self._since_s = now_s
         self._ping = None
 
-    def judge(self, flow: Flow, now_s: float) -> Verdict:
+    def judge(self, flow: ConnectionByteCounters, now_s: float) -> Verdict:
         patience, ping = self._patience, self._ping
         if flow.received != self._bytes_seen:
             if ping is not None and now_s - ping.since_s >= patience.answer_s(1):

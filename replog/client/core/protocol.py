@@ -33,7 +33,7 @@ from replog.wire.client_messages import (
     Status,
     TransferAnswer,
 )
-from replog.wire.connection_byte_counters import Flow
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 from replog.wire.upgrade_messages import UpgradeAnswer
 from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, Profile
 from replog.wire.watch_messages import WatchChanges, WatchProgress
@@ -221,7 +221,7 @@ class ClientProtocol:
             )
         return self.connection.situation()
 
-    def judge(self, flow: Flow, now_s: float) -> Verdict:
+    def judge(self, flow: ConnectionByteCounters, now_s: float) -> Verdict:
         """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
         if not self.connection.is_linked:
             return Verdict.WAIT

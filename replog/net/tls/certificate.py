@@ -42,7 +42,7 @@ _IDENTITY: Final = re.compile(rf"replog://([^/?#]+)/(node|client)/({_NAME})")
 
 
 @attrs.frozen(kw_only=True)
-class Certificate:
+class X509Certificate:
     """The fields of an X.509 certificate that replog uses.
 
     Attributes:
@@ -109,7 +109,7 @@ def identity_uri(cluster: str, kind: Literal["node", "client"], name: str) -> st
     return f"replog://{quote(cluster, safe='')}/{kind}/{name}"
 
 
-def read_certificate(der: bytes) -> Certificate:
+def read_certificate(der: bytes) -> X509Certificate:
     """Parse a DER certificate. Raise ``ValueError`` if it is malformed or does not contain exactly one identity."""
     try:
         fields = _fields(der)
@@ -127,7 +127,7 @@ def read_certificate(der: bytes) -> Certificate:
             "request to your CA, or create certificates with `replog cert`)"
         )
     cluster, kind, name = found[0].groups()
-    return Certificate(
+    return X509Certificate(
         cluster=unquote(cluster),
         principal=Principal("node" if kind == "node" else "client", name),
         is_servers=_SERVES in usages or _KEY_USAGES not in extensions,

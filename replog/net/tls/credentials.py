@@ -23,7 +23,7 @@ from replog.errors import ConfigError
 from replog.process.operating_system import has_permission_bits, is_on_read_only_mount
 from replog.wire.principal import Principal
 
-from .certificate import Certificate, ChainLink, certificates_of, read_certificate, read_link
+from .certificate import ChainLink, X509Certificate, certificates_of, read_certificate, read_link
 from .chain import Chain, chain_of, lacks_a_root
 from .channel import TlsError
 from .handshake_scheduler import HandshakeScheduler
@@ -119,7 +119,7 @@ TlsChoice: TypeAlias = TlsOptions | str | Path | None
 class _Files:
     """The loaded content of the certificate, key and CA files."""
 
-    own: Certificate
+    own: X509Certificate
     serving: ssl.SSLContext
     dialling: ssl.SSLContext
     testing: ssl.SSLContext
@@ -183,7 +183,7 @@ class Credentials:
         self.handshakes = HandshakeScheduler()
 
     @property
-    def own(self) -> Certificate:
+    def own(self) -> X509Certificate:
         """The certificate that this end presents."""
         return self._files.own
 
@@ -243,7 +243,7 @@ class Credentials:
         self._used = self.seen
         return "renewed" if self._files.authorities == before.authorities else "other authorities"
 
-    def _check_holder(self, found: Certificate) -> None:
+    def _check_holder(self, found: X509Certificate) -> None:
         """Reject a reloaded certificate that names another node or cluster.
 
         Otherwise the mistake would go unnoticed until the open connections had to reconnect.
@@ -313,7 +313,7 @@ class Credentials:
         )
 
 
-def certificate_in(path: str) -> Certificate:
+def certificate_in(path: str) -> X509Certificate:
     """Return the first certificate in a PEM file, which is the leaf. Raise ``ConfigError`` if it is unusable."""
     try:
         found = certificates_of(_bytes_of(path))

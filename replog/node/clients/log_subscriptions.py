@@ -45,7 +45,7 @@ class _Subscription:
     is_sent_away: bool = False
 
 
-class Subscriptions:
+class LogSubscriptions:
     """The clients that follow this node's log.
 
     Args:

@@ -14,7 +14,7 @@ from replog.errors import error_text
 ANSWER_BYTES_MAX = 32 * 2**20
 
 
-class Queried(Protocol):
+class QueryRunner(Protocol):
     """The part of ``Applier`` that runs queries."""
 
     def raise_failure(self) -> None: ...
@@ -32,7 +32,9 @@ def checked(answer: bytes) -> bytes:
 
 
 @trio.lowlevel.enable_ki_protection
-def answer_query(state: Queried, request: bytes, passed_on: tuple[type[BaseException], ...] = ()) -> tuple[bytes, bool]:
+def answer_query(
+    state: QueryRunner, request: bytes, passed_on: tuple[type[BaseException], ...] = ()
+) -> tuple[bytes, bool]:
     """Run a query, and return its answer and whether it failed. The answer of a failed query is the error text.
 
     ``query`` is user code and may raise anything. A real Ctrl-C is deferred meanwhile, so a ``KeyboardInterrupt`` also

@@ -339,7 +339,7 @@ class ClientReads:
         """
         link, message, first = read.caller.link, read.message, read.answered
         applier = self._position.applier
-        if applier.refutation is not None or applier.is_bare:  # A joining node can become a witness while a read waits.
+        if applier.refutation is not None or applier.is_stateless:  # a joining node may have become a witness
             read.answered = len(message.requests)
             self._send_elsewhere(link, message.first_id + first, read.answered - first)
             return 0

@@ -24,7 +24,7 @@ from replog.paxos.shared.outbox import Size
 from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
 from replog.wire.codec import Kind, encode_frame
 
-from .log_subscriptions import Subscriptions
+from .log_subscriptions import LogSubscriptions
 from .position import NodePosition
 from .quotas import MemoryQuota
 from .reads import ClientReads
@@ -97,7 +97,7 @@ class Clients:
             attempt=self.attempt,
             is_connected=self.is_connected,
         )
-        self.subscriptions = Subscriptions(position, send=self.enqueue, attempt=self.attempt)
+        self.subscriptions = LogSubscriptions(position, send=self.enqueue, attempt=self.attempt)
         self._last_activity: dict[ClientLink, tuple[int, float]] = {}
 
     # --- connections ---

@@ -1,6 +1,6 @@
-"""The leader's part in verified replies: collect digests, and propose certificates and changes of the guard.
+"""The leader's part in safe deploys: collect digests, and propose certificates and changes of the guard.
 
-One ``Certifier`` lives for one ballot. It asks all members for their digests once per heartbeat interval. While a
+One ``DigestCertifier`` lives for one ballot. It asks all members for their digests once per heartbeat interval. While a
 result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
 needs.
 
@@ -70,7 +70,7 @@ class _Census(msgspec.Struct, frozen=True, gc=False):
     is_permanent: bool
 
 
-class Certifier:
+class DigestCertifier:
     """The leader's task of comparing the members' state digests and logging the agreed one (a certificate).
 
     It also logs which code is in force, and whether replies must wait for certificates. Each ballot has a new one.

@@ -26,7 +26,7 @@ COMPARE_ATTEMPTS: Final = 4
 """How often the peers are asked to find the command. A peer can answer only once it has applied the certificate."""
 
 
-class Recovery:
+class DivergenceRecovery:
     """Recovers a node whose state digest differs from the cluster's: finds the differing command, fetches a snapshot.
 
     The node stays unready until the log names its code as the one in force.

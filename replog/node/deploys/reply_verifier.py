@@ -1,8 +1,8 @@
-"""Connects verified replies to the driver: holds replies back, answers the leader, and reacts to the ledger.
+"""The part of the driver that keeps deploys safe: holds replies back, answers the leader, and reacts to certificates.
 
-``apply.deploys.verified_results`` knows which results are verified. ``Certifier`` does the leader's work, and
-``Recovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs one call
-per slot and one exchange of digests per heartbeat interval.
+``apply.deploys.verified_results`` knows which results are verified. ``DigestCertifier`` does the leader's work, and
+``DivergenceRecovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs
+one call per slot and one exchange of digests per heartbeat interval.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeState
 
-from .digest_certifier import Certifier, Send
-from .divergence_recovery import Recovery
+from .digest_certifier import DigestCertifier, Send
+from .divergence_recovery import DivergenceRecovery
 from .untrusted_slots import Halt, refusal_to_proceed
 
 CERTIFICATE_WAIT_S: Final = 0.005
@@ -53,7 +53,7 @@ def divergence_error(slot: Slot, digest: str, other: str) -> StateDiverged:
     )
 
 
-class Verifier:
+class ReplyVerifier:
     """Holds back a node's replies until its state digests are confirmed, while the members run different code.
 
     It does nothing before cluster version 10, or without a code fingerprint.
@@ -88,8 +88,8 @@ class Verifier:
         self._hurry, self._is_newer_state_known = hurry, is_newer_state_known
         self.code = self._position.applier.code
         """This node's code fingerprint."""
-        self.recovery = Recovery(replica, options, self.code, send, log)
-        self._certifier: Certifier | None = None
+        self.recovery = DivergenceRecovery(replica, options, self.code, send, log)
+        self._certifier: DigestCertifier | None = None
         self._state = self._position.applier.code_state
         self._is_refutation_handled = False
         self._withheld: deque[tuple[Slot, Sequence[Outcome]]] = deque()
@@ -176,7 +176,7 @@ class Verifier:
             return
         self.wake()
         self._is_watching = True
-        self._follow_ledger(applier.code_state)
+        self._follow_code_state(applier.code_state)
         if applier.refutation is not None:
             return
         withheld, verified_through = self._withheld, applier.verified_through
@@ -236,7 +236,7 @@ class Verifier:
         has logged their agreed digest. It is also true if waiting would not help, as without a quorum.
         """
         applier, replica, state, slot = self._position.applier, self._replica, self._state, self._stop_slot
-        if not self.code or state is None or applier.refutation is not None or applier.is_bare:
+        if not self.code or state is None or applier.refutation is not None or applier.is_stateless:
             return True
         if slot is None:
             return False
@@ -304,7 +304,7 @@ class Verifier:
         self._has_met_leader = True
         self._position.applier.hold_results(BEFORE_LOG, chosen_through)
 
-    def _follow_certifier(self, certifier: Certifier | None) -> None:
+    def _follow_certifier(self, certifier: DigestCertifier | None) -> None:
         """Pause or resume the leader's proposals, and log a halt."""
         self.is_paused = certifier is not None and certifier.is_paused
         self._pause_submissions(self.is_paused)
@@ -318,8 +318,8 @@ class Verifier:
             else:
                 self._log.warning("deploy_waiting", **slots, members=[node_name(node) for node in halt.awaited])
 
-    def _follow_ballot(self, now_s: float) -> Certifier | None:
-        """Return the ``Certifier``, which compares digests on a candidate or leader; None on a follower.
+    def _follow_ballot(self, now_s: float) -> DigestCertifier | None:
+        """Return the ``DigestCertifier``, which compares digests on a candidate or leader; None on a follower.
 
         Each ballot of this node gets a new one.
         """
@@ -327,11 +327,11 @@ class Verifier:
         if self._state is None or replica.role is Role.FOLLOWING:
             self._certifier = None
         elif self._certifier is None or self._certifier.ballot != replica.promise:
-            self._certifier = Certifier(replica, self._options, self.code, self._send, now_s)
+            self._certifier = DigestCertifier(replica, self._options, self.code, self._send, now_s)
             self._certifier.guard_own_batches(self._state)
         return self._certifier
 
-    def _follow_ledger(self, state: CodeState | None) -> None:
+    def _follow_code_state(self, state: CodeState | None) -> None:
         """Adopt the applier's verification state, and write a log event for each change, such as new code in force."""
         before, self._state = self._state, state
         if state is None or before is None or state is before or not self.code:
@@ -386,7 +386,7 @@ class Verifier:
         A node that lags also answers when a second request arrives, to show its code and its progress.
         """
         applier = self._position.applier
-        has_state = not applier.is_bare and applier.refutation is None and not self._replica.local_state.is_witness
+        has_state = not applier.is_stateless and applier.refutation is None and not self._replica.local_state.is_witness
         is_final = not has_state or applier.applied_through >= request.chosen_through
         if not (is_final or self._is_report_overdue):
             return

@@ -68,7 +68,7 @@ def own_profile(applier: ApplierPort) -> Profile:
         prepared_version=local.durable,
         founding_version=local.founding,
         python=_PYTHON,
-        machine="" if applier.is_bare else local.machine[-TEXT_CHARACTERS_MAX:],
+        machine="" if applier.is_stateless else local.machine[-TEXT_CHARACTERS_MAX:],
         machine_min=local.machine_min,
         machine_max=local.machine_max,
         oldest_machine=applier.versions.oldest_machine,
@@ -154,7 +154,7 @@ class Upgrades:
             return False
         self._follow(applier)
         progress = applier.versions.migration
-        self._is_busy = not applier.is_bare and (_is_empty(applier) or progress is not None)
+        self._is_busy = not applier.is_stateless and (_is_empty(applier) or progress is not None)
         if _is_outdated(applier):
             self._is_busy = True
             self._await_snapshot(applier, now_s)

@@ -125,7 +125,7 @@ class ApplyQueue:
         self._is_founding = is_founding
         self._position = position
         self._replica = replica
-        self._standing = replica.local_state
+        self._local_state = replica.local_state
         self._options = options
         self._are_reads_ready = clients.reads.are_ready
         self._watchers = watchers
@@ -174,7 +174,7 @@ class ApplyQueue:
         self._has_begun = False
         self._now_s, self.deadline_s = now_s, math.inf
         self.turn_s = self._options.turn_s_max
-        if self._standing.applied_through < self._delay.through:
+        if self._local_state.applied_through < self._delay.through:
             self.turn_s = min(SHORT_TURN_S, self.turn_s)
         return False
 
@@ -187,7 +187,7 @@ class ApplyQueue:
         self._is_stopped = True
         self._delay.end()
 
-    def tell(self) -> None:
+    def report_progress(self) -> None:
         """Report the state machine's progress to the Paxos core."""
         applier = self._position.applier
         slot, digest = applier.checkpoint()
@@ -205,7 +205,7 @@ class ApplyQueue:
             return True
         was_late, self._has_begun, self._is_late = self._is_late, True, False
         if not self._position.applier.is_inside_slot and (
-            self._jobs.is_installing or self._position.applier.applied_through >= self._standing.chosen_through
+            self._jobs.is_installing or self._position.applier.applied_through >= self._local_state.chosen_through
         ):
             return False
         if self._position.applier.refutation is not None:
@@ -215,7 +215,7 @@ class ApplyQueue:
             self.deadline_s = self._delay.deadline_s
             return False
         is_more = self._apply()
-        self.tell()
+        self.report_progress()
         self._is_late = self._propose_settings() or is_more
         return self._is_late
 
@@ -230,7 +230,7 @@ class ApplyQueue:
         elif not self._has_proposed_settings and self._position.applier.applied_through >= established_at:
             if self._is_founding():
                 return False  # only the first batch of the log can set its versions
-            settings = self._position.applier.settings_to_tell()
+            settings = self._position.applier.settings_to_propose()
             self._has_proposed_settings = not settings or replica.submit(settings) is None
             return bool(settings) and self._has_proposed_settings
         return False
@@ -239,7 +239,7 @@ class ApplyQueue:
         jobs = self._jobs
         applier, goal = (
             self._position.applier,
-            self._delay.through if self._is_stopped else self._standing.chosen_through,
+            self._delay.through if self._is_stopped else self._local_state.chosen_through,
         )
         if applier.is_inside_slot:
             if not self._finish():
@@ -251,9 +251,9 @@ class ApplyQueue:
             return False
         if applier.applied_through >= goal or jobs.is_installing:
             return False
-        if self._standing.is_witness and not applier.is_bare:
+        if self._local_state.is_witness and not applier.is_stateless:
             applier.strip()
-        if applier.applied_through + 1 in self._standing.damaged:
+        if applier.applied_through + 1 in self._local_state.damaged:
             return False  # wait for a repair, or for a snapshot that covers the slot
         last = min(goal, applier.applied_through + self._options.apply_slots_max)
         while applier.applied_through < last and not jobs.is_behind():

@@ -29,7 +29,7 @@ from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
 from replog.node.clients.watchers import Watchers
-from replog.node.deploys.reply_verifier import Verifier, divergence_error
+from replog.node.deploys.reply_verifier import ReplyVerifier, divergence_error
 from replog.node.deploys.upgrades import Upgrades
 from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import ApplierPort, StateStorePort
@@ -38,13 +38,13 @@ from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
     ClientOpened,
-    ClientsLookedAt,
     Compacted,
     Event,
     FloorInstalled,
     HandOver,
     IdentityAnswered,
     IdentityUnanswered,
+    IdleCheckDue,
     LinkDrained,
     LogFull,
     PeerArriving,
@@ -54,12 +54,12 @@ from replog.node.interface.events import (
     PeerProfileChanged,
     PrepareToStop,
     RefusedByPeer,
-    Remembered,
     SlotDamaged,
     SlotsRead,
     StateJobDone,
     StopAccepting,
     StopApplying,
+    WatermarkReported,
     Written,
 )
 from replog.node.interface.io_ports import Ports
@@ -77,10 +77,10 @@ from .client_dispatcher import ClientDispatcher
 from .part import Part
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
-from .stage_latency import SlotTimes
+from .stage_latency import StageLatency
 from .subscription_feed import SubscriptionFeed
 from .timer_ticks import TimerTicks
-from .wiped_disk_detector import IdentityCheck
+from .wiped_disk_detector import WipedDiskDetector
 
 _WARNINGS = frozenset(
     {
@@ -119,7 +119,7 @@ def on_notice(
             clients.on_leader_changed()
         case NoticeKind.MEMBERSHIP_CHANGED:
             peer_handler.on_changed()
-            told = MembersChanged(peer_handler.address_book.version, peer_handler.address_book.told)
+            told = MembersChanged(peer_handler.address_book.version, peer_handler.address_book.advertised)
             for link in clients.links:
                 clients.enqueue(link, told)  # long-lived clients could not find new members otherwise
         case NoticeKind.REMOVED:
@@ -198,7 +198,7 @@ class Driver:
             compact_log=self._compact_log,
             on_swapped=self._on_swapped,
         )
-        self.identity_check = IdentityCheck(
+        self.wiped_disk_detector = WipedDiskDetector(
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )
         self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon, lambda: self.verifier.is_paused)
@@ -217,8 +217,8 @@ class Driver:
             self._shrink_log,
             lambda request: self.verifier.on_proceed(request),
         )
-        self.times: SlotTimes = SlotTimes(replica, self.clients, stopwatch)
-        self.verifier: Verifier = Verifier(
+        self.times: StageLatency = StageLatency(replica, self.clients, stopwatch)
+        self.verifier: ReplyVerifier = ReplyVerifier(
             replica,
             self.position,
             self.clients,
@@ -274,15 +274,15 @@ class Driver:
         self.is_due = True
         """Whether there is pending work, so that ``turn`` should be called without waiting for the deadline."""
         self.turns = 0
-        self.told = defaultdict[type, int](int)
+        self.events_received = defaultdict[type, int](int)
         self._handlers = _event_handlers(self)
-        self.apply_queue.tell()
+        self.apply_queue.report_progress()
 
     # --- turns ---
 
     def put(self, event: Event) -> None:
         """Queue an event for the driver's next event-loop iteration (``turn``)."""
-        self.told[type(event)] += 1
+        self.events_received[type(event)] += 1
         if type(event) is ClientMessages or type(event) is ClientOpened or type(event) is ClientClosed:
             if self.times.waits_since_s is None:
                 self.times.on_arrived()
@@ -555,7 +555,7 @@ class Driver:
     def _on_floor_installed(self, event: FloorInstalled) -> None:
         self._log.info("state_installed", applied_through=event.through)
         self.jobs.on_floor_installed()
-        self.apply_queue.tell()
+        self.apply_queue.report_progress()
         self.replica.on_state_installed(event.through, self.position.applier.membership)
         self.verifier.on_state_installed()
 
@@ -582,12 +582,12 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
         PeerArriving: lambda event: replica.failure_detector.on_arriving(event.peer),
         PeerOpened: driver._on_peer_opened,
         PeerProfileChanged: lambda event: driver.upgrades.on_peer_profile(event.peer, event.profile),
-        Remembered: lambda event: driver.peer_handler.on_remembered(event, driver.now_s),
-        RefusedByPeer: lambda event: driver.identity_check.on_refused(event, driver.now_s),
-        IdentityAnswered: lambda event: driver.identity_check.on_answered(event, driver.now_s),
-        IdentityUnanswered: lambda event: driver.identity_check.on_unanswered(event, driver.now_s),
+        WatermarkReported: lambda event: driver.peer_handler.on_watermark_reported(event, driver.now_s),
+        RefusedByPeer: lambda event: driver.wiped_disk_detector.on_refused(event, driver.now_s),
+        IdentityAnswered: lambda event: driver.wiped_disk_detector.on_answered(event, driver.now_s),
+        IdentityUnanswered: lambda event: driver.wiped_disk_detector.on_unanswered(event, driver.now_s),
         PeerClosed: driver._on_peer_closed,
-        ClientsLookedAt: lambda _event: driver.dispatcher.close_idle_clients(driver.now_s),
+        IdleCheckDue: lambda _event: driver.dispatcher.close_idle_clients(driver.now_s),
         LinkDrained: lambda _event: None,  # the turn itself sends the pending replies
         Compacted: lambda event: replica.on_compacted(event.through),
         FloorInstalled: driver._on_floor_installed,

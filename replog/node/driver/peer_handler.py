@@ -13,7 +13,7 @@ from typing import NamedTuple
 from replog.errors import SetBack
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import AddressBook
-from replog.node.interface.events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, Remembered
+from replog.node.interface.events import ChangeMembers, PeerClosed, PeerMessages, PeerOpened, WatermarkReported
 from replog.node.interface.io_ports import PeerPort
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name
 from replog.paxos.disk_rollback import Watermark
@@ -64,7 +64,7 @@ class PeerHandler:
         self._peers = peers
         self._peer_sender = peer_sender
         self.address_book = AddressBook(replica.node, seeds, replica.membership)
-        self._watermark_at_start = replica.memory
+        self._watermark_at_start = replica.watermark
         """This node's watermark at startup."""
         self._greeted: set[NodeId] = set()
         self.suspected_rollbacks: dict[NodeId, SuspectedRollback] = {}
@@ -107,7 +107,7 @@ class PeerHandler:
             for message in event.messages:
                 self._replica.on_message(event.peer, message)
 
-    def on_remembered(self, event: Remembered, now_s: float) -> None:
+    def on_watermark_reported(self, event: WatermarkReported, now_s: float) -> None:
         """Confirm or clear a suspected disk rollback, using the slot and ballot that the peer recorded for this node.
 
         A peer that has restarted since its handshake has forgotten its claim, so its answer cannot clear the suspicion.
@@ -117,7 +117,7 @@ class PeerHandler:
         """
         doubt = self.suspected_rollbacks.get(event.peer)
         if doubt is not None:
-            self._check(doubt.had, event.peer, event.memory)
+            self._check(doubt.had, event.peer, event.watermark)
             if now_s - event.uptime_s <= doubt.at_s:
                 del self.suspected_rollbacks[event.peer]
                 self._replica.on_rollback_suspected(is_doubted=bool(self.suspected_rollbacks))
@@ -142,7 +142,9 @@ class PeerHandler:
             SetBack: An authenticated peer reports more than this node had, so this node's disk was rolled back.
         """
         doubt = self.suspected_rollbacks.get(event.peer)
-        had = doubt.had if doubt else self._replica.memory if event.peer in self._greeted else self._watermark_at_start
+        had = (
+            doubt.had if doubt else self._replica.watermark if event.peer in self._greeted else self._watermark_at_start
+        )
         self._greeted.add(event.peer)
         if event.is_proved:
             self._check(had, event.peer, event.remembered)

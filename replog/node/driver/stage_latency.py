@@ -67,7 +67,7 @@ class _Slot(msgspec.Struct, gc=False):
         )
 
 
-class SlotTimes:
+class StageLatency:
     """Measures the latency of the slots that this node proposes.
 
     Args:

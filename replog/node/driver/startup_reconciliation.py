@@ -14,14 +14,14 @@ from replog.errors import Damaged, Lacking, StorageFull
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership, newest
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.values import STAMPS_SLOTS, decode_membership, stamp_of
 from replog.storage.log.interface import LogStore
 
 
 def reconcile(
     log: LogStore, applied_through: Slot, installed_through: Slot, membership: Membership | None = None
-) -> Recovered:
+) -> RecoveredState:
     """Advance the log to at least the state's applied slot, at startup.
 
     Returns the recovered log, and the newest timestamp among its slots that are chosen but not applied.
@@ -47,7 +47,7 @@ def reconcile(
     )
 
 
-def _newest_stamp(log: LogStore, applied_through: Slot, recovered: Recovered) -> int:
+def _newest_stamp(log: LogStore, applied_through: Slot, recovered: RecoveredState) -> int:
     """Return the newest timestamp in the chosen but unapplied log entries, so that log time never goes back (P11)."""
     last = recovered.chosen_through
     above = max(applied_through, recovered.compacted_through, last - STAMPS_SLOTS)
@@ -64,7 +64,7 @@ def _stamp_at(log: LogStore, slot: Slot) -> int:
 
 def _at_one_position(
     log: LogStore, applied_through: Slot, installed_through: Slot, state_membership: Membership | None
-) -> Recovered:
+) -> RecoveredState:
     """Advance the log to at least the state's position, and return the recovered log.
 
     Up to ``installed_through`` the state came from a peer's snapshot. Those slots are chosen, but the local entries may
@@ -92,7 +92,7 @@ def _at_one_position(
     return log.recover()
 
 
-def _newest_membership(recovered: Recovered, applied_through: Slot) -> Membership:
+def _newest_membership(recovered: RecoveredState, applied_through: Slot) -> Membership:
     """Return the newest chosen membership, including those in slots that the state has applied."""
     found = [decode_membership(record.value) for record in recovered.accepted if record.slot <= applied_through]
     chosen = [recovered.membership, *(membership for membership in found if membership is not None)]

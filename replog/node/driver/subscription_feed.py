@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from replog.node.clients.log_subscriptions import ReadLog, Subscriptions
+from replog.node.clients.log_subscriptions import LogSubscriptions, ReadLog
 from replog.node.clients.position import NodePosition
 from replog.paxos.replica import Replica
 
@@ -17,7 +17,7 @@ class SubscriptionFeed:
 
     def __init__(
         self,
-        subscriptions: Subscriptions,
+        subscriptions: LogSubscriptions,
         replica: Replica,
         position: NodePosition,
         read_log: ReadLog,

@@ -14,7 +14,7 @@ import msgspec
 
 from replog.apply.submission_format import Tick
 from replog.node.clients.position import NodePosition
-from replog.node.deploys.reply_verifier import Verifier
+from replog.node.deploys.reply_verifier import ReplyVerifier
 from replog.paxos.replica import Replica
 
 _TICK: Final = msgspec.msgpack.encode(Tick())
@@ -30,7 +30,7 @@ class TimerTicks:
 
     due_s = -math.inf
 
-    def __init__(self, replica: Replica, position: NodePosition, verifier: Verifier) -> None:
+    def __init__(self, replica: Replica, position: NodePosition, verifier: ReplyVerifier) -> None:
         self._replica, self._position, self._verifier = replica, position, verifier
         self.deadline_s = math.inf
 

@@ -53,7 +53,7 @@ class Inquiry:
     is_address_known: bool = True
 
 
-class IdentityCheck:
+class WipedDiskDetector:
     """Asks peers whether this node's data directory was wiped and recreated, and stops the node voting if it was."""
 
     def __init__(

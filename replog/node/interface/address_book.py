@@ -61,7 +61,7 @@ class AddressBook:
         """The route to each node that this node should be connected to."""
 
     @property
-    def told(self) -> tuple[tuple[NodeId, str], ...]:
+    def advertised(self) -> tuple[tuple[NodeId, str], ...]:
         """The members that have a known address, with that address, as advertised to clients and peers."""
         return tuple((node, address) for node, address in self.addresses.items() if address)
 

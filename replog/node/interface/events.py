@@ -44,14 +44,14 @@ class PeerProfileChanged(msgspec.Struct, array_like=True, frozen=True, gc=False,
     profile: Profile
 
 
-class Remembered(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+class WatermarkReported(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     """A peer has answered a disk rollback check, sent to its known address.
 
     It reports the highest slot and ballot that it has seen from this node, and its own uptime.
     """
 
     peer: NodeId
-    memory: Watermark
+    watermark: Watermark
     uptime_s: float
 
 
@@ -148,7 +148,7 @@ class ClientMessages(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     messages: list[ClientMessage]
 
 
-class ClientsLookedAt(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+class IdleCheckDue(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     """The periodic timer for disconnecting idle clients has fired."""
 
 
@@ -236,7 +236,7 @@ class StopApplying(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=T
 Event = (
     PeerOpened
     | PeerProfileChanged
-    | Remembered
+    | WatermarkReported
     | RefusedByPeer
     | IdentityAnswered
     | IdentityUnanswered
@@ -246,7 +246,7 @@ Event = (
     | ClientOpened
     | ClientClosed
     | ClientMessages
-    | ClientsLookedAt
+    | IdleCheckDue
     | LinkDrained
     | Written
     | Compacted

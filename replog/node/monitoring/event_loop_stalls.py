@@ -19,7 +19,7 @@ a new cause.
 """
 
 
-class LongTurns:
+class EventLoopStalls:
     """Logs slow event-loop iterations at a limited rate, with the number of suppressed warnings."""
 
     def __init__(self, log: EventLog) -> None:

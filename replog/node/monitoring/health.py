@@ -79,7 +79,7 @@ def _unverified(node: NodeView, replica: ReplicaStatus) -> str:
     readiness probe before its digests are compared with the other replicas'.
     """
     applier, state = node.applier, node.applier.code_state
-    if state is None or applier.is_bare or not replica.membership.is_voter(node.node):
+    if state is None or applier.is_stateless or not replica.membership.is_voter(node.node):
         return ""
     chain = applier.digest_chain(())
     if chain.trusted_through >= chain.unguarded_through:

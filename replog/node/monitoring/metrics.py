@@ -36,7 +36,7 @@ UNITS: Final = ("seconds", "bytes", "slot", "slots")
 _Value = TypeVar("_Value", bound=float)
 
 
-class Look:
+class Scrape:
     """The inputs of one scrape. Values that several metrics use are read only once."""
 
     def __init__(self, node: NodeView) -> None:
@@ -55,7 +55,7 @@ class Look:
         self.credentials: Credentials | None = node.transport.trust.credentials
         self.sampler: Sampler = node.sampler
         self.uptime_s: float = node.uptime_s
-        self.turns_s: float = node.long_turns.total_s
+        self.turns_s: float = node.loop_stalls.total_s
         self.storage_bytes: Mapping[str, int] = {
             "log": node.log_store.file_bytes,
             "state": node.state_store.file_bytes,
@@ -73,7 +73,7 @@ class Metric:
 
     name: str
     meaning: str
-    read: Callable[[Look], One | Mapping[str, One]]
+    read: Callable[[Scrape], One | Mapping[str, One]]
     label: str = ""
     is_histogram: bool = False
 
@@ -87,9 +87,9 @@ class Metric:
         last = self.name.removesuffix("_total").rpartition("_")[2]
         return last if last in UNITS else ""
 
-    def family(self, look: Look) -> Family:
+    def family(self, scrape: Scrape) -> Family:
         """Return the metric with its current values."""
-        found = self.read(look)
+        found = self.read(scrape)
         return Family(
             self.name, self.kind, self.meaning, self.label, found if isinstance(found, Mapping) else {"": found}
         )
@@ -97,31 +97,31 @@ class Metric:
 
 def families(node: NodeView) -> Iterator[Family]:
     """Return all of a node's metrics with their current values."""
-    look = Look(node)
-    return (metric.family(look) for metric in METRICS)
+    scrape = Scrape(node)
+    return (metric.family(scrape) for metric in METRICS)
 
 
 def _by_node(values: Mapping[NodeId, _Value]) -> dict[str, One]:
     return {node_name(node): value for node, value in values.items()}
 
 
-def _members(look: Look) -> dict[str, One]:
-    membership = look.replica.membership
+def _members(scrape: Scrape) -> dict[str, One]:
+    membership = scrape.replica.membership
     return {"voter": len(membership.voters), "learner": len(membership.learners)}
 
 
-def _connected(look: Look) -> dict[str, One]:
-    return {node_name(node): int(peer.is_heard) for node, peer in look.replica.peers.items()}
+def _connected(scrape: Scrape) -> dict[str, One]:
+    return {node_name(node): int(peer.is_heard) for node, peer in scrape.replica.peers.items()}
 
 
-def _submissions(look: Look) -> dict[str, One]:
-    dispatcher = look.driver.dispatcher
+def _submissions(scrape: Scrape) -> dict[str, One]:
+    dispatcher = scrape.driver.dispatcher
     refused = dict.fromkeys([refusal.value for refusal in Refusal], 0) | dispatcher.refusals
     return {"taken": dispatcher.submissions - dispatcher.refusals.total(), **refused}
 
 
-def _watch_interruptions(look: Look) -> dict[str, One]:
-    watchers = look.driver.watchers
+def _watch_interruptions(scrape: Scrape) -> dict[str, One]:
+    watchers = scrape.driver.watchers
     return {
         "behind": watchers.cursors_missed,
         "snapshot_expired": watchers.snapshots_expired,
@@ -129,96 +129,102 @@ def _watch_interruptions(look: Look) -> dict[str, One]:
     }
 
 
-def _log_age_s(look: Look) -> dict[str, One]:
-    begins_ms = look.sampler.log_begins_ms
+def _log_age_s(scrape: Scrape) -> dict[str, One]:
+    begins_ms = scrape.sampler.log_begins_ms
     return {"": max(0.0, time.time() - begins_ms / 1000)} if begins_ms else {}
 
 
-def _fetched_s(look: Look) -> dict[str, One]:
+def _fetched_s(scrape: Scrape) -> dict[str, One]:
     began_ms, ended_ms = (
-        look.event_times_ms.get("state_transfer_began", 0),
-        look.event_times_ms.get("state_installed", 0),
+        scrape.event_times_ms.get("state_transfer_began", 0),
+        scrape.event_times_ms.get("state_installed", 0),
     )
     return {"": (ended_ms - began_ms) / 1000} if 0 < began_ms <= ended_ms else {}
 
 
-def _queue_bytes(look: Look) -> int:
-    return next(size.count for size in look.replica.sizes if size.what == "queued bytes")
+def _queue_bytes(scrape: Scrape) -> int:
+    return next(size.count for size in scrape.replica.sizes if size.what == "queued bytes")
 
 
-def _clock_offset_s(look: Look) -> float:
-    return (look.replica.clock_offset_ms or 0) / 1000
+def _clock_offset_s(scrape: Scrape) -> float:
+    return (scrape.replica.clock_offset_ms or 0) / 1000
 
 
-def _certificate_left_s(look: Look) -> dict[str, One]:
-    credentials = look.credentials
+def _certificate_left_s(scrape: Scrape) -> dict[str, One]:
+    credentials = scrape.credentials
     return {} if credentials is None else {"": credentials.valid_until.timestamp() - time.time()}
 
 
-def _certificate_lifetime_s(look: Look) -> dict[str, One]:
-    if look.credentials is None:
+def _certificate_lifetime_s(scrape: Scrape) -> dict[str, One]:
+    if scrape.credentials is None:
         return {}
-    chain = look.credentials.chain
+    chain = scrape.credentials.chain
     return {"": chain.lifetime_of(chain.first_to_expire).total_seconds()}
 
 
-def _resident_bytes(_look: Look) -> dict[str, One]:
+def _resident_bytes(_scrape: Scrape) -> dict[str, One]:
     size = resident_bytes()
     return {} if size is None else {"": size}
 
 
 METRICS: Final = (
     # leadership
-    Metric("replog_build_info", "Always 1; the label gives the replog version.", lambda _look: {RELEASE: 1}, "version"),
-    Metric("replog_uptime_seconds", "Time since the node started.", lambda look: look.uptime_s),
-    Metric("replog_is_leader", "1 if the node is the leader.", lambda look: int(look.replica.is_leading)),
-    Metric("replog_has_leader", "1 if the node knows the current leader.", lambda look: int(bool(look.replica.leader))),
+    Metric(
+        "replog_build_info", "Always 1; the label gives the replog version.", lambda _scrape: {RELEASE: 1}, "version"
+    ),
+    Metric("replog_uptime_seconds", "Time since the node started.", lambda scrape: scrape.uptime_s),
+    Metric("replog_is_leader", "1 if the node is the leader.", lambda scrape: int(scrape.replica.is_leading)),
+    Metric(
+        "replog_has_leader", "1 if the node knows the current leader.", lambda scrape: int(bool(scrape.replica.leader))
+    ),
     Metric(
         "replog_has_quorum",
         "1 if the node is, or is in contact with, a leader that reaches a quorum.",
-        lambda look: int(look.replica.is_quorum_heard),
+        lambda scrape: int(scrape.replica.is_quorum_heard),
     ),
-    Metric("replog_is_voting", "1 if the node is a voter and is voting.", lambda look: int(look.replica.is_voting)),
+    Metric("replog_is_voting", "1 if the node is a voter and is voting.", lambda scrape: int(scrape.replica.is_voting)),
     Metric(
         "replog_is_abstaining",
         "1 if the node is a voter but has stopped voting because it cannot trust its disk.",
-        lambda look: int(look.replica.membership.is_voter(look.node) and not look.replica.is_voting),
+        lambda scrape: int(scrape.replica.membership.is_voter(scrape.node) and not scrape.replica.is_voting),
     ),
     Metric(
-        "replog_ballots_started_total", "Elections that the node has started.", lambda look: look.replica.ballots_begun
+        "replog_ballots_started_total",
+        "Elections that the node has started.",
+        lambda scrape: scrape.replica.ballots_begun,
     ),
-    Metric("replog_ballots_won_total", "Elections that the node has won.", lambda look: look.replica.times_leader),
+    Metric("replog_ballots_won_total", "Elections that the node has won.", lambda scrape: scrape.replica.times_leader),
     Metric(
         "replog_leader_changes_total",
         "Leader changes that the node has seen, including to itself.",
-        lambda look: look.events.get("leader_changed", 0),
+        lambda scrape: scrape.events.get("leader_changed", 0),
     ),
     Metric("replog_members", "Members in the node's current membership, by role.", _members, "role"),
     Metric(
         "replog_membership_version",
         "The membership version, which each change increments.",
-        lambda look: look.replica.membership.version,
+        lambda scrape: scrape.replica.membership.version,
     ),
     # the log
     Metric(
         "replog_chosen_slot",
         "The slot up to which the node knows the log to be committed.",
-        lambda look: look.replica.chosen_through,
+        lambda scrape: scrape.replica.chosen_through,
     ),
     Metric(
         "replog_applied_slot",
         "The last slot that the node's state machine has applied.",
-        lambda look: look.applier.applied_through,
+        lambda scrape: scrape.applier.applied_through,
     ),
     Metric(
         "replog_durable_state_slot",
         "The slot up to which the node's state is flushed to disk.",
-        lambda look: look.applier.durable_through,
+        lambda scrape: scrape.applier.durable_through,
     ),
     Metric(
         "replog_first_log_slot",
         "The first slot still in the log. A peer that needs an earlier one must install a snapshot.",
-        lambda look: look.replica.compacted_through + 1,
+        lambda scrape: scrape.replica.compacted_through + 1,
     ),
     Metric(
         "replog_log_oldest_age_seconds",
@@ -233,51 +239,53 @@ METRICS: Final = (
     Metric(
         "replog_apply_behind_seconds",
         "How long committed slots have been waiting to be applied.",
-        lambda look: look.sampler.behind_s,
+        lambda scrape: scrape.sampler.behind_s,
     ),
     Metric(
         "replog_window_slots",
         "Slots that this node has proposed and that are not committed yet.",
-        lambda look: look.replica.slots_in_flight,
+        lambda scrape: scrape.replica.slots_in_flight,
     ),
     Metric(
         "replog_oldest_proposal_seconds",
         "How long this node's oldest uncommitted proposal has been waiting; 0 if there is none.",
-        lambda look: look.driver.times.oldest_proposal_s,
+        lambda scrape: scrape.driver.times.oldest_proposal_s,
     ),
     Metric(
-        "replog_queue_submissions", "Submissions waiting to be proposed.", lambda look: look.replica.submissions_waiting
+        "replog_queue_submissions",
+        "Submissions waiting to be proposed.",
+        lambda scrape: scrape.replica.submissions_waiting,
     ),
     Metric("replog_queue_bytes", "Total size of the submissions waiting to be proposed.", _queue_bytes),
     Metric(
         "replog_batches_held_total",
         "Batches that were delayed by up to `hold_s` to collect more commands.",
-        lambda look: look.replica.batches_held,
+        lambda scrape: scrape.replica.batches_held,
     ),
     # peers
     Metric("replog_peer_connected", "1 if the peer answers this node's heartbeats.", _connected, "node"),
     Metric(
         "replog_peer_answer_seconds",
         "Round-trip time of the latest heartbeat to the peer, including the peer's event-loop delay.",
-        lambda look: _by_node(answer_times(look.replica)),
+        lambda scrape: _by_node(answer_times(scrape.replica)),
         "node",
     ),
     Metric(
         "replog_peer_lag_slots",
         "Committed slots that the peer had not applied at its last report.",
-        lambda look: _by_node(slots_behind(look.replica)),
+        lambda scrape: _by_node(slots_behind(scrape.replica)),
         "node",
     ),
     Metric(
         "replog_peer_sent_bytes_total",
         "Bytes sent to the peer on the current connection.",
-        lambda look: _by_node({peer: link.bytes_sent for peer, link in look.peer_links.items()}),
+        lambda scrape: _by_node({peer: link.bytes_sent for peer, link in scrape.peer_links.items()}),
         "node",
     ),
     Metric(
         "replog_peer_received_bytes_total",
         "Bytes received from the peer on the current connection.",
-        lambda look: _by_node({peer: link.bytes_received for peer, link in look.peer_links.items()}),
+        lambda scrape: _by_node({peer: link.bytes_received for peer, link in scrape.peer_links.items()}),
         "node",
     ),
     # commands and reads
@@ -290,60 +298,64 @@ METRICS: Final = (
     Metric(
         "replog_commands_applied_total",
         "Commands that the state machine has applied.",
-        lambda look: look.counted["commands_applied"],
+        lambda scrape: scrape.counted["commands_applied"],
     ),
     Metric(
         "replog_commands_failed_total",
         "Applied commands that raised an exception and had their writes rolled back.",
-        lambda look: look.counted["commands_failed"],
+        lambda scrape: scrape.counted["commands_failed"],
     ),
     Metric(
         "replog_commands_repeated_total",
         "Duplicate commands that were answered from their session's cached replies.",
-        lambda look: look.counted["commands_repeated"],
+        lambda scrape: scrape.counted["commands_repeated"],
     ),
     Metric(
         "replog_command_seconds",
         "Time from a command's arrival at the leader until it is applied there, for each slot's first command.",
-        lambda look: look.driver.times.whole.quantiles(),
+        lambda scrape: scrape.driver.times.whole.quantiles(),
         is_histogram=True,
     ),
     Metric(
         "replog_stage_seconds",
         "Command latency by stage: queueing, the leader's log write, waiting for a quorum, and applying.",
-        lambda look: {stage: times.quantiles() for stage, times in look.driver.times.stages.items()},
+        lambda scrape: {stage: times.quantiles() for stage, times in scrape.driver.times.stages.items()},
         "stage",
         is_histogram=True,
     ),
     Metric(
         "replog_reads_total",
         "Accepted queries, by consistency level. Refused queries are not counted; clients retry them.",
-        lambda look: {"linearizable": look.driver.dispatcher.reads, "stale": look.driver.dispatcher.reads_stale},
+        lambda scrape: {"linearizable": scrape.driver.dispatcher.reads, "stale": scrape.driver.dispatcher.reads_stale},
         "consistency",
     ),
     Metric(
         "replog_read_confirm_seconds",
         "Time from a linearizable read's arrival at the leader until a quorum confirms its leadership.",
-        lambda look: look.driver.clients.reads.confirming_us.quantiles(),
+        lambda scrape: scrape.driver.clients.reads.confirming_us.quantiles(),
         is_histogram=True,
     ),
-    Metric("replog_sessions", "Open client sessions in the replicated state.", lambda look: look.applier.sessions_open),
+    Metric(
+        "replog_sessions", "Open client sessions in the replicated state.", lambda scrape: scrape.applier.sessions_open
+    ),
     Metric(
         "replog_sessions_expired_total",
         "Sessions that expired because their clients were inactive for too long.",
-        lambda look: look.counted["sessions_expired"],
+        lambda scrape: scrape.counted["sessions_expired"],
     ),
     # watches
-    Metric("replog_watchers", "Watches that this node serves as the leader.", lambda look: look.driver.watchers.count),
+    Metric(
+        "replog_watchers", "Watches that this node serves as the leader.", lambda scrape: scrape.driver.watchers.count
+    ),
     Metric(
         "replog_watch_batches_total",
         "Batches of changes and pages of snapshots that were sent to watchers.",
-        lambda look: look.driver.watchers.batches_sent,
+        lambda scrape: scrape.driver.watchers.batches_sent,
     ),
     Metric(
         "replog_watch_snapshots_total",
         "Snapshots that were begun for watchers.",
-        lambda look: look.driver.watchers.snapshots_begun,
+        lambda scrape: scrape.driver.watchers.snapshots_begun,
     ),
     Metric(
         "replog_watch_interruptions_total",
@@ -354,136 +366,138 @@ METRICS: Final = (
     Metric(
         "replog_watch_history_bytes",
         "Memory used for the recent writes that the node keeps while any client watches.",
-        lambda look: look.applier.feed.history_bytes,
+        lambda scrape: scrape.applier.feed.history_bytes,
     ),
     Metric(
         "replog_watch_history_slots",
         "Recent slots whose writes the node keeps. A watcher that is further behind gets a new snapshot.",
-        lambda look: look.applier.feed.history_slots,
+        lambda scrape: scrape.applier.feed.history_slots,
     ),
     # timers
-    Metric("replog_timers", "Pending timers in the replicated state.", lambda look: look.applier.timers_pending),
+    Metric("replog_timers", "Pending timers in the replicated state.", lambda scrape: scrape.applier.timers_pending),
     Metric(
         "replog_timers_fired_total",
         "Timers that have fired on this node. They also count as applied commands.",
-        lambda look: look.counted["timers_fired"],
+        lambda scrape: scrape.counted["timers_fired"],
     ),
     Metric(
         "replog_timers_failed_total",
         "Fired timers that raised an exception and had their writes rolled back.",
-        lambda look: look.counted["timers_failed"],
+        lambda scrape: scrape.counted["timers_failed"],
     ),
     Metric(
         "replog_timer_late_seconds",
         "How long after its scheduled time the most recent timer fired, in log time.",
-        lambda look: look.applier.timer_late_ms / 1000,
+        lambda scrape: scrape.applier.timer_late_ms / 1000,
     ),
     # disks
     Metric(
         "replog_log_commit_seconds",
         "Duration of a group commit to the log, including the fsync.",
-        lambda look: look.log.latencies_us,
+        lambda scrape: scrape.log.latencies_us,
         is_histogram=True,
     ),
     Metric(
         "replog_oldest_write_seconds",
         "How long the oldest pending log write has been in flight; 0 if there is none.",
-        lambda look: look.replica.oldest_write_age_s(trio.current_time()),
+        lambda scrape: scrape.replica.oldest_write_age_s(trio.current_time()),
     ),
-    Metric("replog_log_records_total", "Slots written to the log.", lambda look: look.log.records),
+    Metric("replog_log_records_total", "Slots written to the log.", lambda scrape: scrape.log.records),
     Metric(
-        "replog_log_record_bytes_total", "Bytes of slot values written to the log.", lambda look: look.log.record_bytes
+        "replog_log_record_bytes_total",
+        "Bytes of slot values written to the log.",
+        lambda scrape: scrape.log.record_bytes,
     ),
     Metric(
         "replog_log_waits_for_space_total",
         "Log writes that had to wait because the disk was full.",
-        lambda look: look.log.waits_for_space,
+        lambda scrape: scrape.log.waits_for_space,
     ),
-    Metric("replog_state_flushes_total", "Flushes of the state to disk.", lambda look: look.driver.jobs.flushes),
+    Metric("replog_state_flushes_total", "Flushes of the state to disk.", lambda scrape: scrape.driver.jobs.flushes),
     Metric(
         "replog_snapshot_chunks_total",
         "Snapshot chunks sent or received, by direction.",
-        lambda look: {"sent": look.driver.jobs.chunks_sent, "received": look.driver.jobs.chunks_stored},
+        lambda scrape: {"sent": scrape.driver.jobs.chunks_sent, "received": scrape.driver.jobs.chunks_stored},
         "direction",
     ),
     Metric(
         "replog_storage_bytes",
         "Disk space used by each of the node's stores.",
-        lambda look: look.storage_bytes,
+        lambda scrape: scrape.storage_bytes,
         "store",
     ),
     Metric(
         "replog_storage_free_bytes",
         "Free space inside each store's file, which is reused before the file grows. `replog compact` returns it.",
-        lambda look: look.sampler.free_bytes,
+        lambda scrape: scrape.sampler.free_bytes,
         "store",
     ),
     Metric(
         "replog_storage_limit_bytes",
         "The size limit of the log; absent unless `[log] bytes_max` is set.",
-        lambda look: {"": look.bytes_max} if look.bytes_max else {},
+        lambda scrape: {"": scrape.bytes_max} if scrape.bytes_max else {},
     ),
     Metric(
         "replog_disk_free_bytes",
         "Free space on the log's disk or the state's disk, whichever has less.",
-        lambda look: look.sampler.disk_free_bytes,
+        lambda scrape: scrape.sampler.disk_free_bytes,
     ),
     Metric(
         "replog_disk_size_bytes",
         "Total size of the disk that `replog_disk_free_bytes` describes.",
-        lambda look: look.sampler.disk_size_bytes,
+        lambda scrape: scrape.sampler.disk_size_bytes,
     ),
     Metric(
         "replog_storage_full",
         "1 while the node rejects new commands because its storage is full.",
-        lambda look: int(look.replica.is_storage_full),
+        lambda scrape: int(scrape.replica.is_storage_full),
     ),
     # backups and archives
     Metric(
         "replog_backup_last_success_timestamp_seconds",
         "Unix time of the last successful backup reported to this node; 0 if there was none.",
-        lambda look: look.driver.jobs.backup_time_ms / 1000,
+        lambda scrape: scrape.driver.jobs.backup_time_ms / 1000,
     ),
     Metric(
         "replog_archived_slot",
         "The last slot reported to this node as archived; 0 if there is none.",
-        lambda look: look.applier.safe.archived_at(look.applier.applied_through),
+        lambda scrape: scrape.applier.safe.archived_at(scrape.applier.applied_through),
     ),
     # health
     Metric(
         "replog_state_contradicted",
         "1 while the node's state differs from another node's and no majority is known to agree with it.",
-        lambda look: int(look.replica.contradiction is not None),
+        lambda scrape: int(scrape.replica.contradiction is not None),
     ),
     Metric(
         "replog_replies_guarded",
         "1 while replies wait for a certificate, because nodes run different code or verify_always is set.",
-        lambda look: int(look.applier.code_state is not None and look.applier.code_state.is_guarded),
+        lambda scrape: int(scrape.applier.code_state is not None and scrape.applier.code_state.is_guarded),
     ),
     Metric(
         "replog_code_outvoted",
         "1 while the node is not ready because its code has computed other results than the cluster.",
-        lambda look: int(bool(look.driver.verifier.recovery.finding)),
+        lambda scrape: int(bool(scrape.driver.verifier.recovery.finding)),
     ),
     Metric(
         "replog_deploy_halted",
         "1 on a leader that answers nothing after a deploy, until a member returns or the previous code runs.",
-        lambda look: int(look.driver.verifier.halt is not None),
+        lambda scrape: int(scrape.driver.verifier.halt is not None),
     ),
     Metric(
         "replog_slots_unverified_timestamp_seconds",
         "When the node last applied results that may contradict earlier replies; 0 if it has not since it started.",
-        lambda look: look.event_times_ms.get("slots_unverified", 0) / 1000,
+        lambda scrape: scrape.event_times_ms.get("slots_unverified", 0) / 1000,
     ),
     Metric(
         "replog_state_refutations_total",
         "Times that a certificate contradicted the node's state, so that the node needed a snapshot.",
-        lambda look: look.driver.verifier.recovery.times_refuted,
+        lambda scrape: scrape.driver.verifier.recovery.times_refuted,
     ),
     Metric(
         "replog_digest_slot",
         "The slot of the latest state digest that the node compares with its peers.",
-        lambda look: look.applier.checkpoint()[0],
+        lambda scrape: scrape.applier.checkpoint()[0],
     ),
     Metric(
         "replog_clock_offset_seconds",
@@ -493,19 +507,19 @@ METRICS: Final = (
     Metric(
         "replog_events_total",
         "Log events at level `info` and above, by event name.",
-        lambda look: dict.fromkeys(WATCHED_EVENTS, 0) | look.events,
+        lambda scrape: dict.fromkeys(WATCHED_EVENTS, 0) | scrape.events,
         "event",
     ),
     Metric(
         "replog_links_total",
         "Connections that were refused, dropped or closed, by cause.",
-        lambda look: look.links,
+        lambda scrape: scrape.links,
         "what",
     ),
     Metric(
         "replog_links_open",
         "Open client connections, including one-shot and pending ones.",
-        lambda look: look.links_open,
+        lambda scrape: scrape.links_open,
     ),
     Metric(
         "replog_certificate_left_seconds",
@@ -520,24 +534,24 @@ METRICS: Final = (
     Metric(
         "replog_losses_total",
         "Output that the process had to drop, such as log lines, by kind.",
-        lambda _look: dict(losses),
+        lambda _scrape: dict(losses),
         "what",
     ),
     # the process
     Metric(
         "replog_turn_seconds_total",
         "Time that the event loop spent running the replica. A rate near 1 means that the node is saturated.",
-        lambda look: look.turns_s,
+        lambda scrape: scrape.turns_s,
     ),
     Metric(
         "replog_event_loop_late_seconds",
         "The largest event-loop delay in the last two seconds.",
-        lambda look: look.sampler.activity.late_ms / 1000,
+        lambda scrape: scrape.sampler.activity.late_ms / 1000,
     ),
     Metric(
         "process_cpu_seconds_total",
         "CPU time used by the process, including all threads.",
-        lambda _look: time.process_time(),
+        lambda _scrape: time.process_time(),
     ),
     Metric("process_resident_memory_bytes", "Resident memory size of the process.", _resident_bytes),
 )

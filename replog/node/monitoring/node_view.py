@@ -7,8 +7,8 @@ from typing import Protocol
 from replog.node.driver.driver import Driver
 from replog.node.event_log import EventMemory
 from replog.node.interface.applier_port import ApplierPort
-from replog.node.runtime.incoming_message_handler import LinkHandler
-from replog.node.runtime.log_worker import LogPort
+from replog.node.runtime.incoming_message_handler import IncomingMessageHandler
+from replog.node.runtime.log_worker import LogWorker
 from replog.node.settings import ReplicaConfig
 from replog.node.transport.transport import Transport
 from replog.paxos.ballot import NodeId
@@ -17,7 +17,7 @@ from replog.storage.log.interface import Identity, LogStore
 from replog.storage.state.interface import StateStore
 from replog.wire.status import NodeStatus
 
-from .event_loop_stalls import LongTurns
+from .event_loop_stalls import EventLoopStalls
 from .sampler import Sampler
 
 
@@ -32,13 +32,13 @@ class NodeView(Protocol):
     code_doubt: str
     log: EventMemory
     driver: Driver
-    log_port: LogPort
+    log_port: LogWorker
     log_store: LogStore
     state_store: StateStore
-    link_handler: LinkHandler
+    message_handler: IncomingMessageHandler
     transport: Transport
     sampler: Sampler
-    long_turns: LongTurns
+    loop_stalls: EventLoopStalls
 
     @property
     def replica(self) -> Replica: ...

@@ -20,7 +20,7 @@ import trio
 from replog.errors import StorageError
 from replog.histogram import Quantiles
 from replog.node.driver.driver import Driver
-from replog.node.runtime.log_worker import LogPort
+from replog.node.runtime.log_worker import LogWorker
 from replog.node.runtime.threads import in_thread
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.values import stamp_of
@@ -29,7 +29,7 @@ from replog.storage.state.interface import StateStore
 from replog.wire.status import Activity
 
 from .catch_up_tracker import CatchUpTracker
-from .event_loop_stalls import LongTurns
+from .event_loop_stalls import EventLoopStalls
 
 SAMPLE_INTERVAL_S: Final = 0.5
 SAMPLES_PER_SPAN: Final = 4
@@ -60,10 +60,10 @@ class Sampler:
     def __init__(
         self,
         driver: Driver,
-        log_port: LogPort,
+        log_port: LogWorker,
         log_store: LogStore,
         state_store: StateStore,
-        long_turns: LongTurns,
+        loop_stalls: EventLoopStalls,
         data_dir: Path,
     ) -> None:
         self._driver = driver
@@ -71,7 +71,7 @@ class Sampler:
         self._log_port = log_port
         self._log_store = log_store
         self._state_store = state_store
-        self._long_turns = long_turns
+        self._long_turns = loop_stalls
         self._data_dir = data_dir
         self._goal = 0
         self._goal_at_s = 0.0
@@ -114,7 +114,7 @@ class Sampler:
                 commits = counts.commits.since(before.commits)
                 self._syncs_ms.append((commits.at(0.5) / 1000, self.activity.sync_p99_ms))
             before, self._late_s = counts, 0.0
-            events = self._driver.told.copy()
+            events = self._driver.events_received.copy()
             since = {kind.__name__: count - self._events_before.get(kind, 0) for kind, count in events.items()}
             self._events.append({name: count for name, count in since.items() if count})
             self._events_before = events

@@ -10,7 +10,7 @@ import attrs
 from replog.apply.deploys.verified_results import CodeState
 from replog.apply.metadata import Restored
 from replog.node.driver.driver import Driver
-from replog.node.runtime.handshake import PeerMemory
+from replog.node.runtime.handshake import PeerIncarnations
 from replog.node.second_founding import second_founding_warning
 from replog.paxos.ballot import BEFORE_LOG, NodeId, node_name
 from replog.paxos.member_labels import retired_members
@@ -67,14 +67,14 @@ def report(node: NodeView) -> NodeStatus:
         applied_through=applier.applied_through,
         compacted_through=replica.compacted_through,
         durable_through=applier.durable_through,
-        digest="" if applier.is_bare or applier.applied_through > verified_through else applier.digest.hex(),
+        digest="" if applier.is_stateless or applier.applied_through > verified_through else applier.digest.hex(),
         checkpoint_slot=checkpoint_slot,
         checkpoint_digest=checkpoint_digest.hex(),
         is_voter=is_voter,
         is_voting=replica.is_voting,
         has_quorum=replica.is_quorum_heard,
         is_doubted=bool(driver.peer_handler.suspected_rollbacks),
-        is_reformatted=driver.identity_check.is_reformatted,
+        is_reformatted=driver.wiped_disk_detector.is_reformatted,
         awaited_peers=[node_name(peer) for peer in replica.awaited_peers],
         is_storage_full=replica.is_storage_full,
         is_quota_full=replica.is_storage_full and _is_log_at_quota(node),
@@ -115,7 +115,7 @@ def report(node: NodeView) -> NodeStatus:
         slow=driver.times.slowest.slots(driver.times.time_ms),
         events=node.log.newest(EVENTS_SHOWN),
     )
-    return _with_members(status, driver, replica, node.link_handler.handshake.memory)
+    return _with_members(status, driver, replica, node.message_handler.handshake.known_peers)
 
 
 def _compaction(node: NodeView) -> CompactionStatus:
@@ -149,7 +149,7 @@ def _versions(driver: Driver) -> NodeVersions:
         migrating_from=progress.from_version if progress else None,
         migration_steps=progress.steps if progress else 0,
         migration_error=progress.error if progress else "",
-        code="" if driver.applier.is_bare else driver.verifier.code,
+        code="" if driver.applier.is_stateless else driver.verifier.code,
         code_in_force=code_state.in_force,
         is_guarded=code_state.is_guarded,
         certified_through=code_state.certified_slot,
@@ -161,15 +161,17 @@ def _versions(driver: Driver) -> NodeVersions:
 
 
 def _role(driver: Driver, replica: ReplicaStatus, *, is_voter: bool) -> str:
-    if driver.applier.is_bare or replica.is_witness:
+    if driver.applier.is_stateless or replica.is_witness:
         return "witness"
     return _ROLE_NAMES[replica.role] if is_voter else "learner"
 
 
-def _with_members(status: NodeStatus, driver: Driver, replica: ReplicaStatus, memory: PeerMemory) -> NodeStatus:
+def _with_members(
+    status: NodeStatus, driver: Driver, replica: ReplicaStatus, known_peers: PeerIncarnations
+) -> NodeStatus:
     """Return ``status`` with the membership fields filled in from the log."""
     membership = replica.membership
-    known = [Member(node, incarnation=incarnation) for node, incarnation in sorted(memory.incarnations.items())]
+    known = [Member(node, incarnation=incarnation) for node, incarnation in sorted(known_peers.incarnations.items())]
     return attrs.evolve(
         status,
         membership_version=membership.version,
@@ -179,7 +181,7 @@ def _with_members(status: NodeStatus, driver: Driver, replica: ReplicaStatus, me
         witnesses=[node_name(member) for member in membership.witnesses],
         next_node=node_name(membership.unused_from),
         incarnations={node_name(one.node): one.incarnation.hex() for one in membership.described if one.incarnation},
-        met={node_name(one): met.hex() for one in membership.members if (met := memory.incarnation_of(one))},
+        met={node_name(one): met.hex() for one in membership.members if (met := known_peers.incarnation_of(one))},
         retired={node_name(one.node): one.incarnation.hex() for one in retired_members(membership, known)},
         addressed=[node_name(one.node) for one in membership.described if one.address],
         abstaining=sorted(node_name(one) for one, peer in replica.peers.items() if peer.is_abstaining),
@@ -200,8 +202,8 @@ def heard(replica: ReplicaStatus) -> dict[str, Any]:
     """Return the ``NodeStatus`` fields that hold the log position and promise that each peer has reported."""
     remembered = {node_name(one): peer.watermark for one, peer in replica.peers.items()}
     return {
-        "heard": {name: memory.log_through for name, memory in remembered.items()},
-        "promised": {name: str(memory.promise) for name, memory in remembered.items()},
+        "heard": {name: known_peers.log_through for name, known_peers in remembered.items()},
+        "promised": {name: str(known_peers.promise) for name, known_peers in remembered.items()},
     }
 
 
@@ -252,7 +254,7 @@ def _lacks(node: NodeView) -> list[str]:
 
 def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
     """Yield what the operator should know although the node works."""
-    if node.code_doubt and not node.applier.is_bare:
+    if node.code_doubt and not node.applier.is_stateless:
         yield f"its code fingerprint is unsure, so replies are guarded, which is slower: {node.code_doubt.rstrip('.')}."
     if warning := second_founding_warning(node.config, replica.membership):
         yield warning

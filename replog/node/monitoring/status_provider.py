@@ -24,7 +24,7 @@ AskAll = Callable[[Sequence[str]], Awaitable[dict[str, Any]]]
 """Queries the nodes at the given addresses, and returns a JSON-serializable result."""
 
 
-def told(node: NodeView, part: str) -> bytes:
+def encode_status_part(node: NodeView, part: str) -> bytes:
     """Return the JSON reply to a ``StatusRequest``. ``part`` selects the report, such as ``history`` or ``debug``."""
     match part:
         case "history":

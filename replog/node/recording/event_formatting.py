@@ -90,7 +90,7 @@ def _size(value: Any) -> str:
     return str(value)
 
 
-def stands_line(driver: Driver) -> str:
+def summary_line(driver: Driver) -> str:
     """Summarize the driver's state between iterations in one line, which replay compares to detect divergence."""
     replica = driver.replica
     return (

@@ -28,12 +28,12 @@ from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
     ClientOpened,
-    ClientsLookedAt,
     Compacted,
     FloorInstalled,
     HandOver,
     IdentityAnswered,
     IdentityUnanswered,
+    IdleCheckDue,
     LinkDrained,
     LogFull,
     PeerArriving,
@@ -43,15 +43,15 @@ from replog.node.interface.events import (
     PeerProfileChanged,
     PrepareToStop,
     RefusedByPeer,
-    Remembered,
     SlotDamaged,
     SlotsRead,
     StopAccepting,
     StopApplying,
+    WatermarkReported,
     Written,
 )
 from replog.paxos.ballot import NodeId
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.wire.version_negotiation import RELEASE
 
 RECORD_VERSION = 4
@@ -71,7 +71,7 @@ class JobDone(msgspec.Struct, array_like=True, frozen=True, tag=True):
 RecordedEvent = (
     PeerOpened
     | PeerProfileChanged
-    | Remembered
+    | WatermarkReported
     | RefusedByPeer
     | IdentityAnswered
     | IdentityUnanswered
@@ -81,7 +81,7 @@ RecordedEvent = (
     | ClientOpened
     | ClientClosed
     | ClientMessages
-    | ClientsLookedAt
+    | IdleCheckDue
     | LinkDrained
     | Written
     | Compacted
@@ -134,7 +134,7 @@ class Beginning(msgspec.Struct, array_like=True, frozen=True, tag=True):
     seeds: dict[NodeId, str]
     paxos: dict[str, Any]
     options: dict[str, Any]
-    recovered: Recovered
+    recovered: RecoveredState
     seed: int
     now_s: float
     time_ms: int
@@ -149,7 +149,7 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
         first_event: The sequence number of the first of ``events``, which were queued since the previous turn.
         over_at: The index of the first clock reading at or past the turn's deadline; 0 if there was none.
         entries: The calls, reads and events during the turn, in order.
-        stands: A summary of the driver's state after the turn.
+        summary: A summary of the driver's state after the turn.
         error: The class name of the exception that the turn raised, if any.
     """
 
@@ -160,7 +160,7 @@ class Turn(msgspec.Struct, array_like=True, frozen=True, tag=True):
     time_ms: int
     over_at: int
     entries: list[Entry]
-    stands: str
+    summary: str
     error: str
 
 

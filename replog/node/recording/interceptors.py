@@ -62,7 +62,7 @@ def intercepted(tape: Tape, dependencies: DriverDependencies) -> DriverDependenc
         stopwatch=dependencies["stopwatch"],
         log=_EventLog(tape, dependencies["log"]),
         status=lambda part: tape.call(
-            "reports its status", bytes, lambda: dependencies["status"](part), tape.contents.data
+            "reports its status", bytes, lambda: dependencies["status"](part), tape.redactor.data
         ),
     )
 
@@ -75,9 +75,9 @@ class _Log:
     inner: LogPort
 
     def write(self, ticket: int, write: LogWrite, *, may_wait: bool) -> bool:
-        contents, manner = self.tape.contents, "and may wait" if may_wait else "and goes on"
+        redactor, manner = self.tape.redactor, "and may wait" if may_wait else "and goes on"
         text = f"{describe_write(self.tape.node, write)}, as {ticket}, {manner}"
-        line = f"{text} {contents.fingerprint(contents.write(write))}"
+        line = f"{text} {redactor.fingerprint(redactor.write(write))}"
         return self.tape.call(line, bool, lambda: self.inner.write(ticket, write, may_wait=may_wait))
 
     def read(self, first: Slot, last: Slot, *, slots_max: int, bytes_max: int) -> list[AcceptedSlot]:
@@ -85,7 +85,7 @@ class _Log:
             f"reads slots {first}..{last}, at most {slots_max} of {bytes_max} bytes",
             list[AcceptedSlot],
             lambda: self.inner.read(first, last, slots_max=slots_max, bytes_max=bytes_max),
-            self.tape.contents.slots,
+            self.tape.redactor.slots,
         )
 
     def read_for_peer(self, asked: ReadSlots) -> None:
@@ -131,9 +131,9 @@ class _Peers:
     received: dict[NodeId, WatchedValue] = attrs.field(factory=dict)
 
     def send(self, peer: NodeId, messages: list[Message]) -> None:
-        tape, contents = self.tape, self.tape.contents
+        tape, redactor = self.tape, self.tape.redactor
         text = "; ".join(describe_message(tape.node, peer, message) for message in messages)
-        line = f"{text} {contents.fingerprint(list(map(contents.message, messages)))}"
+        line = f"{text} {redactor.fingerprint(list(map(redactor.message, messages)))}"
         tape.call(line, None, lambda: self.inner.send(peer, messages))
 
     def bytes_received(self, peer: NodeId) -> int:
@@ -211,27 +211,27 @@ def _taped_applier(tape: Tape, make: Callable[[], ApplierPort]) -> ApplierPort:
 
 def applier_redactions(tape: Tape) -> list[Redaction]:
     """Return a redaction for each member of the applier whose result can hold application data."""
-    contents = tape.contents
+    redactor = tape.redactor
 
     def outcomes(found: list[Outcome] | None) -> list[Outcome] | None:
-        return found and [contents.outcome(outcome) for outcome in found if tape.concerns(outcome)]
+        return found and [redactor.outcome(outcome) for outcome in found if tape.concerns(outcome)]
 
     def changes(found: Changes | None) -> Changes | None:
-        return found and replace(found, by_prefix=list(map(contents.writes, found.by_prefix)))
+        return found and replace(found, by_prefix=list(map(redactor.writes, found.by_prefix)))
 
     def page(found: Page) -> Page:
-        return replace(found, rows=contents.writes(found.rows))
+        return replace(found, rows=redactor.writes(found.rows))
 
     def only_page(found: Page | None) -> Page | None:
         return found and page(found)
 
     def result(found: CommandResult | None) -> CommandResult | None:
-        return found and contents.result(found)
+        return found and redactor.result(found)
 
     return [
         redaction(ApplierPort.run, outcomes),
-        redaction(ApplierPort.query, lambda answer: contents.data(checked(answer))),
-        redaction(ApplierPort.versions, contents.versions),
+        redaction(ApplierPort.query, lambda answer: redactor.data(checked(answer))),
+        redaction(ApplierPort.versions, redactor.versions),
         redaction(ApplierPort.first_difference, result),
         redaction(ApplierPort.command_result, result),
         redaction(ChangeFeedPort.changes, changes),

@@ -34,12 +34,12 @@ from replog.node.interface.events import (
 )
 from replog.node.interface.state_store_jobs import Job, OpenSnapshot, ReadChunk, Scrub
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.process.logger import Logger
 from replog.storage.files.atomic import create_private_file, replaceable
 from replog.wire.version_negotiation import RELEASE
 
-from .event_formatting import stands_line
+from .event_formatting import summary_line
 from .format import (
     MAGIC,
     RECORD_BEGINNING,
@@ -54,7 +54,7 @@ from .format import (
     encode_frame,
 )
 from .interceptors import DriverDependencies, intercepted
-from .redactor import Contents
+from .redactor import Redactor
 from .tape import WatchedValue, unchanged
 
 log = Logger(__name__)
@@ -86,7 +86,7 @@ class Recorder:
             raise ConfigError(
                 f"a recording's size limit must be at least {RECORD_BYTES_MIN:,} bytes, not {bytes_max:,}."
             )
-        self.contents = Contents(is_kept=is_with_contents)
+        self.redactor = Redactor(is_kept=is_with_contents)
         self.node = NodeId(0)
         self._files = _Files(replaceable(path, RECORD_BEGINNING), bytes_max)
         self._driver: Driver
@@ -106,7 +106,7 @@ class Recorder:
         self._files.log = SteadyLog(log.bind(node=node_name(node)))
         return intercepted(self, dependencies)
 
-    def begin(self, driver: Driver, *, recovered: Recovered, seed: int, now_s: float, time_ms: int) -> None:
+    def begin(self, driver: Driver, *, recovered: RecoveredState, seed: int, now_s: float, time_ms: int) -> None:
         """Write the recording's first frame. From now on, call ``put`` and ``turn`` on this recorder, not on the
         driver.
 
@@ -114,10 +114,10 @@ class Recorder:
             ConfigError: The recording cannot be written.
         """
         self._driver = driver
-        accepted = tuple(self.contents.slots(list(recovered.accepted)))
+        accepted = tuple(self.redactor.slots(list(recovered.accepted)))
         beginning = Beginning(
             release=RELEASE,
-            is_with_contents=self.contents.is_kept,
+            is_with_contents=self.redactor.is_kept,
             node=self.node,
             seeds=driver.peer_handler.address_book.seeds,
             paxos=attrs.asdict(driver.replica.options),
@@ -153,9 +153,9 @@ class Recorder:
             case ClientClosed(client):
                 self._names.pop(client, None)
             case ClientMessages(client, asked):
-                name, hide = self._names.get(client, ""), self.contents.client_message
+                name, hide = self._names.get(client, ""), self.redactor.client_message
                 return ClientMessages(client, [hide(message, name) for message in asked])
-        return _recorded(event, self.contents)
+        return _recorded(event, self.redactor)
 
     def turn(self, now_s: float, time_ms: int) -> None:
         """Run one driver iteration and append it to the recording, even if it raises."""
@@ -172,10 +172,10 @@ class Recorder:
             failed = type(error).__name__
             raise
         finally:
-            stands = "" if failed else stands_line(driver)
+            summary = "" if failed else summary_line(driver)
             self._is_inside = False
             over_at, entries = self._over_at, self._entries
-            turn = Turn(driver.turns, first_event, events, now_s, time_ms, over_at, entries, stands, failed)
+            turn = Turn(driver.turns, first_event, events, now_s, time_ms, over_at, entries, summary, failed)
             self._files.write(encode_frame(turn))
 
     # --- ``Tape`` ---
@@ -231,30 +231,30 @@ class Recorder:
         return self._driver.clients.is_awaited(outcome[0])
 
 
-def _recorded(event: Event, contents: Contents) -> RecordedEvent:
+def _recorded(event: Event, redactor: Redactor) -> RecordedEvent:
     match event:
         case PeerMessages(peer, messages):
-            return PeerMessages(peer, list(map(contents.message, messages)))
+            return PeerMessages(peer, list(map(redactor.message, messages)))
         case SlotsRead(target, slots):
-            return SlotsRead(target, contents.slots(slots))
+            return SlotsRead(target, redactor.slots(slots))
         case StateJobDone(job, result, None):
-            return JobDone(_plain(job, result, contents))
+            return JobDone(_plain(job, result, redactor))
         case StateJobDone(_, _, error):
             return JobDone(None, type(error).__name__)
     return event
 
 
-def _plain(job: Job, result: Any, contents: Contents) -> Any:
+def _plain(job: Job, result: Any, redactor: Redactor) -> Any:
     """Convert a job's result to plain, redacted values."""
     match job:
         case Scrub():
             place, damaged = result
-            return contents.data(place), len(damaged)
+            return redactor.data(place), len(damaged)
         case OpenSnapshot():
             return result.name, result.applied_through
         case ReadChunk():
             data, is_last = result
-            return contents.data(data), is_last
+            return redactor.data(data), is_last
     return result
 
 

@@ -52,7 +52,7 @@ _VALUES_REMEMBERED = 64
 _encoder = msgspec.msgpack.Encoder()
 
 
-class Contents:
+class Redactor:
     """Redacts application data for a recording. With ``is_kept``, it returns the data unchanged."""
 
     def __init__(self, *, is_kept: bool) -> None:

@@ -11,7 +11,7 @@ import msgspec
 from replog.apply.execution.command_loop import Outcome
 from replog.paxos.ballot import NodeId
 
-from .redactor import Contents
+from .redactor import Redactor
 
 _T = TypeVar("_T")
 
@@ -34,7 +34,7 @@ class Tape(Protocol):
     """Records a driver's calls, or replays them from a recording."""
 
     node: NodeId
-    contents: Contents
+    redactor: Redactor
 
     @property
     def is_driver_asking(self) -> bool:

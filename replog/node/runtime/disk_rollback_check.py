@@ -16,7 +16,7 @@ import trio
 from replog.net.rpc import Answer
 from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import EventLog
-from replog.node.interface.events import Event, Remembered
+from replog.node.interface.events import Event, WatermarkReported
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot, node_name, parse_ballot
 from replog.paxos.disk_rollback import Watermark
 from replog.paxos.replica import Replica
@@ -33,7 +33,7 @@ Ask = Callable[[str], Awaitable[Answer[Status]]]
 """Requests, from the node at an address, the watermarks that it has recorded for its peers."""
 
 
-class RollbackCheck:
+class DiskRollbackCheck:
     """Concurrently queries all peers that claim that this node has lost data.
 
     Args:
@@ -72,7 +72,7 @@ class RollbackCheck:
                 self._deliver(remembered)
                 doubt = self._peer_handler.suspected_rollbacks.get(peer)
                 # cleared, or confirmed and the node is stopping
-                if doubt is None or doubt.had.lack_of(remembered.memory):
+                if doubt is None or doubt.had.lack_of(remembered.watermark):
                     return
             problem = "another node answers" if remembered is None else "the peer has restarted since its claim"
             problems.append(f"{address}: {answer.problem or problem}")
@@ -85,7 +85,7 @@ class RollbackCheck:
             step = "if this persists, stop this node and run `replog rejoin DIR`"
             self._log.warning("memory_doubted", peer=node_name(peer), reason=reason, next=step)
 
-    def _watermark_from(self, peer: NodeId, answer: Answer[Status]) -> Remembered | None:
+    def _watermark_from(self, peer: NodeId, answer: Answer[Status]) -> WatermarkReported | None:
         """Return the highest slot and ballot that ``peer`` has seen from this node; None if ``answer`` is not the
         peer's.
 
@@ -104,4 +104,4 @@ class RollbackCheck:
         if status.node != node_name(peer):
             return None
         memory = Watermark(Slot(status.heard.get(own, BEFORE_LOG)), promise, replica.local_state.incarnation)
-        return Remembered(peer, memory, status.uptime_s)
+        return WatermarkReported(peer, memory, status.uptime_s)

@@ -21,7 +21,7 @@ from replog.wire.principal import Principal
 from replog.wire.version_negotiation import Profile, wire_version
 
 
-class PeerMemory(Protocol):
+class PeerIncarnations(Protocol):
     """Durable storage for the data directory id of each known peer, and for the id of the log's first batch."""
 
     def remember(self, node: NodeId, incarnation: bytes) -> str: ...
@@ -41,13 +41,13 @@ class Handshake:
         self,
         identity: Identity,
         config: ReplicaConfig,
-        memory: PeerMemory,
+        known_peers: PeerIncarnations,
         driver: Driver,
         links: Mapping[NodeId, Link],
     ) -> None:
         self._identity = identity
         self._config = config
-        self.memory = memory
+        self.known_peers = known_peers
         self._driver = driver
         self._links = links
         self._address_book = driver.peer_handler.address_book
@@ -60,7 +60,7 @@ class Handshake:
             own=self._own_hello(),
             address_book=self._address_book,
             restored=self._driver.applier.restored,
-            incarnations=self.memory.incarnations,
+            incarnations=self.known_peers.incarnations,
             lineages={peer: link.lineage for peer, link in self._links.items()},
         )
 
@@ -75,10 +75,10 @@ class Handshake:
         own, refusal = self._identity, self.decision().refusal_of(hello)
         if not hello.node or hello.cluster != own.cluster:
             return refusal
-        if not self.memory.incarnations:  # after a crash, a node that has had peers may briefly seem to be alone
+        if not self.known_peers.incarnations:  # after a crash, a node that has had peers may briefly seem to be alone
             membership, genesis = self._driver.replica.membership, self._driver.applier.genesis
             self.has_met_first_cluster |= proves_second_founding(hello, own.node, membership, genesis)
-        return refusal or self.memory.remember(NodeId(hello.node), hello.incarnation)
+        return refusal or self.known_peers.remember(NodeId(hello.node), hello.incarnation)
 
     def opened(self, client: int, principal: Principal, profile: Profile) -> ClientOpened:
         """Return the driver event for an accepted client, with its authenticated name and its roles."""
@@ -101,13 +101,13 @@ class Handshake:
             own.node,
             own.incarnation,
             refusal,
-            self._address_book.told,
+            self._address_book.advertised,
             min(config.node.command_bytes_max + ENVELOPE_BYTES, config.paxos.batch_bytes_max),
             own.terms,
             own.version,
             restored.cluster if restored else b"",
             _authenticated_name(principal) if is_encrypted(self._config) else "",
-            self._driver.replica.peers.remembered(NodeId(node), self.memory.incarnation_of(NodeId(node))),
+            self._driver.replica.peers.remembered(NodeId(node), self.known_peers.incarnation_of(NodeId(node))),
             self._driver.replica.is_leading,
             own.lineage,
             own.profile,

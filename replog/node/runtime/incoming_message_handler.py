@@ -17,8 +17,8 @@ from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
     ClientOpened,
-    ClientsLookedAt,
     Event,
+    IdleCheckDue,
     LinkDrained,
     PeerArriving,
     PeerClosed,
@@ -44,7 +44,7 @@ from .handshake import Handshake
 _KEEPALIVE_INTERVAL_S = 0.1
 
 
-class LinkHandler:
+class IncomingMessageHandler:
     """Receives the transport's callbacks. Implements ``transport.Handler`` and ``ports.ClientPort``.
 
     The driver and the transport both need this object when they are constructed, so they are passed later, to ``open``.
@@ -146,7 +146,7 @@ class LinkHandler:
     def _note_genesis(self) -> None:
         """Persist the id of the log's first batch outside the state store, so that it survives deleting the state."""
         self._genesis = self._driver.applier.genesis
-        self.handshake.memory.note_genesis(self._genesis)
+        self.handshake.known_peers.note_genesis(self._genesis)
 
     def _repeat_handshakes(self) -> None:
         """Repeat the peer handshakes because this node's profile or the id of its log's first batch has changed.
@@ -201,4 +201,4 @@ class LinkHandler:
     async def check_idle_clients_forever(self) -> None:
         while True:
             await trio.sleep(self._idle_timeout_s / 4)
-            self._put(ClientsLookedAt())
+            self._put(IdleCheckDue())

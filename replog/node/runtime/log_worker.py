@@ -29,8 +29,8 @@ SCRUB_SLOTS = 64
 """The number of slots verified per scrub step. A step holds the GIL for well under a millisecond."""
 
 
-class LogPort:
-    """Performs the driver's log I/O (``ports.LogPort``) with a writer thread and trio tasks.
+class LogWorker:
+    """Performs the driver's log I/O (``ports.LogWorker``) with a writer thread and trio tasks.
 
     Args:
         log: Receives warnings, from any thread. The callbacks below run on the event loop's thread.

@@ -13,7 +13,7 @@ from replog.storage.state.interface import StateStore
 from .threads import in_thread
 
 
-class StatePort:
+class StateWorker:
     """Runs the state store's background jobs one at a time in a thread, and passes each result event to ``put``."""
 
     def __init__(self, store: StateStore, put: Callable[[Event], None]) -> None:

@@ -16,7 +16,7 @@ from replog.node.driver.wiped_disk_detector import (
     RETRY_INTERVAL_S,
     UNREACHABLE_WAIT_S,
     UNRESPONSIVE_WAIT_S,
-    IdentityCheck,
+    WipedDiskDetector,
 )
 from replog.node.interface.events import Event, IdentityAnswered, IdentityUnanswered
 from replog.node.transport.tls_policy import TlsPolicy
@@ -28,7 +28,7 @@ from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import decode_status
 
 
-class IdentityRequests:
+class WipedDiskProbe:
     """Runs one task for each peer that must be asked whether this node's disk was reformatted.
 
     Args:
@@ -39,7 +39,7 @@ class IdentityRequests:
     """
 
     def __init__(
-        self, identity: Identity, check: IdentityCheck, trust: TlsPolicy, deliver: Callable[[Event], None]
+        self, identity: Identity, check: WipedDiskDetector, trust: TlsPolicy, deliver: Callable[[Event], None]
     ) -> None:
         self._identity = identity
         self._check = check
@@ -76,7 +76,9 @@ class IdentityRequests:
 
     async def _ask(self, address: str, timeout_s: float) -> Answer[Status]:
         cluster = self._identity.cluster
-        return await ask(address, StatusRequest(1), Status, timeout_s=timeout_s, tls=self._trust.shown, cluster=cluster)
+        return await ask(
+            address, StatusRequest(1), Status, timeout_s=timeout_s, tls=self._trust.client_credentials, cluster=cluster
+        )
 
     def _decode(self, peer: NodeId, answer: Answer[Status]) -> IdentityAnswered | None:
         if answer.reply is None or answer.welcome is None or answer.welcome.node == self._identity.node:

@@ -144,7 +144,7 @@ class StateJobs:
     @property
     def has_state(self) -> bool:
         """Whether this node stores the state machine's data. A witness, which stores only the log, does not."""
-        return not self._position.applier.is_bare
+        return not self._position.applier.is_stateless
 
     def is_open(self, closing: CloseSession) -> bool | None:
         """Return whether the session that ``closing`` names is open, or None if the local state cannot tell."""

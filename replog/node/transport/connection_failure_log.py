@@ -36,7 +36,7 @@ class _LastLine:
     more: int = 0
 
 
-class LinkLog:
+class ConnectionFailureLog:
     """An ``EventLog`` that rate-limits events with an ``other`` field, the remote address, and passes on the rest.
 
     Events that claim a member's name (the ``claims`` field) are limited separately.

@@ -21,7 +21,7 @@ from replog.node.interface.address_book import Route
 from replog.paxos.ballot import NodeId
 from replog.process.resource_limits import exhaustion_errno
 
-from .connection_failure_log import LinkLog
+from .connection_failure_log import ConnectionFailureLog
 
 _random: Final = random.Random()
 """A private generator for jitter. The application may seed the global one identically on all nodes."""
@@ -56,7 +56,7 @@ class PeerDialer:
 
     def __init__(
         self,
-        link_log: LinkLog,
+        link_log: ConnectionFailureLog,
         *,
         dial_timeout_s: float,
         redial_first_s: float,
@@ -64,7 +64,7 @@ class PeerDialer:
         is_linked: Callable[[NodeId], bool],
         serve: Callable[[NodeId, socket.socket, Callable[[], None]], Awaitable[None]],
     ) -> None:
-        self._link_log = link_log
+        self._connection_log = link_log
         self._dial_timeout_s = dial_timeout_s
         self._redial_first_s = redial_first_s
         self._redial_max_s = redial_max_s
@@ -122,11 +122,11 @@ class PeerDialer:
                 sock = await connected_socket(*where, timeout_s=self._dial_timeout_s)
             except OSError as error:
                 turn, is_down = turn + 1, True
-                self._link_log.of_peer("dial", peer, in_words(error))
+                self._connection_log.of_peer("dial", peer, in_words(error))
             except Exception as error:
                 if not exhaustion_errno(error):
                     raise
-                self._link_log.of_peer("dial", peer, str(error))  # no thread is available for the DNS lookup
+                self._connection_log.of_peer("dial", peer, str(error))  # no thread is available for the DNS lookup
             else:
                 dialled.was_there = False
                 await self._serve(peer, sock, partial(dialled.on_greeted, where[0], sock))

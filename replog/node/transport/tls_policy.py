@@ -38,7 +38,7 @@ class TlsPolicy:
         """
 
     @property
-    def shown(self) -> Credentials | TlsOptions:
+    def client_credentials(self) -> Credentials | TlsOptions:
         """The loaded TLS credentials, for this node's outgoing requests.
 
         The certificate files are not re-read here, because an operator may be halfway through replacing them.

@@ -18,7 +18,7 @@ import trio
 
 from replog.errors import StorageError, error_text
 from replog.net.link import Frames, Link, LinkClosed, Untrusted, address_of
-from replog.net.memory_budget import Budget
+from replog.net.memory_budget import MemoryBudget
 from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
 from replog.node.settings import TransportOptions
@@ -43,7 +43,7 @@ from replog.wire.codec import (
 from replog.wire.principal import ANONYMOUS, Principal
 from replog.wire.version_negotiation import Profile
 
-from .connection_failure_log import LinkLog
+from .connection_failure_log import ConnectionFailureLog
 from .connection_limits import ConnectionLimiter, reserve_connection_limits
 from .dialer import PeerDialer
 from .readers import ClientHandler, ClientReader, read_frames
@@ -127,8 +127,8 @@ class Transport:
         node: NodeId,
         handler: Handler,
         options: TransportOptions,
-        link_log: LinkLog,
-        budget: Budget,
+        link_log: ConnectionFailureLog,
+        budget: MemoryBudget,
         trust: TlsPolicy,
         *,
         member_count: int,
@@ -149,7 +149,7 @@ class Transport:
         self._options = options
         self.links: set[Link] = set()
         self._is_closed = False
-        self._link_log = link_log
+        self._connection_log = link_log
         self.trust = trust
         self.limiter = _connection_limiter(options, member_count)
         self.budget = budget
@@ -184,7 +184,9 @@ class Transport:
 
     def problem_with(self, peer: NodeId) -> str:
         """Return a short description of why a peer is not responding."""
-        return "does not answer" if peer in self._peers else self._link_log.problems.get(peer, "not connected yet")
+        return (
+            "does not answer" if peer in self._peers else self._connection_log.problems.get(peer, "not connected yet")
+        )
 
     def close(self) -> None:
         """Close all connections and refuse new ones, because the node has failed."""
@@ -233,13 +235,13 @@ class Transport:
             if not self._is_closed:
                 await handshake(link)
         except Untrusted as error:
-            self._link_log.of_end("refused", peer, other, str(error), is_warning=True)
+            self._connection_log.of_end("refused", peer, other, str(error), is_warning=True)
         except (FrameError, LinkClosed, trio.TooSlowError) as error:
-            self._link_log.of_end("greeting", peer, other, str(error) or "timed out")
+            self._connection_log.of_end("greeting", peer, other, str(error) or "timed out")
         except StorageError:
             raise
         except Exception as error:
-            self._link_log.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
+            self._connection_log.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
         finally:
             if link is None:
                 sock.close()
@@ -258,7 +260,7 @@ class Transport:
             welcome = decode_payload(Kind.WELCOME, frames[0][1], Welcome)
             refusal = self._refusal_of(peer, link, welcome)
             if refusal:
-                self._link_log.of_peer("refused", peer, refusal, is_warning=True)
+                self._connection_log.of_peer("refused", peer, refusal, is_warning=True)
                 link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal)))
                 return
             on_greeted()
@@ -284,7 +286,7 @@ class Transport:
             try:
                 found = await accepted(listener)
             except OSError as error:
-                self._link_log.of_stranger("accept", "listener", str(error), is_warning=True)
+                self._connection_log.of_stranger("accept", "listener", str(error), is_warning=True)
                 self.limiter.spare_one()
                 await trio.sleep(0.05)
                 continue
@@ -311,9 +313,9 @@ class Transport:
             link.write(encode_frame(Kind.WELCOME, self._handler.welcome(refusal, link.principal, hello.node)))
             if refusal:
                 claims = {"claims": node_name(NodeId(hello.node))} if hello.node in self._dialer.routes else {}
-                self._link_log.of_stranger("refused", link.peer_address, refusal, is_warning=True, **claims)
+                self._connection_log.of_stranger("refused", link.peer_address, refusal, is_warning=True, **claims)
                 if claims and hello.node not in self._peers:
-                    self._link_log.problems[NodeId(hello.node)] = refusal
+                    self._connection_log.problems[NodeId(hello.node)] = refusal
             elif hello.node:
                 self.limiter.leave(link)
                 link.leave_budget()
@@ -358,7 +360,7 @@ class Transport:
             older.close()
             self._handler.on_peer_closed(peer)
         self._peers[peer] = link
-        self._link_log.problems[peer] = "the link was lost"
+        self._connection_log.problems[peer] = "the link was lost"
         link.give_up_after(self._options.unacknowledged_timeout_s)
         link.lineage, link.profile = greeting.lineage, greeting.profile
         self._handler.on_peer_opened(peer, greeting.remembered, link.profile, is_proved=link.principal is not ANONYMOUS)
@@ -371,7 +373,7 @@ class Transport:
                     continue
                 welcome = decode_payload(Kind.WELCOME, payload, Welcome)
                 if refusal := self._refusal_of(peer, link, welcome):
-                    self._link_log.of_peer("refused", peer, refusal, is_warning=True)
+                    self._connection_log.of_peer("refused", peer, refusal, is_warning=True)
                     raise LinkClosed("the peer connection was closed because one end refused the other's handshake")
                 link.lineage = welcome.lineage
                 if welcome.profile != link.profile:
@@ -410,19 +412,19 @@ class Transport:
                 await read()
             except (FrameError, Untrusted, trio.TooSlowError) as error:
                 reason = str(error) or "timed out in the middle of a frame"
-                self._link_log.of_end("dropped", peer, other, reason, is_warning=True)
+                self._connection_log.of_end("dropped", peer, other, reason, is_warning=True)
             except LinkClosed as error:
                 self._log.debug("link_closed", other=other if peer is None else node_name(peer), reason=str(error))
             except Exception as error:
-                self._link_log.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
+                self._connection_log.of_end("failed", peer, other, error_text(error).decode(), is_warning=True)
             link.close()
             nursery.cancel_scope.cancel()
 
 
-async def _watch_forever(budget: Budget) -> None:
+async def _watch_forever(budget: MemoryBudget) -> None:
     while True:
         await trio.sleep(_BUDGET_WATCH_S)
-        budget.look()
+        budget.enforce()
 
 
 def _connection_limiter(options: TransportOptions, member_count: int) -> ConnectionLimiter:

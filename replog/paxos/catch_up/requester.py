@@ -1,8 +1,8 @@
 """The requesting side of catch-up: fetches the chosen slots that are missing or corrupt on this node.
 
-``CatchUp`` tracks which slots each peer has and keeps at most one request in flight. If no peer's log has a slot,
-because it is compacted or corrupt there too, it fetches a snapshot instead. Every request has a timeout, after which
-another peer is tried. ``Learner`` stores the slots that arrive.
+``CatchUpRequester`` tracks which slots each peer has and keeps at most one request in flight. If no peer's log has a
+slot, because it is compacted or corrupt there too, it fetches a snapshot instead. Every request has a timeout, after
+which another peer is tried. ``Learner`` stores the slots that arrive.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class _PendingRequest(NamedTuple):
     slot: Slot
 
 
-class CatchUp:
+class CatchUpRequester:
     """Requests missing slots or a snapshot from peers, with at most one request or transfer in flight."""
 
     def __init__(

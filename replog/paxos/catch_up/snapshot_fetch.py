@@ -4,7 +4,7 @@ A chunk can take seconds over a slow connection or from a slow disk. Retrying to
 the connection further, and giving up too early never completes a snapshot. The timeout is therefore twice the duration
 of the last chunk, and it doubles after each expiry (exponential backoff).
 
-This module holds no chunk data and sends no messages; ``CatchUp`` does both.
+This module holds no chunk data and sends no messages; ``CatchUpRequester`` does both.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.pending_writes import PendingWrites
 
 
-class Fitness:
+class LeaderHealth:
     """Detects a stalled disk or a stalled state machine, either of which makes this node unfit to lead."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState, writes: PendingWrites) -> None:

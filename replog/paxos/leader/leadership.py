@@ -14,15 +14,15 @@ from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.acceptor import Acceptor
 from replog.paxos.replication.log_time import LogTime
 from replog.paxos.replication.proposer import Proposer, Role
-from replog.paxos.replication.read_index import Reads
-from replog.paxos.replication.state_digest_comparison import Divergence
+from replog.paxos.replication.read_index import ReadIndex
+from replog.paxos.replication.state_digest_comparison import StateDigestComparison
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peer
 from replog.paxos.values import stamp_of
 
 from .election import Election
-from .leader_health import Fitness
+from .leader_health import LeaderHealth
 from .priority import PreferredLeader
 
 _CLOCK_ROUNDS = 600
@@ -40,10 +40,10 @@ class Leadership:
         *,
         acceptor: Acceptor,
         proposer: Proposer,
-        reads: Reads,
+        reads: ReadIndex,
         election: Election,
-        fitness: Fitness,
-        divergence: Divergence,
+        health: LeaderHealth,
+        divergence: StateDigestComparison,
         log_time: LogTime,
         preferred: PreferredLeader,
     ) -> None:
@@ -54,7 +54,7 @@ class Leadership:
         self._proposer = proposer
         self._reads = reads
         self._election = election
-        self._fitness = fitness
+        self._health = health
         self._divergence = divergence
         self._log_time = log_time
         self._preferred = preferred
@@ -77,7 +77,7 @@ class Leadership:
 
     @property
     def _can_lead(self) -> bool:
-        return self._local_state.may_lead and not self._fitness.is_disk_stalled
+        return self._local_state.may_lead and not self._health.is_disk_stalled
 
     # --- rounds ---
 
@@ -93,8 +93,8 @@ class Leadership:
             self.end_round_if_due(now_s)
         if election.take_over_at_s is not None:
             self.take_over_if_due(now_s)
-        if oldest_write_age_s or self._fitness.is_disk_stalled:
-            self._fitness.watch_disk(oldest_write_age_s)
+        if oldest_write_age_s or self._health.is_disk_stalled:
+            self._health.watch_disk(oldest_write_age_s)
 
     def end_round_if_due(self, now_s: float) -> None:
         if now_s >= self._election.round_at_s:
@@ -102,8 +102,8 @@ class Leadership:
 
     def _end_round(self, now_s: float) -> None:
         self._election.count_silence()
-        self._fitness.end_round()
-        self._fitness.has_fit_peer = not self._fitness.is_outvoted or self._election.best_successor() is not None
+        self._health.end_round()
+        self._health.has_fit_peer = not self._health.is_outvoted or self._election.best_successor() is not None
         self._divergence.judge()
         self._log_time.judge()
         self._election.astray = self._log_time.astray
@@ -132,7 +132,7 @@ class Leadership:
         self._election.judge(promise, accepted_through, is_leading=is_leading, is_candidate=is_candidate)
         if self._proposer.is_following and not self._election.is_happy and self._can_lead:
             self._election.consider(
-                accepted_through, self._local_state.chosen_through, now_s, is_able=self._fitness.is_able
+                accepted_through, self._local_state.chosen_through, now_s, is_able=self._health.is_able
             )
 
     def on_heartbeat(self, peer: Peer, message: Heartbeat, time_ms: int) -> None:
@@ -148,7 +148,7 @@ class Leadership:
                 message.round,
                 self._acceptor.promise,
                 self._proposer.is_leading,
-                self._election.is_happy and (self._proposer.is_leading or not self._fitness.is_disk_stalled),
+                self._election.is_happy and (self._proposer.is_leading or not self._health.is_disk_stalled),
                 self._local_state.is_voting,
                 self._local_state.chosen_through,
                 self._acceptor.accepted_through,
@@ -156,14 +156,14 @@ class Leadership:
                 self._local_state.compacted_through,
                 self._divergence.own_slot,
                 self._divergence.own_digest,
-                not self._fitness.is_able,
+                not self._health.is_able,
                 self._election.is_led,
                 time_ms,
                 bool(self._local_state.abstain_reason),
-                self._fitness.disk_slowness > 1,
+                self._health.disk_slowness > 1,
                 self._election.reported_priority,
                 serves_read_index=True,
-                is_out_of_space=self._fitness.is_out_of_space,
+                is_out_of_space=self._health.is_out_of_space,
             ),
         )
 
@@ -190,7 +190,7 @@ class Leadership:
         above = max(self._acceptor.promise, self._election.highest_seen, self._proposer.ballot)
         assert above.era == self._local_state.membership.era, (above, self._local_state.membership)  # M3
         self.ballots_begun += 1
-        self._election.failure_detector.expect_disks(self._fitness.disk_slowness)
+        self._election.failure_detector.expect_disks(self._health.disk_slowness)
         self._proposer.begin(above.next_for(self._local_state.node), Slot(self._local_state.chosen_through + 1), now_s)
 
     def on_transfer(self, peer: Peer, message: TransferLeadership, now_s: float) -> None:
@@ -198,7 +198,7 @@ class Leadership:
         is_superseded = message.ballot < self._election.highest_seen and peer.node != self._election.leader
         is_late = message.ballot < self._acceptor.promise or is_superseded
         self._election.note_ballot(message.ballot)
-        if self._can_lead and self._fitness.is_able and not is_late:
+        if self._can_lead and self._health.is_able and not is_late:
             self._take_over(now_s)
 
     def on_leader_heard(self, peer: Peer, ballot: Ballot) -> None:
@@ -279,9 +279,9 @@ class Leadership:
 
         A leader with a hanging disk also steps down without waiting, provided that a better node exists.
         """
-        if self._proposer.is_leading and not self._fitness.is_able:
-            successor = self._election.best_successor(is_fast=self._fitness.waits_for_disk_alone)
-            if successor is not None and self.hand_over(successor) is None and self._fitness.is_disk_hanging:
+        if self._proposer.is_leading and not self._health.is_able:
+            successor = self._election.best_successor(is_fast=self._health.waits_for_disk_alone)
+            if successor is not None and self.hand_over(successor) is None and self._health.is_disk_hanging:
                 self.step_down("its disk has not finished a write in time")
 
     def _watch_clock(self, now_s: float) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from replog.paxos.ballot import BEFORE_LOG, NodeId, Slot
-from replog.paxos.catch_up.requester import CatchUp
+from replog.paxos.catch_up.requester import CatchUpRequester
 from replog.paxos.catch_up.witness_retention import held_by_full_voters
 from replog.paxos.effects import NoChange, NoticeKind
 from replog.paxos.leader.election import Election
@@ -57,7 +57,7 @@ class MembershipChange:
         acceptor: Acceptor,
         proposer: Proposer,
         election: Election,
-        catch_up: CatchUp,
+        catch_up: CatchUpRequester,
         leadership: Leadership,
     ) -> None:
         self._options = options

@@ -27,7 +27,7 @@ from replog.paxos.messages import (
     split_by_size,
 )
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 
@@ -38,7 +38,7 @@ class Acceptor:
     def __init__(
         self,
         options: PaxosOptions,
-        recovered: Recovered,
+        recovered: RecoveredState,
         outbox: Outbox,
         local_state: LocalState,
         checksum: Callable[[bytes], int],
@@ -63,7 +63,7 @@ class Acceptor:
         return [Size("acceptances", len(self.accepted), self._options.open_slots_max)]
 
     @property
-    def memory(self) -> Watermark:
+    def watermark(self) -> Watermark:
         """This node's highest slot and promise, including pending writes. Used to detect a disk rollback (P9)."""
         return Watermark(self.accepted_through, self.promise, self._local_state.incarnation)
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
 from replog.paxos.messages import AcceptedSlot, Learn
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 from replog.paxos.values import decode_membership
@@ -26,7 +26,7 @@ class Learner:
     def __init__(
         self,
         options: PaxosOptions,
-        recovered: Recovered,
+        recovered: RecoveredState,
         outbox: Outbox,
         local_state: LocalState,
         checksum: Callable[[bytes], int],

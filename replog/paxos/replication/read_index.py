@@ -23,7 +23,7 @@ from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox, Size
 
 
-class Reads:
+class ReadIndex:
     """The leader's pending linearizable reads. At most one confirmation round is in flight."""
 
     def __init__(self, options: PaxosOptions, outbox: Outbox, local_state: LocalState) -> None:

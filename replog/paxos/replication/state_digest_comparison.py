@@ -34,7 +34,7 @@ class Contradiction(NamedTuple):
     against: tuple[NodeId, ...]
 
 
-class Divergence:
+class StateDigestComparison:
     """Keeps the recent digests of this node and its peers, and compares them."""
 
     def __init__(self, outbox: Outbox, local_state: LocalState, peers: Peers) -> None:

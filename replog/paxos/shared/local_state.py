@@ -16,13 +16,13 @@ from collections.abc import Sequence
 from replog.paxos.ballot import BEFORE_LOG, ERA_ROUNDS, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 
 
 class LocalState:
     """This node's identity, membership and log positions. Every role reads it, and only ``Replica`` writes it."""
 
-    def __init__(self, node: NodeId, recovered: Recovered) -> None:
+    def __init__(self, node: NodeId, recovered: RecoveredState) -> None:
         self.node = node
         self.incarnation = recovered.incarnation
         self._damaged_reason = recovered.damaged_reason

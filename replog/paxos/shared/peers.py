@@ -63,7 +63,7 @@ class Peer:
     """This node's heartbeat round in which ``follows`` arrived. Set by FailureDetector."""
 
     chosen_through: Slot = BEFORE_LOG
-    """The highest commit position that the peer has reported. Set by CatchUp."""
+    """The highest commit position that the peer has reported. Set by CatchUpRequester."""
     compacted_through: Slot = BEFORE_LOG
     applied_through: Slot | None = None
     """The peer's applied position in its latest reply, or None before the first reply. Set by Election."""
@@ -76,11 +76,11 @@ class Peer:
     heard_before: Slot = BEFORE_LOG
     """The highest slot that the peer had reported having when the current connection opened. Set by Replica."""
     is_silent: bool = False
-    """Whether a catch-up request or snapshot transfer to the peer timed out. Set by CatchUp."""
+    """Whether a catch-up request or snapshot transfer to the peer timed out. Set by CatchUpRequester."""
     requested_round: int = 0
-    """The value of ``asked_round`` when the last catch-up request was sent to the peer. Set by CatchUp."""
+    """The value of ``asked_round`` when the last catch-up request was sent to the peer. Set by CatchUpRequester."""
     lacks: set[Slot] = attrs.field(factory=set)
-    """The requested slots that the peer could not send because they are corrupt there too. Set by CatchUp."""
+    """The requested slots that the peer could not send because they are corrupt there too. Set by CatchUpRequester."""
     has_pending_read: bool = False
     """Whether a log read for the peer is in flight. Set by CatchUpResponder."""
     awaits: Slot = BEFORE_LOG

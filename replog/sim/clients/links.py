@@ -18,7 +18,7 @@ from replog.paxos.ballot import NodeId
 from replog.sim.host.host import Host
 from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, NodeMessage
-from replog.wire.connection_byte_counters import Flow
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 
 STALL_S_MAX = 1.0
 DETECTION_DELAY_S_MAX = 0.4
@@ -75,7 +75,7 @@ class ClientLink:
         self._sent_through_s = self._received_through_s = 0.0
         """The arrival times of the last frame sent to the node and of the last frame sent to the client."""
         reach = host.driver.peer_handler.address_book
-        self.members, self.version = reach.told, reach.version
+        self.members, self.version = reach.advertised, reach.version
         """The member list and membership version that the node reports in its handshake."""
         self.is_leading = host.driver.replica.is_leading
         """Whether the node reports in its handshake that it is the leader."""
@@ -85,9 +85,11 @@ class ClientLink:
     # --- the client ---
 
     @property
-    def flow(self) -> Flow:
+    def flow(self) -> ConnectionByteCounters:
         """The connection's progress counters. Outgoing data is counted in frames instead of bytes."""
-        return Flow(self._bytes_received, self._frames_arrived, self._frames_sent - self._frames_arrived)
+        return ConnectionByteCounters(
+            self._bytes_received, self._frames_arrived, self._frames_sent - self._frames_arrived
+        )
 
     def send(self, messages: list[ClientMessage]) -> None:
         """Send ``messages`` to the node as one frame."""

@@ -30,7 +30,7 @@ _SETTINGS_SHARE = 0.1
 """The fraction of attempts in which the adversary also sends cluster-wide session settings."""
 
 
-class Adversary:
+class SessionHijacker:
     """A client that impersonates other clients at random times."""
 
     def __init__(

@@ -21,7 +21,7 @@ DELAY_S = 0.0003
 RESUBSCRIBE_AFTER_S = 0.3
 
 
-class Follower:
+class Subscriber:
     """A client that tails the log. Implements ``LinkUser``."""
 
     name = ""

@@ -1,8 +1,8 @@
 """Schedules faults. Each seed picks its own mix and frequency (swarm testing: Groce et al., ISSTA 2012).
 
 At most a minority of the nodes is lost permanently, through a wiped disk or a corrupt promise or accepted value. Any
-number may crash, hang or be partitioned temporarily. ``Faults.end`` heals a random majority and leaves each other node
-broken in a random way.
+number may crash, hang or be partitioned temporarily. ``FaultInjector.end`` heals a random majority and leaves each
+other node broken in a random way.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from .targets import FaultTargets
 from .upgrades import UpgradeOperator
 
 
-class Faults:
+class FaultInjector:
     """Injects process, disk, clock and network faults at random times until ``end`` is called.
 
     Args:

@@ -21,7 +21,7 @@ from replog.sim.scheduler import Scheduler
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .options import DiskFaultParameters, HostOptions
-from .version_selection import Release
+from .version_selection import VersionSelection
 
 
 class HostContext(Protocol):
@@ -33,7 +33,7 @@ class HostContext(Protocol):
     is_up: bool
     is_paused: bool
     options: HostOptions
-    release: Release
+    release: VersionSelection
     scheduler: Scheduler
     checker: ProtocolChecker
     disk: SimDisk

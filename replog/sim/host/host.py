@@ -34,7 +34,7 @@ from replog.node.recording.interceptors import DriverDependencies
 from replog.node.recording.recorder import Recorder
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.messages import Message
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
 from replog.sim.checkers.protocol import ProtocolChecker, Violation, ViolationFound
 from replog.sim.code_versions import Code
@@ -51,7 +51,7 @@ from .instrumentation import TraceLog, TurnWatch, WatchedApplier, WatchedReplica
 from .options import STATE_RESERVE_BYTES, DiskFaultParameters, HostOptions
 from .peer_connections import SimPeers
 from .storage_io import Killed, SimLogPort, SimStatePort
-from .version_selection import Release
+from .version_selection import VersionSelection
 
 
 class Recovery:
@@ -62,7 +62,7 @@ class Recovery:
         self._random = host.scheduler.stream(f"starts {host.node}")
         self._is_journaled = False
 
-    def recover(self) -> tuple[JournaledLogStore, Recovered] | None:
+    def recover(self) -> tuple[JournaledLogStore, RecoveredState] | None:
         """Open the log and reconcile it with the state store. Return None if a power loss interrupted the start."""
         host, disk, was_journaled = self._host, self._host.disk, self._is_journaled
         self._is_journaled = self._random.random() < host.options.journal_rate
@@ -173,7 +173,7 @@ class Host:
         """The code that the process runs from its next start on."""
         self.is_shutting_down = False
         self.options = options
-        self.release = Release(options, scheduler.stream(f"releases {self.node}"))
+        self.release = VersionSelection(options, scheduler.stream(f"releases {self.node}"))
         self.disk = disk
         self.store = MemoryStateStore()
         self._revealed = bytearray(RECORD_BYTES)
@@ -315,7 +315,7 @@ class Host:
         self._applier = WatchedApplier(self, self.running_code, self.machine, self.findings, self.stack, self.cuts)
         return self._applier
 
-    def open_record(self, recovered: Recovered, applied_through: Slot) -> None:
+    def open_record(self, recovered: RecoveredState, applied_through: Slot) -> None:
         """Read the record of revealed results that the previous run left, if any."""
         if not any(self._revealed):
             last = max((recovered.chosen_through, *(accepted.slot for accepted in recovered.accepted)))
@@ -481,7 +481,7 @@ class Host:
         self._watch.on_turn(driver, now_s * self.clock_rate)
         self._busy_until_s = now_s + self.spent_s
         self.peer_links.announce_profile()
-        if driver.identity_check.inquiries:
+        if driver.wiped_disk_detector.inquiries:
             self.peer_links.ask_identity()
         if driver.is_due:
             self.count["turn_cut"] += self.spent_s >= self.options.node.turn_s_max
@@ -532,4 +532,4 @@ class Host:
         self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
 
     def violations(self) -> list[str]:
-        return [] if self._applier.is_bare else self._applier.violations()
+        return [] if self._applier.is_stateless else self._applier.violations()

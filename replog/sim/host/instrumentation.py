@@ -129,7 +129,7 @@ class WatchedApplier(Applier):
             code=code.fingerprint,
             record=host.record,
         )
-        self._pace.step_max = options.step_max
+        self._time_slice.step_max = options.step_max
         self._unverified: deque[tuple[Slot, bytes]] = deque()
 
     def begin(self, slot: Slot, value: bytes) -> None:
@@ -145,7 +145,7 @@ class WatchedApplier(Applier):
         release, versions, name = self._host.release, self.versions, node_name(self._host.node)
         oldest, newest = release.machine_range
         is_in_range = oldest <= versions.oldest_machine and versions.machine <= newest
-        if self.log_time_ms and not self.is_bare and not is_in_range:
+        if self.log_time_ms and not self.is_stateless and not is_in_range:
             raise violation(
                 "versions",
                 f"{name} applies slot {slot}, which needs {versions}, "
@@ -197,7 +197,7 @@ class WatchedApplier(Applier):
         host.commands_failed += self.commands_failed - failed_before
         host.count["timer_fired"] += self.timers_fired - fired_before
         host.spent_s += host.options.apply_s
-        if outcomes is not None and not self.is_bare:
+        if outcomes is not None and not self.is_stateless:
             self._report_slot()
         return outcomes
 
@@ -266,15 +266,15 @@ class TurnWatch:
 
     def on_turn(self, driver: Driver, now_s: float) -> None:
         """Check the driver's state after one iteration of its loop. Raise ``ViolationFound`` if a check fails."""
-        host, standing = self._host, driver.replica.local_state
-        positions = (standing.chosen_through, standing.compacted_through, driver.applier.applied_through)
+        host, local_state = self._host, driver.replica.local_state
+        positions = (local_state.chosen_through, local_state.compacted_through, driver.applier.applied_through)
         if positions != self._positions:
             self._positions = positions
             host.checker.on_positions(host.node, host.run_number, positions)
-        if standing.membership is not self._followed:
-            self._followed = standing.membership
-            host.checker.members.on_followed(host.node, standing.membership)
-        if driver.applier.is_bare and standing.is_voting and not standing.is_witness:
+        if local_state.membership is not self._followed:
+            self._followed = local_state.membership
+            host.checker.members.on_followed(host.node, local_state.membership)
+        if driver.applier.is_stateless and local_state.is_voting and not local_state.is_witness:
             message_text = f"{node_name(host.node)} is a voter and not a witness, but has no application state"
             raise violation("a voter keeps the state", message_text)
         if host.store.durable_through > driver.applier.verified_through:

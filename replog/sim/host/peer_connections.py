@@ -27,7 +27,7 @@ from replog.node.interface.events import (
     PeerMessages,
     PeerProfileChanged,
     RefusedByPeer,
-    Remembered,
+    WatermarkReported,
 )
 from replog.node.interface.validation import BallotBound
 from replog.paxos.ballot import NodeId, node_name
@@ -98,7 +98,7 @@ class SimPeers:
         """The peers that this node connects to, with their addresses and connect delays."""
         self._received: defaultdict[NodeId, int] = defaultdict(int)
         self._ballot_bound: BallotBound | None = None
-        self._identity_requests: set[NodeId] = set()
+        self._wiped_disk_probe: set[NodeId] = set()
         self._announced: Profile | None = None
 
     # --- PeerPort ---
@@ -307,7 +307,7 @@ class SimPeers:
         """
         host, far = self._host, self._host.peers[peer]
         if far.is_up and not far.is_paused and host.network.can_connect(host.node, peer):
-            host.put(Remembered(peer, self.remembered_by(peer), host.scheduler.now_s - far.started_at_s))
+            host.put(WatermarkReported(peer, self.remembered_by(peer), host.scheduler.now_s - far.started_at_s))
         else:
             host.later(WATERMARK_RETRY_S, self.request_watermark, peer)
 
@@ -317,9 +317,9 @@ class SimPeers:
         Only the peers that the driver wants to ask get a request, and each has at most one in flight.
         """
         host = self._host
-        for peer in host.driver.identity_check.inquiries:
-            if peer not in self._identity_requests:
-                self._identity_requests.add(peer)
+        for peer in host.driver.wiped_disk_detector.inquiries:
+            if peer not in self._wiped_disk_probe:
+                self._wiped_disk_probe.add(peer)
                 host.later(host.network.faults.delay_s, self._answer_identity, peer)
 
     def _answer_identity(self, peer: NodeId) -> None:
@@ -339,7 +339,7 @@ class SimPeers:
             )
         else:
             host.put(IdentityUnanswered(peer, is_listening))
-        host.later(RETRY_INTERVAL_S, self._identity_requests.discard, peer)
+        host.later(RETRY_INTERVAL_S, self._wiped_disk_probe.discard, peer)
 
     def on_opened(self, peer: NodeId) -> None:
         """Record that a new connection to ``peer`` is open."""

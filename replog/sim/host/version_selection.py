@@ -18,7 +18,7 @@ from replog.state_machine import StateMachine, version_range
 from .options import HostOptions
 
 
-class Release:
+class VersionSelection:
     """The release of replog and the range of state machine versions that one simulated node runs."""
 
     def __init__(self, options: HostOptions, random: Random) -> None:

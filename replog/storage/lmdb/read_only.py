@@ -89,7 +89,7 @@ def pinned_records(path: Path, layout: Layout, *, next_step: str) -> Iterator[Ca
     The lookups bypass LMDB, which would follow corrupt page numbers. Each lookup may raise ``Damaged``.
     """
 
-    def look(read: Read, size: int, layout: Layout) -> Callable[[bytes, bytes], bytes | None]:
+    def finder(read: Read, size: int, layout: Layout) -> Callable[[bytes, bytes], bytes | None]:
         check_roots(read, size, layout)
 
         def record(tree: bytes, key: bytes) -> bytes | None:
@@ -99,7 +99,7 @@ def pinned_records(path: Path, layout: Layout, *, next_step: str) -> Iterator[Ca
         return record
 
     with contextlib.ExitStack() as stack:
-        *_, record = _pin_and_check(path, layout, look, next_step, stack)
+        *_, record = _pin_and_check(path, layout, finder, next_step, stack)
         yield record
 
 

@@ -14,7 +14,7 @@ from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 
 if TYPE_CHECKING:
     from replog.storage.lmdb.long_readers import LongReader
@@ -44,7 +44,7 @@ class DurableLog(Protocol):
 
     identity: Identity
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredState:
         """Load the stored Paxos state. Call this once, before any other method."""
 
     def write(self, writes: list[LogWrite]) -> None:

@@ -30,7 +30,7 @@ from replog.paxos.ballot import BALLOT_ZERO, Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.process.operating_system import free_disk_bytes
 from replog.storage.files.atomic import fsync_directory
 from replog.storage.files.fail_stop import Failure
@@ -160,7 +160,7 @@ class LmdbLogStore:
 
     # --- recovery and reading ---
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredState:
         """Load and verify the stored Paxos state. May be called again after writes.
 
         Verifies every record above ``chosen_through`` and, once, the newest ``recover_bytes_max`` bytes of chosen
@@ -185,7 +185,7 @@ class LmdbLogStore:
         )
         self._has_slots_below_floor = scan.has_slots_below_floor
         self._is_recovered = True
-        return Recovered(
+        return RecoveredState(
             self._promise,
             position.chosen_through,
             position.compacted_through,

@@ -15,7 +15,7 @@ from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.files.fail_stop import Failure
 
 from .interface import Identity
@@ -47,7 +47,7 @@ class MemoryLogStore:
 
     # --- recovery and reading ---
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredState:
         """Load and verify the stored Paxos state."""
         unchosen = [record for slot, record in sorted(self.slots.items()) if slot > self.chosen_through]
         accepted = [record for record in unchosen if _is_sound(record)]
@@ -58,7 +58,7 @@ class MemoryLogStore:
         if highest > self.promise:
             self.distrust_if(f"a value accepted at ballot {highest} is above the promise {self.promise}")
             self.promise = highest
-        return Recovered(
+        return RecoveredState(
             self.promise,
             self.chosen_through,
             self.compacted_through,

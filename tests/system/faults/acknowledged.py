@@ -14,7 +14,7 @@ from crc32c import crc32c
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.layout import STATE_FOLDER, open_directory
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -72,7 +72,7 @@ class Acknowledged:
         return cls(**found)
 
 
-def check_log(directory: Path, said: Acknowledged, limits: LogLimits = LIMITS) -> Recovered:
+def check_log(directory: Path, said: Acknowledged, limits: LogLimits = LIMITS) -> RecoveredState:
     """Open the log as a starting node does, and check that it has every acknowledged write.
 
     The journal of a killed process is replayed, whether or not ``limits`` enables the journal.

@@ -60,10 +60,10 @@ def test_old_slots_give_the_old_rows_and_one_digest(old: Path, name: str, machin
     apply(appliers[1], *expected.values)
     assert list(migrated.scan(b"", None)) == list(joined.scan(b"", None)) == expected.rows
     assert [applier.checkpoint() for applier in appliers] == [(0, b"")] * 2
-    switch = batch(appliers[0].settings_to_tell())
+    switch = batch(appliers[0].settings_to_propose())
     for applier in appliers:
         apply(applier, switch)
-        assert applier.settings_to_tell() == b""
+        assert applier.settings_to_propose() == b""
         assert applier.violations() == []
     assert appliers[0].checkpoint() == appliers[1].checkpoint() == (601, appliers[0].digest)
     assert len(appliers[0].digest) == 16
@@ -83,7 +83,7 @@ def test_rows_that_differed_before_the_switch_give_different_digests(old: Path) 
         store.write(extra)
         applier = Applier(Tally(), store, OPTIONS)
         apply(applier, *history(old, "tally").values[:40])
-        apply(applier, batch(applier.settings_to_tell()))
+        apply(applier, batch(applier.settings_to_propose()))
         digests.add(applier.checkpoint())
     assert len(digests) == 2
 
@@ -91,7 +91,7 @@ def test_rows_that_differed_before_the_switch_give_different_digests(old: Path) 
 def test_a_log_without_old_commands_switches_too() -> None:
     """Nothing in such a log tells an empty replica that it is old, except the switch entry."""
     migrated, joined = Applier(Tally(), migrated_store()), Applier(Tally(), MemoryStateStore())
-    values = batch(msgspec.msgpack.encode(OpenSession(bytes(16)))), batch(migrated.settings_to_tell())
+    values = batch(msgspec.msgpack.encode(OpenSession(bytes(16)))), batch(migrated.settings_to_propose())
     apply(migrated, *values)
     apply(joined, *values)
     assert migrated.checkpoint() == joined.checkpoint() != (0, b"")
@@ -100,7 +100,7 @@ def test_a_log_without_old_commands_switches_too() -> None:
 def test_after_the_switch_old_commands_and_more_switch_entries_change_nothing() -> None:
     store = migrated_store()
     applier = Applier(Tally(), store)
-    switch = batch(applier.settings_to_tell())
+    switch = batch(applier.settings_to_propose())
     apply(applier, batch(msgspec.msgpack.encode(OpenSession(bytes(16)))), switch)
     checkpoint = applier.checkpoint()
     applier = Applier(Tally(), store)

@@ -11,7 +11,7 @@ import trio
 
 from replog import LocalCluster, local_cluster
 from replog.cli.cluster.status import exit_code
-from replog.client.admin.status_poll import look, survey
+from replog.client.admin.status_poll import poll_cluster, survey
 from replog.storage.datadir.inspection import is_sound
 from replog.storage.datadir.layout import format_directory, read_identity
 from replog.wire.status import NodeStatus
@@ -38,7 +38,9 @@ async def abstaining(cluster: LocalCluster, names: list[str]) -> list[NodeStatus
     """Wait until these nodes say that they were reformatted. None of them may vote meanwhile."""
     with trio.fail_after(DEADLINE_S):
         while True:
-            sight = await look([cluster.endpoint(name) for name in names], timeout_s=DEADLINE_S, tls=cluster.tls)
+            sight = await poll_cluster(
+                [cluster.endpoint(name) for name in names], timeout_s=DEADLINE_S, tls=cluster.tls
+            )
             found = [sight.statuses[name] for name in names if name in sight.statuses]
             assert not any(status.is_voting for status in found)
             if len(found) == len(names) and all("reformatted" in status.problem for status in found):

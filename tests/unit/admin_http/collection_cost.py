@@ -26,8 +26,8 @@ from bench.scenarios.membership_change import wait_until_healthy
 from replog.client import ask_query, ask_status
 from replog.node.clients.registry import Clients
 from replog.node.driver.driver import Driver
-from replog.node.driver.stage_latency import SlotTimes
-from replog.node.monitoring.event_loop_stalls import LongTurns
+from replog.node.driver.stage_latency import StageLatency
+from replog.node.monitoring.event_loop_stalls import EventLoopStalls
 from replog.node.monitoring.sampler import Sampler
 from replog.state_machine import StateView
 
@@ -86,7 +86,9 @@ class Measured(PutMachine):
     """The benchmark's put machine, which answers any query with the node's measured times."""
 
     def query(self, view: StateView, request: bytes) -> bytes:
-        spent_s["events"] = sum(drivers[-1].told.values()) * _addition_s  # estimated; too short to time directly
+        spent_s["events"] = (
+            sum(drivers[-1].events_received.values()) * _addition_s
+        )  # estimated; too short to time directly
         return json.dumps({**spent_s, "cpu": time.process_time()}).encode()
 
 
@@ -110,9 +112,9 @@ def _install_timers() -> None:
 
     Driver.__init__ = remembered  # type: ignore[method-assign]
     for name in EACH_SLOT:
-        _timed(SlotTimes, name, "slots", time.perf_counter, INTERRUPTED_S)
+        _timed(StageLatency, name, "slots", time.perf_counter, INTERRUPTED_S)
     _excluded(Clients, "on_outcomes", "slots")
-    _timed(LongTurns, "on_turn", "turns", time.perf_counter, INTERRUPTED_S)
+    _timed(EventLoopStalls, "on_turn", "turns", time.perf_counter, INTERRUPTED_S)
     for name in EACH_SPAN:
         _timed(Sampler, name, "pulse", time.thread_time, 1.0)
 

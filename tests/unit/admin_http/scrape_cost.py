@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from replog.node.monitoring.status_provider import metrics, told
+from replog.node.monitoring.status_provider import encode_status_part, metrics
 from replog.node.server import Node
 from tests.unit.node.in_process_cluster import running_cluster
 
@@ -32,7 +32,7 @@ def cost_ms(look: Callable[[], object]) -> float:
 
 def show(node: Node, what: str) -> None:
     """Print one line of the table."""
-    parts = (lambda: metrics(node), lambda: told(node, ""), lambda: told(node, "history"))
+    parts = (lambda: metrics(node), lambda: encode_status_part(node, ""), lambda: encode_status_part(node, "history"))
     print(f"| {what} | {' | '.join(f'{cost_ms(part):.2f} ms' for part in parts)} |", flush=True)
 
 

@@ -21,11 +21,11 @@ def test_the_digest_layout_matches_the_golden_bytes() -> None:
     """This is a golden test: any change to these bytes requires raising ``DIGEST_VERSION``."""
     digest = RunningDigest(b"before")
     digest.writes += [(b"k", b"v"), (b"gone", None)]
-    digest.tell(KEY, REPLIES)
-    digest.tell(KEY, SessionOpened(KEY, 9))
-    digest.tell(KEY, SessionGone(9))
-    digest.tell(KEY, SequenceGap(9, 4, 2))
-    digest.tell(KEY, SubmissionRefused(0, 0, "overloaded", "a sentence"))
+    digest.add_outcome(KEY, REPLIES)
+    digest.add_outcome(KEY, SessionOpened(KEY, 9))
+    digest.add_outcome(KEY, SessionGone(9))
+    digest.add_outcome(KEY, SequenceGap(9, 4, 2))
+    digest.add_outcome(KEY, SubmissionRefused(0, 0, "overloaded", "a sentence"))
     told = [(0, 1, 5, 3, [b"a", b""], [1]), (1, KEY, 9), (2, 9), (3, 9, 4), (4,)]
     layout = (DIGEST_VERSION, 7, [(b"k", b"v"), (b"gone", None)], told)
     assert digest.close(Slot(7)) == xxhash.xxh3_128_digest(b"before" + msgspec.msgpack.encode(layout))
@@ -45,9 +45,9 @@ def test_the_digest_layout_matches_the_golden_bytes() -> None:
 def test_the_digest_covers_every_part_of_a_reply_except_error_text(other: Replies) -> None:
     """The digest covers every part of a reply except an error's text, which can vary with addresses and libraries."""
     digests = [RunningDigest(b"") for _ in range(3)]
-    digests[0].tell(KEY, REPLIES)
-    digests[1].tell(KEY, msgspec.structs.replace(REPLIES, replies=[b"a", b"another text"]))
-    digests[2].tell(KEY, other)
+    digests[0].add_outcome(KEY, REPLIES)
+    digests[1].add_outcome(KEY, msgspec.structs.replace(REPLIES, replies=[b"a", b"another text"]))
+    digests[2].add_outcome(KEY, other)
     same, again, differs = (digest.close(Slot(7)) for digest in digests)
     assert same == again != differs
     assert REPLIES.replies == [b"a", b"text of an error"]

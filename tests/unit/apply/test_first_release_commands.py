@@ -76,7 +76,7 @@ def test_the_switch_to_the_current_digest_can_be_interrupted_between_rows() -> N
         replayed(lambda state: [state.put(b"%d" % number, b"") for number in range(100)] and b"")[0].applier
         for _ in range(2)
     )
-    slot, switch = Slot(whole.applied_through + 1), encode_value(Batch(1, [whole.settings_to_tell()]))
+    slot, switch = Slot(whole.applied_through + 1), encode_value(Batch(1, [whole.settings_to_propose()]))
     whole.apply(slot, switch)
     interrupted.begin(slot, switch)
     interruptions = 0

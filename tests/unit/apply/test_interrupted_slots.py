@@ -57,7 +57,7 @@ PAYLOADS = [b"fail" if number % 7 == 0 else b"%d" % (number % 5) for number in r
 
 def begin_slot(applier: Applier) -> None:
     """Begin a slot with 100 commands of one session, without running any of them."""
-    applier._pace.step_max = 8
+    applier._time_slice.step_max = 8
     ((_, opened, _),) = applier.apply(Slot(1), encoded([OpenSession(KEY)]))
     assert isinstance(opened, SessionOpened)
     halves: list[Commands | OpenSession] = [
@@ -202,7 +202,7 @@ def test_the_clock_is_checked_more_often_after_slow_commands() -> None:
     machine = Counter()
     applier = Applier(machine, new_store("memory", Path()))
     begin_slot(applier)
-    applier._pace.step_max = 32
+    applier._time_slice.step_max = 32
     looked_at: list[int] = []
 
     def is_over() -> bool:

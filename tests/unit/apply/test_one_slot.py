@@ -147,7 +147,7 @@ def test_a_malformed_submission_is_skipped() -> None:
 
 def test_submissions_beyond_the_slots_offset_limit_are_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slot has a limited number of offsets. A submission that gets none is not run, and must be resent."""
-    for module in (session_handler, executor):
+    for module in (session_handler, command_loop):
         monkeypatch.setattr(module, "SLOT_COMMANDS_MAX", 8)
     log = Log()
     session = log.open(MINE)

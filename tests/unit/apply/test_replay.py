@@ -47,13 +47,13 @@ def test_a_replay_uses_the_session_settings_in_the_log() -> None:
     state.
     """
     first, second = KEY, b"s" * len(KEY)
-    told = run_under(SessionOptions(sessions_max=1), []).settings_to_tell()
+    told = run_under(SessionOptions(sessions_max=1), []).settings_to_propose()
     values = [encode_value(Batch(0, [told])), slot_of(OpenSession(first)), slot_of(OpenSession(second))]
     values.append(slot_of(Commands(2 << OFFSET_BITS, 1, 1, [b"a"], first)))  # this session has been evicted
     runs = [run_under(SessionOptions(sessions_max=most), values) for most in (1, 10_000)]
     assert [run.commands_applied for run in runs] == [0, 0]
     assert len({run.digest for run in runs}) == 1
-    assert [bool(run.settings_to_tell()) for run in runs] == [False, True]
+    assert [bool(run.settings_to_propose()) for run in runs] == [False, True]
 
 
 def test_non_default_settings_of_an_older_state_are_logged_once() -> None:
@@ -68,7 +68,7 @@ def test_non_default_settings_of_an_older_state_are_logged_once() -> None:
     store.flush()
     store.end_flush()
     machine = Machine(lambda _state, _command: b"")
-    assert not Applier(machine, store, usual).settings_to_tell()
+    assert not Applier(machine, store, usual).settings_to_propose()
     applier = Applier(machine, store, changed)
     for slot in (2, 3):  # the entry stays pending across restarts
         applier.apply(Slot(slot), NO_OP)
@@ -76,13 +76,13 @@ def test_non_default_settings_of_an_older_state_are_logged_once() -> None:
         applier.flush()
         applier.end_flush()
         applier = Applier(machine, store, changed)
-        assert applier.settings_to_tell()
-    applier.apply(Slot(4), encode_value(Batch(0, [applier.settings_to_tell()])))
-    assert not applier.settings_to_tell()
+        assert applier.settings_to_propose()
+    applier.apply(Slot(4), encode_value(Batch(0, [applier.settings_to_propose()])))
+    assert not applier.settings_to_propose()
 
 
 def test_a_client_cannot_submit_session_settings() -> None:
-    told = run_under(SessionOptions(sessions_max=1), []).settings_to_tell()
+    told = run_under(SessionOptions(sessions_max=1), []).settings_to_propose()
     assert isinstance(admit(Submit(0, told, bytes(16))), SubmissionRefused)
 
 

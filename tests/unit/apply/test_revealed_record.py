@@ -14,7 +14,7 @@ from replog.apply.submission_format import Guard
 from replog.paxos.ballot import BALLOT_ZERO
 from replog.paxos.membership import Member, Membership
 from replog.paxos.messages import AcceptedSlot, Revealed
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.values import encode_value
 from replog.process import boot
 from replog.storage.datadir.revealed_file import REVEALED_FILE, mapped_revealed_file
@@ -23,7 +23,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 from .test_verified_results import Log, Machine
 
 FIRST, SECOND = b"1" * 16, b"2" * 16
-LOG = Recovered(BALLOT_ZERO, 8, 0, (AcceptedSlot(9, BALLOT_ZERO, b"", 0),), (), "", Membership(1, (1,)))
+LOG = RecoveredState(BALLOT_ZERO, 8, 0, (AcceptedSlot(9, BALLOT_ZERO, b"", 0),), (), "", Membership(1, (1,)))
 UNKNOWN = Revealed(0, bytes(16), 9, 0)
 
 

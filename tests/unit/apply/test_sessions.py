@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from replog.apply.limits import ALL_REPLIES_KEPT_BYTES_MAX, REPLIES_KEPT_BYTES_MAX
-from replog.apply.sessions.session_table import CachedReplies, Session, SessionOptions, Sessions
+from replog.apply.sessions.session_table import CachedReplies, Session, SessionOptions, SessionTable
 from replog.paxos.ballot import Slot
 
 
-def used(sessions: Sessions, name: bytes, slot: int) -> Session:
+def used(sessions: SessionTable, name: bytes, slot: int) -> Session:
     """Open a session and record one command in it."""
     session = sessions.open(name, Slot(slot), 0, 0)
     session.keep(CachedReplies(1, Slot(slot), 0, [b"reply"], [], 5))
@@ -20,15 +20,15 @@ def used(sessions: Sessions, name: bytes, slot: int) -> Session:
     return session
 
 
-def restored(sessions: Sessions, options: SessionOptions) -> Sessions:
+def restored(sessions: SessionTable, options: SessionOptions) -> SessionTable:
     """Return the session table that a restarted replica would load."""
-    return Sessions(options, [(number, data) for number, data in sessions.take_changes() if data is not None])
+    return SessionTable(options, [(number, data) for number, data in sessions.take_changes() if data is not None])
 
 
 def test_take_changes_captures_a_session_unaffected_by_later_changes() -> None:
     """``take_changes`` captures a session's state, because another thread encodes it while the session changes."""
     options = SessionOptions()
-    lived = Sessions(options, ())
+    lived = SessionTable(options, ())
     number = used(lived, b"one", 1).number
     changes = lived.take_changes()
     session = lived.find(number, b"one")
@@ -36,7 +36,9 @@ def test_take_changes_captures_a_session_unaffected_by_later_changes() -> None:
     session.forget_below(2)
     session.keep(CachedReplies(2, Slot(2), 0, [b"later"], [], 5))
     lived.touch(session, Slot(2), 0)
-    stored = Sessions(options, [(number, data) for number, data in changes if data is not None]).find(number, b"one")
+    stored = SessionTable(options, [(number, data) for number, data in changes if data is not None]).find(
+        number, b"one"
+    )
     assert stored is not None
     assert (stored.last_sequence, stored.last_slot, [kept.replies for kept in stored.kept]) == (1, 1, [[b"reply"]])
 
@@ -44,7 +46,7 @@ def test_take_changes_captures_a_session_unaffected_by_later_changes() -> None:
 def test_sessions_that_ran_no_command_are_evicted_first() -> None:
     """A flood of new sessions evicts only sessions that ran no command, with or without a restart in between."""
     options = SessionOptions(sessions_max=3)
-    lived = Sessions(options, ())
+    lived = SessionTable(options, ())
     older = used(lived, b"older", 1)
     newer = used(lived, b"newer", 2)
     stranger = lived.open(b"stranger", Slot(3), 0, 0)
@@ -64,7 +66,7 @@ def test_sessions_that_ran_no_command_are_evicted_first() -> None:
 def test_the_lru_session_is_evicted_if_all_have_run_a_command() -> None:
     """If every session has run a command, a new session evicts the least recently used one."""
     options = SessionOptions(sessions_max=2)
-    sessions = Sessions(options, ())
+    sessions = SessionTable(options, ())
     older = used(sessions, b"older", 1)
     newer = used(sessions, b"newer", 2)
     newest = sessions.open(b"newest", Slot(3), 0, 0)
@@ -76,7 +78,7 @@ def test_the_lru_session_is_evicted_if_all_have_run_a_command() -> None:
 def test_the_least_recently_opened_unused_session_is_evicted() -> None:
     """A repeated open makes a session recent again. The eviction order is the same after a restart."""
     options = SessionOptions(sessions_max=2)
-    lived = Sessions(options, ())
+    lived = SessionTable(options, ())
     first = lived.open(b"first", Slot(1), 0, 0)
     second = lived.open(b"second", Slot(2), 0, 0)
     lived.open(b"first", Slot(3), 0, 0)
@@ -87,7 +89,7 @@ def test_the_least_recently_opened_unused_session_is_evicted() -> None:
         assert sessions.find(first.number, b"first") is not None
 
 
-def open_with_cached_replies(sessions: Sessions, name: bytes, slot: int, weight_bytes: int) -> Session:
+def open_with_cached_replies(sessions: SessionTable, name: bytes, slot: int, weight_bytes: int) -> Session:
     """Open a session that caches ``weight_bytes`` of replies."""
     session = sessions.open(name, Slot(slot), 0, 0)
     session.keep(CachedReplies(1, Slot(slot), 0, [b""], [], weight_bytes))
@@ -101,7 +103,7 @@ def test_the_largest_sessions_are_evicted_above_the_total_cache_limit() -> None:
     Small sessions stay, however old they are. A restarted replica evicts the same sessions.
     """
     options = SessionOptions()
-    lived = Sessions(options, ())
+    lived = SessionTable(options, ())
     small = [open_with_cached_replies(lived, b"small %d" % slot, slot, 1_000).number for slot in range(1, 100)]
     count = ALL_REPLIES_KEPT_BYTES_MAX // REPLIES_KEPT_BYTES_MAX
     large = [
@@ -122,7 +124,7 @@ def test_the_largest_sessions_are_evicted_above_the_total_cache_limit() -> None:
 
 def test_acknowledged_replies_and_closed_sessions_free_cache_space() -> None:
     """Acknowledged replies and closed sessions leave the total, so a client that acknowledges evicts no other."""
-    sessions = Sessions(SessionOptions(), ())
+    sessions = SessionTable(SessionOptions(), ())
     other = open_with_cached_replies(sessions, b"other", 1, REPLIES_KEPT_BYTES_MAX)
     for slot in range(2, 6 * ALL_REPLIES_KEPT_BYTES_MAX // REPLIES_KEPT_BYTES_MAX, 2):
         session = sessions.open(b"busy", Slot(slot), 0, 0)
@@ -141,7 +143,7 @@ def test_acknowledged_replies_and_closed_sessions_free_cache_space() -> None:
     assert sessions._kept_bytes == 0
 
 
-def idle_check_cpu_s(sessions: Sessions) -> float:
+def idle_check_cpu_s(sessions: SessionTable) -> float:
     """Return the CPU time of 100 checks for idle sessions. The applier runs that check in every slot."""
     return min(timeit.repeat(lambda: sessions.expire(0), timer=time.thread_time, number=100, repeat=5))
 
@@ -149,7 +151,7 @@ def idle_check_cpu_s(sessions: Sessions) -> float:
 def test_a_mass_expiry_does_not_slow_later_expiry_checks() -> None:
     """A mass expiry does not slow down later expiry checks, although it removed each session from the front."""
     count = 50_000
-    fresh, sessions = (Sessions(SessionOptions(sessions_max=2 * count), ()) for _ in range(2))
+    fresh, sessions = (SessionTable(SessionOptions(sessions_max=2 * count), ()) for _ in range(2))
     for number in range(count):
         sessions.open(b"%d" % number, Slot(1 + number), 0, 0)
     for each in (fresh, sessions):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from replog.net.memory_budget import Budget
+from replog.net.memory_budget import MemoryBudget
 
 
 class FakeConnection:
-    """A fake connection with only the attributes that ``Budget`` uses."""
+    """A fake connection with only the attributes that ``MemoryBudget`` uses."""
 
-    def __init__(self, budget: Budget) -> None:
+    def __init__(self, budget: MemoryBudget) -> None:
         self.budget = budget
         self.bytes_sent = self.bytes_received = 0
         self.is_closed = False
@@ -23,7 +23,7 @@ class FakeConnection:
 
 def test_an_exceeded_budget_closes_the_largest_connection() -> None:
     """An exceeded budget closes the largest connection, not the newest, and frees its bytes."""
-    budget = Budget(100)
+    budget = MemoryBudget(100)
     small, large, newest = (FakeConnection(budget) for _ in range(3))
     small.hold(20)
     large.hold(70)
@@ -34,7 +34,7 @@ def test_an_exceeded_budget_closes_the_largest_connection() -> None:
 
 def test_only_the_growing_connection_is_closed_if_it_is_the_largest() -> None:
     """If the growing connection is the largest, the budget closes only that one."""
-    budget = Budget(100)
+    budget = MemoryBudget(100)
     first, second = FakeConnection(budget), FakeConnection(budget)
     first.hold(40)
     second.hold(61)
@@ -43,7 +43,7 @@ def test_only_the_growing_connection_is_closed_if_it_is_the_largest() -> None:
 
 def test_a_single_connection_may_exceed_the_budget() -> None:
     """A single connection may exceed the budget, because its large reply harms no other connection."""
-    budget = Budget(100)
+    budget = MemoryBudget(100)
     only = FakeConnection(budget)
     only.hold(500)
     assert not only.is_closed
@@ -54,15 +54,15 @@ def test_a_single_connection_may_exceed_the_budget() -> None:
 
 def test_a_stalled_connection_is_closed_only_under_memory_pressure() -> None:
     """The budget closes a stalled connection only when memory is tight. A slow one that makes progress stays open."""
-    budget = Budget(100)
+    budget = MemoryBudget(100)
     standing, taking = FakeConnection(budget), FakeConnection(budget)
     standing.hold(30)
     taking.hold(20)
-    budget.look()
-    budget.look()
+    budget.enforce()
+    budget.enforce()
     assert not standing.is_closed
     taking.hold(25)
-    budget.look()
+    budget.enforce()
     taking.bytes_sent += 1
-    budget.look()
+    budget.enforce()
     assert (standing.is_closed, taking.is_closed) == (True, False)

@@ -16,7 +16,7 @@ import trio
 import replog
 from replog.net import resolver as names_module
 from replog.net.dial import connected_socket
-from replog.net.resolver import NAMES, Address, Names, UnknownHost, look_up
+from replog.net.resolver import NAMES, Address, Resolver, UnknownHost, look_up
 from replog.net.rpc import ask
 from replog.wire.client_messages import Status, StatusRequest
 from tests.unit.node.in_process_cluster import DEADLINE_S, eventually
@@ -24,7 +24,7 @@ from tests.unit.node.in_process_cluster import DEADLINE_S, eventually
 NAME = "slow.name.test"
 
 
-class Resolver:
+class FakeDns:
     """A fake resolver that blocks until ``may_answer`` is set, and then returns or raises ``answer``."""
 
     def __init__(self) -> None:
@@ -45,17 +45,17 @@ def ipv4_address(ip: str) -> Address:
 
 
 @pytest.fixture
-def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolver]:
-    resolver = Resolver()
+def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDns]:
+    resolver = FakeDns()
     monkeypatch.setattr(names_module, "look_up", resolver)
     monkeypatch.setattr(NAMES, "_known", {})
     yield resolver
     resolver.may_answer.set()
 
 
-async def test_concurrent_callers_share_one_lookup(resolver: Resolver) -> None:
+async def test_concurrent_callers_share_one_lookup(resolver: FakeDns) -> None:
     """Concurrent callers share one lookup, and all of them get its result."""
-    names = Names()
+    names = Resolver()
     answers: list[list[Address]] = []
 
     async def one() -> None:
@@ -70,7 +70,7 @@ async def test_concurrent_callers_share_one_lookup(resolver: Resolver) -> None:
     assert resolver.asked == 1
 
 
-async def test_a_lookup_outlives_the_dial_that_began_it(resolver: Resolver) -> None:
+async def test_a_lookup_outlives_the_dial_that_began_it(resolver: FakeDns) -> None:
     """A lookup continues after its dial times out, and later dials wait for it instead of starting another."""
     for _ in range(3):
         with pytest.raises(TimeoutError, match="its name is still being looked up"):
@@ -81,9 +81,9 @@ async def test_a_lookup_outlives_the_dial_that_began_it(resolver: Resolver) -> N
     assert resolver.asked == 1
 
 
-async def test_cached_addresses_are_used_while_a_lookup_hangs(resolver: Resolver) -> None:
+async def test_cached_addresses_are_used_while_a_lookup_hangs(resolver: FakeDns) -> None:
     """While the resolver hangs, a known name resolves to its cached addresses."""
-    names = Names()
+    names = Resolver()
     resolver.may_answer.set()
     await names.addresses_of(NAME)
     resolver.may_answer.clear()
@@ -92,9 +92,9 @@ async def test_cached_addresses_are_used_while_a_lookup_hangs(resolver: Resolver
     assert NAME in names._in_flight, "the resolver has been waited for"
 
 
-async def test_a_failed_lookup_falls_back_to_cached_addresses(resolver: Resolver) -> None:
+async def test_a_failed_lookup_falls_back_to_cached_addresses(resolver: FakeDns) -> None:
     """A failed lookup falls back to the cached addresses. A name that is not cached raises ``UnknownHost``."""
-    names = Names()
+    names = Resolver()
     resolver.may_answer.set()
     await names.addresses_of(NAME)
     resolver.answer = UnknownHost("unknown host")
@@ -103,9 +103,9 @@ async def test_a_failed_lookup_falls_back_to_cached_addresses(resolver: Resolver
         await names.addresses_of("other.test")
 
 
-async def test_a_new_lookup_result_replaces_the_cached_addresses(resolver: Resolver) -> None:
+async def test_a_new_lookup_result_replaces_the_cached_addresses(resolver: FakeDns) -> None:
     """A new lookup result replaces the cache: new addresses come first, and removed ones are dropped."""
-    names = Names()
+    names = Resolver()
     resolver.may_answer.set()
     resolver.answer = [ipv4_address("127.0.0.1"), ipv4_address("127.0.0.2")]
     await names.addresses_of(NAME)
@@ -113,12 +113,12 @@ async def test_a_new_lookup_result_replaces_the_cached_addresses(resolver: Resol
     assert await names.addresses_of(NAME) == [ipv4_address("127.0.0.3"), ipv4_address("127.0.0.2")]
 
 
-async def test_the_address_of_the_last_successful_handshake_is_tried_first(resolver: Resolver) -> None:
+async def test_the_address_of_the_last_successful_handshake_is_tried_first(resolver: FakeDns) -> None:
     """The address of the last successful handshake comes first, whatever order the resolver returns.
 
     An address that is being tried moves to the end.
     """
-    names = Names()
+    names = Resolver()
     resolver.may_answer.set()
     resolver.answer = [ipv4_address("127.0.0.1"), ipv4_address("127.0.0.2"), ipv4_address("127.0.0.3")]
     await names.addresses_of(NAME)
@@ -129,19 +129,19 @@ async def test_the_address_of_the_last_successful_handshake_is_tried_first(resol
     assert [address.ip[-1] for address in await names.addresses_of(NAME)] == ["3", "2", "1"]
 
 
-async def test_the_name_cache_is_bounded(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_name_cache_is_bounded(resolver: FakeDns, monkeypatch: pytest.MonkeyPatch) -> None:
     """The cache is bounded, because some of the names come from remote nodes."""
     monkeypatch.setattr(names_module, "NAMES_MAX", 3)
-    names = Names()
+    names = Resolver()
     resolver.may_answer.set()
     for number in range(9):
         await names.addresses_of(f"{number}.test")
     assert list(names._known) == ["6.test", "7.test", "8.test"]
 
 
-async def test_ip_literals_are_not_looked_up(resolver: Resolver) -> None:
+async def test_ip_literals_are_not_looked_up(resolver: FakeDns) -> None:
     """IP literals need no lookup, including link-local IPv6 addresses with an interface."""
-    names = Names()
+    names = Resolver()
     assert await names.addresses_of("127.0.0.9") == [ipv4_address("127.0.0.9")]
     assert await names.addresses_of("::1") == [Address(socket.AF_INET6, "::1")]
     assert await names.addresses_of("fe80::1%1") == [Address(socket.AF_INET6, "fe80::1", 1)]
@@ -188,13 +188,13 @@ async def test_failing_to_start_the_lookup_thread_raises_unknown_host(monkeypatc
 
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", refuse)
-        names = Names()
+        names = Resolver()
         with pytest.raises(UnknownHost, match="can't start new thread"):
             await names.addresses_of("localhost")
     assert await names.addresses_of("localhost")
 
 
-async def test_a_one_shot_request_distinguishes_a_slow_lookup_from_an_unknown_host(resolver: Resolver) -> None:
+async def test_a_one_shot_request_distinguishes_a_slow_lookup_from_an_unknown_host(resolver: FakeDns) -> None:
     """A one-shot request distinguishes a slow lookup from an unknown host."""
     answer = await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=0.01)
     assert answer.problem == "its name is still being looked up"
@@ -203,7 +203,7 @@ async def test_a_one_shot_request_distinguishes_a_slow_lookup_from_an_unknown_ho
     assert (await ask(f"{NAME}:9", StatusRequest(1), Status, timeout_s=DEADLINE_S)).problem == "unknown host"
 
 
-def test_closing_a_client_does_not_wait_for_a_lookup(resolver: Resolver) -> None:
+def test_closing_a_client_does_not_wait_for_a_lookup(resolver: FakeDns) -> None:
     """Neither closing the client nor ending the event loop waits for a lookup. The timeout error names the lookup."""
 
     async def program() -> None:
@@ -232,9 +232,9 @@ except replog.Unavailable as error:
     assert "slow.name.test:9" in done.stdout
 
 
-def test_a_forked_child_starts_its_own_lookup(resolver: Resolver) -> None:
+def test_a_forked_child_starts_its_own_lookup(resolver: FakeDns) -> None:
     """A forked child starts its own lookup, because the parent's lookup thread does not exist in the child."""
-    names = Names()
+    names = Resolver()
 
     async def begin() -> None:
         with trio.move_on_after(0.01):

@@ -18,10 +18,10 @@ import trio
 import trio.testing
 
 from replog.client.admin.requests import ask_cluster, report_backup_progress
-from replog.client.admin.status_poll import look
+from replog.client.admin.status_poll import poll_cluster
 from replog.errors import ConfigError
 from replog.net.link import Link, LinkClosed, Untrusted
-from replog.net.memory_budget import Budget
+from replog.net.memory_budget import MemoryBudget
 from replog.net.tls.channel import RECORDS_AT_ONCE_MAX, Records, TlsError, TlsSocket
 from replog.net.tls.credentials import Credentials, TlsOptions
 from replog.pki.ca import Authority
@@ -40,7 +40,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @asynccontextmanager
-async def linked(certificates: Path, budget: Budget | None = None) -> AsyncIterator[tuple[Link, Link]]:
+async def linked(certificates: Path, budget: MemoryBudget | None = None) -> AsyncIterator[tuple[Link, Link]]:
     """Yield the node's end and the client's end of a connection after the TLS handshake."""
     here, there = socket.socketpair()
     node, client = Link(here, ANYTHING, budget=budget), Link(there, ANYTHING)
@@ -86,7 +86,7 @@ def test_small_and_large_frames_arrive_under_asyncio(certificates: Path) -> None
 
 async def test_unsent_bytes_are_buffered_and_count_towards_the_budget(certificates: Path) -> None:
     """Bytes that the socket does not accept are buffered in order and count towards the budget until drained."""
-    budget = Budget(10**9)
+    budget = MemoryBudget(10**9)
     async with linked(certificates, budget) as (node, client):
         for _ in range(3):
             assert node.write(LARGE)
@@ -212,7 +212,7 @@ def test_a_node_refuses_to_reload_a_certificate_with_another_identity(tmp_path: 
 
 
 @pytest.mark.parametrize(
-    "ask", [ask_cluster, partial(report_backup_progress, cluster_id="00"), partial(look, timeout_s=1.0)]
+    "ask", [ask_cluster, partial(report_backup_progress, cluster_id="00"), partial(poll_cluster, timeout_s=1.0)]
 )
 async def test_unusable_tls_files_raise_one_config_error_for_all_nodes(
     ask: Callable[..., Awaitable[object]], tmp_path: Path

@@ -320,7 +320,7 @@ async def test_overflowing_request_ids_close_the_connection(tmp_path: Path) -> N
 
 
 SERVING: dict[str, tuple[Callable[[Node], Any], str]] = {
-    "its frames": (lambda node: node.link_handler, "on_client_messages"),
+    "its frames": (lambda node: node.message_handler, "on_client_messages"),
     "a submission": (lambda node: node.driver.clients, "on_submit"),
     "a report": (lambda node: node, "status"),
     "a read": (lambda node: node.driver.clients.reads, "_answer"),
@@ -359,7 +359,7 @@ async def test_an_error_handling_a_peers_messages_closes_only_its_connection(
     """
     async with running_cluster(tmp_path) as cluster, cluster.client() as client:
         victim = (await cluster.followers())[0]
-        monkeypatch.setattr(victim.node.link_handler, "on_peer_messages", broken)
+        monkeypatch.setattr(victim.node.message_handler, "on_peer_messages", broken)
         assert (await client.submit(b"a", timeout=DEADLINE_S)).reply == b"1"
         await eventually(lambda: victim.node.transport.counts["failed"] > 2)
         monkeypatch.undo()

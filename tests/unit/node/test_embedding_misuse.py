@@ -17,7 +17,7 @@ import trio
 
 import replog
 from replog.errors import Unavailable
-from replog.node.monitoring.event_loop_stalls import LongTurns
+from replog.node.monitoring.event_loop_stalls import EventLoopStalls
 from replog.ports import free_ports
 from replog.process.resource_limits import LOG_LINES_LOST, losses
 
@@ -289,7 +289,7 @@ async def test_a_slow_driver_turn_logs_a_warning(
 
 def test_slow_turn_warnings_are_rate_limited(lines: list[dict[str, Any]]) -> None:
     """Slow-turn warnings are rate-limited so that they cannot fill the disk. Each reports the number suppressed."""
-    turns = LongTurns(structlog.get_logger())
+    turns = EventLoopStalls(structlog.get_logger())
     for began_s in range(25):
         turns.on_turn(0.5, float(began_s), began_s)
     assert [(line["applied_through"], line["untold"]) for line in lines] == [(0, 0), (10, 9), (20, 9)]

@@ -49,7 +49,7 @@ async def fill(client: Client) -> None:
 
 def handshake_of(member: Member, profile: Profile | None = None, python: str = "") -> Hello:
     """Return the handshake of a stopped member, as another release or another Python would send it."""
-    hello = hello_of(member.node.link_handler.welcome(""))
+    hello = hello_of(member.node.message_handler.welcome(""))
     terms = dict(compatibility_parameters(SessionOptions()) if profile else hello.terms)
     terms["Python"] = python or terms["Python"]
     return replace(hello, profile=profile or hello.profile, terms=tuple(terms.items()))
@@ -176,7 +176,7 @@ async def test_a_witness_needs_no_machine_version(tmp_path: Path) -> None:
             with pytest.raises(Refused, match="not connected to n2"):
                 await client.finalize_upgrade()
             await cluster[2].start()
-            await eventually(lambda: cluster[2].node.applier.is_bare)
+            await eventually(lambda: cluster[2].node.applier.is_stateless)
             await client.finalize_upgrade()
             assert (await client.upgrade_status()).machine_version_available == 2
             assert (await client.activate_version(2)).has_changed

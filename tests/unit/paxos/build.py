@@ -8,7 +8,7 @@ from replog.paxos.ballot import BALLOT_ZERO, BEFORE_LOG, Ballot, NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Accept, AcceptedSlot, Message
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replication.acceptor import Acceptor
 from replog.paxos.shared.local_state import LocalState
 from replog.paxos.shared.outbox import Outbox
@@ -34,8 +34,8 @@ def recovered(
     damaged_chosen: tuple[Slot, ...] = (),
     damaged_reason: str = "",
     membership: Membership = THREE,
-) -> Recovered:
-    return Recovered(
+) -> RecoveredState:
+    return RecoveredState(
         promise, Slot(chosen_through), Slot(compacted_through), accepted, damaged_chosen, damaged_reason, membership
     )
 
@@ -48,7 +48,7 @@ def accept(slot: int, at: Ballot, value: bytes = b"v", chosen_through: int = 0) 
     return Accept(at, Slot(slot), checksum(value), value, Slot(chosen_through))
 
 
-def local_state(start: Recovered | None = None, *, node: NodeId = N1) -> LocalState:
+def local_state(start: RecoveredState | None = None, *, node: NodeId = N1) -> LocalState:
     return LocalState(node, start or recovered())
 
 
@@ -57,7 +57,7 @@ def members(membership: Membership = THREE, node: NodeId = N1) -> tuple[LocalSta
     return local_state(recovered(membership=membership), node=node), Peers(node, membership)
 
 
-def acceptor(turn: Outbox, start: Recovered | None = None, options: PaxosOptions | None = None) -> Acceptor:
+def acceptor(turn: Outbox, start: RecoveredState | None = None, options: PaxosOptions | None = None) -> Acceptor:
     start = start or recovered()
     return Acceptor(options or PaxosOptions(), start, turn, local_state(start, node=turn.node), checksum)
 

@@ -18,7 +18,7 @@ from replog.paxos.effects import Effects
 from replog.paxos.membership import Membership
 from replog.paxos.messages import Message, TransferLeadership
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
 
 BATCH = 256
@@ -30,7 +30,7 @@ class ThreeReplicas:
 
     def __init__(self) -> None:
         membership = Membership(1, (NodeId(1), NodeId(2), NodeId(3)))
-        start = Recovered(BALLOT_ZERO, BEFORE_LOG, BEFORE_LOG, (), (), "", membership)
+        start = RecoveredState(BALLOT_ZERO, BEFORE_LOG, BEFORE_LOG, (), (), "", membership)
         self.now_s = 0.0
         self.replicas = {
             node: Replica(

@@ -30,7 +30,7 @@ from replog.paxos.messages import (
     TransferLeadership,
 )
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.paxos.shared.pending_writes import Written
@@ -47,7 +47,7 @@ def checked(options: PaxosOptions | None) -> PaxosOptions:
 class ThreeReplicas:
     """Three replicas on one clock; ``run`` moves time, messages and writes until nothing is left to do."""
 
-    def __init__(self, starts: dict[NodeId, Recovered] | None = None, options: PaxosOptions | None = None) -> None:
+    def __init__(self, starts: dict[NodeId, RecoveredState] | None = None, options: PaxosOptions | None = None) -> None:
         self.now_s = 0.0
         self.wall_ms = 0
         self.log: dict[NodeId, dict[Slot, AcceptedSlot]] = {node: {} for node in THREE.voters}
@@ -135,7 +135,7 @@ class DelayedReplicas(ThreeReplicas):
 class SlowReplicas(ThreeReplicas):
     """A ``ThreeReplicas`` with ordered connections, where each piece of a ``Promise`` takes ``piece_s`` to send."""
 
-    def __init__(self, piece_s: float, starts: dict[NodeId, Recovered], options: PaxosOptions) -> None:
+    def __init__(self, piece_s: float, starts: dict[NodeId, RecoveredState], options: PaxosOptions) -> None:
         super().__init__(starts, options)
         self.piece_s = piece_s
         self.arrivals: deque[tuple[float, NodeId, NodeId, Message]] = deque()
@@ -393,7 +393,7 @@ def test_a_node_that_was_down_catches_up() -> None:
     assert [one.value for one in trio.released[away]] == [one.value for one in trio.released[leader]]
 
 
-def single_replica(start: Recovered, options: PaxosOptions | None = None) -> Replica:
+def single_replica(start: RecoveredState, options: PaxosOptions | None = None) -> Replica:
     return Replica(
         node=N1,
         options=checked(options),

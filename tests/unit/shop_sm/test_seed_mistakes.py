@@ -15,7 +15,7 @@ from replog.apply.submission_format import Commands, OpenSession
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import NoticeKind
 from replog.paxos.messages import Accepted, AcceptedSlot, Nack, Prepare, Promise
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.values import Batch as SlotBatch
 from replog.paxos.values import decode_value, encode_value
@@ -133,7 +133,9 @@ def test_5_two_coordinators_never_share_a_ballot_not_even_after_a_restart() -> N
     assert ballot(3, 1) < ballot(3, 2) < ballot(4, 1)
     started = [
         ThreeReplicas(),
-        ThreeReplicas({node: Recovered(ballot(41, 2), Slot(0), Slot(0), (), (), "", THREE) for node in THREE.voters}),
+        ThreeReplicas(
+            {node: RecoveredState(ballot(41, 2), Slot(0), Slot(0), (), (), "", THREE) for node in THREE.voters}
+        ),
     ]
     for trio in started:
         trio.run(2.0)

@@ -7,7 +7,7 @@ import pytest
 from replog.paxos.ballot import Slot
 from replog.sim.checkers.protocol import ViolationFound
 from replog.sim.clients.links import LinkFaultParameters
-from replog.sim.clients.subscriber import Follower
+from replog.sim.clients.subscriber import Subscriber
 from replog.sim.runner import Simulation
 from replog.sim.workload import RegisterWorkload
 from replog.wire.client_messages import Entries, LogEntry
@@ -27,7 +27,7 @@ def test_a_subscriber_reports_data_that_contradicts_the_log(told: Entries) -> No
     simulation = Simulation(0, replicas=3, workload=RegisterWorkload(), steps=200, trace=None)
     for host in simulation.hosts.values():
         host.start()
-    follower = Follower(9, simulation.scheduler, simulation.hosts, LinkFaultParameters(), simulation.checker)
+    follower = Subscriber(9, simulation.scheduler, simulation.hosts, LinkFaultParameters(), simulation.checker)
     follower.start()
     assert follower.link is not None
     follower.link.carry([told], 0)

@@ -28,7 +28,7 @@ from replog.node.recording import recorder as recording
 from replog.node.recording.format import MAGIC, Beginning, Call, Put, Turn, encode_frame, read_frames
 from replog.node.recording.interceptors import applier_redactions
 from replog.node.recording.recorder import Recorder
-from replog.node.recording.redactor import Contents
+from replog.node.recording.redactor import Redactor
 from replog.node.recording.taped_interface import member_types
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
@@ -207,7 +207,7 @@ def test_the_driver_can_use_every_declared_member_of_the_applier_and_no_other(
 @pytest.mark.parametrize("is_right", [True, False])
 def test_redaction_preserves_checksum_validity(is_right: bool) -> None:
     """Redaction keeps valid checksums valid and invalid ones invalid, so a replay rejects the same messages."""
-    contents = Contents(is_kept=False)
+    contents = Redactor(is_kept=False)
     value = encode_value(Batch(1_700_000_000_000, [b"no submission", b"\x92\x01 nor this"]))
     ballot, crc = Ballot(1, NodeId(1)), crc32c.crc32c(value) if is_right else 7
     slot = AcceptedSlot(Slot(1), ballot, crc, value)
@@ -284,7 +284,7 @@ def test_replay_reports_a_state_difference_even_if_all_calls_match(tmp_path: Pat
     path = longest(record_runs(tmp_path))
 
     def elsewhere(turn: Turn) -> Turn:
-        return msgspec.structs.replace(turn, stands=turn.stands + " or so") if turn.number == 7 else turn
+        return msgspec.structs.replace(turn, summary=turn.summary + " or so") if turn.number == 7 else turn
 
     rewrite(path, elsewhere)
     difference = replayed(path).difference
@@ -374,7 +374,7 @@ def test_the_replay_command_exits_with_0_if_identical_and_1_if_different(
     lines = capsys.readouterr().out.splitlines()
     assert any(line.startswith("  event 1: ") for line in lines)
     assert lines[-1].startswith("SAME: n")
-    rewrite(path, lambda turn: msgspec.structs.replace(turn, stands="") if turn.number == 3 else turn)
+    rewrite(path, lambda turn: msgspec.structs.replace(turn, summary="") if turn.number == 3 else turn)
     assert run(build_app(words), words) == 1
     assert "DIFFERS: n" in capsys.readouterr().out
     words.append("--json")
@@ -391,7 +391,7 @@ def test_a_recording_of_another_release_is_refused_by_name(tmp_path: Path, relea
 
 WITHOUT_APPLICATION_DATA = {
     "checkpoint", "code", "code_state", "command_hashes", "counts", "digest", "digest_chain", "genesis", "hold_results",
-    "local_versions", "membership", "refutation", "restored", "settings_to_tell",
+    "local_versions", "membership", "refutation", "restored", "settings_to_propose",
 }  # fmt: skip
 """The members whose bytes and strings are digests, ids, names or settings."""
 

@@ -19,7 +19,7 @@ import pytest
 import replog.storage.state.snapshot_receiver
 from replog.errors import StorageError
 from replog.paxos.ballot import NodeId
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.datadir.layout import STATE_FOLDER, format_directory, open_directory
 from replog.storage.files.atomic import fsync_directory
@@ -55,7 +55,7 @@ def cut(disk: PowerCut, seed: int | None) -> None:
     disk.command(on=True)
 
 
-def opened(path: Path) -> tuple[Recovered, Contents]:
+def opened(path: Path) -> tuple[RecoveredState, Contents]:
     """Open the directory ``path`` as a starting node does, and return the recovered log and the state's contents."""
     with contextlib.ExitStack() as stack:
         held = stack.enter_context(contextlib.closing(open_directory(path)))

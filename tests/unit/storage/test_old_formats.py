@@ -17,7 +17,7 @@ import pytest
 
 from replog.errors import StorageError
 from replog.paxos.ballot import Ballot, NodeId
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.inspection import Finding, inspect, verify
 from replog.storage.datadir.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDER, open_directory
 from replog.storage.log.journal import format
@@ -106,7 +106,7 @@ def before(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return quick_path / "old"
 
 
-def recovered(path: Path, *, is_journaled: bool) -> Recovered:
+def recovered(path: Path, *, is_journaled: bool) -> RecoveredState:
     held = open_directory(path)
     store = held.open_log(LogLimits(map_step_bytes=MIB, reserve_bytes=0, journal=is_journaled))
     try:

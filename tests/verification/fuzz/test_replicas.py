@@ -17,7 +17,7 @@ from replog.paxos.effects import Effects, NoticeKind, ReadReady
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot, Message, Outbound
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replica import Replica
 from tests.unit.paxos.build import checksum
 
@@ -43,7 +43,7 @@ class Host:
         self.replica = Replica(
             node=self.node,
             options=OPTIONS,
-            recovered=Recovered(self.promise, self.chosen_through, BEFORE_LOG, tail, (), "", self.membership),
+            recovered=RecoveredState(self.promise, self.chosen_through, BEFORE_LOG, tail, (), "", self.membership),
             random=random.Random(self.world.random.random()),
             checksum=checksum,
             now_s=self.world.now_s,

@@ -5,17 +5,17 @@ from __future__ import annotations
 import sys
 import time
 
-from . import verified_replies
+from . import safe_deploys
 from .instances import FAULTS, HOLD
 from .tlc import check, missing
 
 
-def _check_verified_replies() -> bool:
+def _check_safe_deploys() -> bool:
     """Print one line per instance, and return whether all of them end as they must."""
     is_right = True
-    for instance in (*verified_replies.LARGE, *verified_replies.FAULTY):
+    for instance in (*safe_deploys.LARGE, *safe_deploys.FAULTY):
         began_s = time.monotonic()
-        verdict = verified_replies.search(instance)
+        verdict = safe_deploys.search(instance)
         is_expected = bool(verdict.counterexample) == (instance.without is not None)
         is_right = is_right and is_expected
         found = f"violated ({'; '.join(verdict.counterexample)})" if verdict.counterexample else "holds"
@@ -28,7 +28,7 @@ def _check_verified_replies() -> bool:
 
 def main() -> int:
     """Print one line per instance. Return 1 if any has an unexpected result."""
-    is_wrong = not _check_verified_replies()
+    is_wrong = not _check_safe_deploys()
     if reason := missing():
         print(f"TLC skipped: {reason}")
         return int(is_wrong)

@@ -421,7 +421,7 @@ MUTANTS = (
         (
             Change(
                 "apply/sessions/session_handler.py",
-                "                run.tell(session.key, replies, weight, rejected)\n",
+                "                run.add_outcome(session.key, replies, weight, rejected)\n",
                 "                pass\n",
             ),
         ),
@@ -766,8 +766,8 @@ MUTANTS = (
         (
             Change(
                 LEADERSHIP,
-                "return self._local_state.may_lead and not self._fitness.is_disk_stalled",
-                "return self._local_state.may_lead and self._fitness.is_able",
+                "return self._local_state.may_lead and not self._health.is_disk_stalled",
+                "return self._local_state.may_lead and self._health.is_able",
             ),
         ),
     ),

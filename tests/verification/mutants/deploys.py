@@ -1,4 +1,4 @@
-"""Known bugs of verified replies, at least one for each rule of docs/internals/verified-replies.md."""
+"""Known bugs of safe deploys, at least one for each rule of docs/internals/safe-deploys.md."""
 
 from __future__ import annotations
 
@@ -135,8 +135,8 @@ MUTANTS = (
     _mutant(
         "V6: a refuted node answers reads",
         READS,
-        "if applier.refutation is not None or applier.is_bare:",
-        "if applier.is_bare:",
+        "if applier.refutation is not None or applier.is_stateless:",
+        "if applier.is_stateless:",
     ),
     _mutant(
         "V6: a divergence under the same code is repaired instead of raising an error",

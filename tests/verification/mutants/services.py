@@ -20,7 +20,10 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = R
 
 MUTANTS = (
     _mutant(
-        "the digest includes rejections", EXECUTOR, "self.digest.tell(key, compared)", "self.digest.tell(key, message)"
+        "the digest includes rejections",
+        EXECUTOR,
+        "self.digest.add_outcome(key, compared)",
+        "self.digest.add_outcome(key, message)",
     ),
     _mutant(
         "the size of a rejection counts towards the limits on replies",

@@ -717,7 +717,7 @@ class ScenarioInterpreter:
         return {host.node for host in up if host.driver.verifier.recovery.finding} == set(self._nodes(words[0]))
 
     def is_logged(self, words: list[str]) -> bool:
-        """``logged slots_unverified``: some node has logged that event of verified replies."""
+        """``logged slots_unverified``: some node has logged that event of safe deploys."""
         return any(host.count[words[0]] for host in self.hosts.values())
 
     def is_up(self, words: list[str]) -> bool:

@@ -28,7 +28,7 @@ from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import NO_JOURNAL, REPAIR, JournalMark
 
@@ -124,7 +124,7 @@ class JournaledLogStore:
 
     # --- opening ---
 
-    def recover(self) -> Recovered:
+    def recover(self) -> RecoveredState:
         """Replay the journal into LMDB, and return the stored Paxos state. Raises ``StorageError``."""
         if self._opened is None:
             self.checkpoint()

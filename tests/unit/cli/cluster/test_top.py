@@ -13,7 +13,7 @@ import trio
 from rich.console import Console
 
 from replog.cli.cluster.top import fields, render
-from replog.client.admin.status_poll import ClusterObservation, look
+from replog.client.admin.status_poll import ClusterObservation, poll_cluster
 from replog.wire.status import Activity, SlowSlot
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import FakeNode, fake_cluster
@@ -25,7 +25,7 @@ BUSY = Activity(
 
 def observe(node: FakeNode) -> ClusterObservation:
     async def ask() -> ClusterObservation:
-        return await look([node.address], timeout_s=5.0)
+        return await poll_cluster([node.address], timeout_s=5.0)
 
     return trio.run(ask)
 

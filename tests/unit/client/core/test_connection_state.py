@@ -15,7 +15,7 @@ from replog.client.options import ClientOptions
 from replog.client.waiters import Parked
 from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import NotLeader, Pong, Query, QueryAnswers, QueryRefused
-from replog.wire.connection_byte_counters import Flow
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 OPTIONS = ClientOptions()
@@ -144,8 +144,8 @@ def test_a_failed_leader_that_others_still_name_is_retried_later(connection: Con
     leader = next(address for address in (A, B, C) if address != connection.address)
     connection._endpoints.note_failure(leader, "reset", 0.0)
     assert not connection.on_not_leader(NotLeader(NodeId(9), leader), 0.0)
-    assert connection.judge(Flow(0), OPTIONS.avoid_failed_s / 2, is_waiting=True) is Verdict.WAIT
-    assert connection.judge(Flow(0), OPTIONS.avoid_failed_s, is_waiting=True) is Verdict.LEAVE
+    assert connection.judge(ConnectionByteCounters(0), OPTIONS.avoid_failed_s / 2, is_waiting=True) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(0), OPTIONS.avoid_failed_s, is_waiting=True) is Verdict.LEAVE
     connection.on_lost(None, OPTIONS.avoid_failed_s)
     assert connection.rest() == 0.0
     connection.on_rested()
@@ -172,28 +172,28 @@ def test_the_client_leaves_a_leaderless_node_after_a_timeout(connection: Connect
     greeted(connection)
     for tenth in range(10):
         connection.on_not_leader(NotLeader(NodeId(0), ""), tenth / 10)
-    assert connection.judge(Flow(0), 0.4, is_waiting=True) is Verdict.WAIT
-    assert connection.judge(Flow(0), OPTIONS.leader_patience_s, is_waiting=True) is Verdict.LEAVE
+    assert connection.judge(ConnectionByteCounters(0), 0.4, is_waiting=True) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(0), OPTIONS.leader_patience_s, is_waiting=True) is Verdict.LEAVE
 
 
 def test_a_silent_node_is_pinged_and_then_disconnected(connection: Connection) -> None:
     """The client pings a silent node and then leaves it, unless bytes arrive or no request is pending."""
     greeted(connection)
-    assert connection.judge(Flow(10), 0.0, is_waiting=True) is Verdict.WAIT
-    assert connection.judge(Flow(10), OPTIONS.ping_after_s, is_waiting=True) is Verdict.PING
-    assert connection.judge(Flow(10), OPTIONS.ping_after_s, is_waiting=True) is Verdict.WAIT
-    assert connection.judge(Flow(25), OPTIONS.hung_after_s, is_waiting=True) is Verdict.WAIT
-    assert connection.judge(Flow(25), 5.0, is_waiting=False) is Verdict.WAIT
-    assert connection.judge(Flow(25), 6.0, is_waiting=True) is Verdict.PING
-    assert connection.judge(Flow(25), 6.1, is_waiting=True) is Verdict.WAIT
-    assert connection.judge(Flow(25), 6.2, is_waiting=True) is Verdict.LEAVE
+    assert connection.judge(ConnectionByteCounters(10), 0.0, is_waiting=True) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(10), OPTIONS.ping_after_s, is_waiting=True) is Verdict.PING
+    assert connection.judge(ConnectionByteCounters(10), OPTIONS.ping_after_s, is_waiting=True) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(25), OPTIONS.hung_after_s, is_waiting=True) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(25), 5.0, is_waiting=False) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(25), 6.0, is_waiting=True) is Verdict.PING
+    assert connection.judge(ConnectionByteCounters(25), 6.1, is_waiting=True) is Verdict.WAIT
+    assert connection.judge(ConnectionByteCounters(25), 6.2, is_waiting=True) is Verdict.LEAVE
 
 
 def silence_tolerated_s(connection: Connection, begins_s: float) -> float:
     """Return how long the client tolerates silence before it leaves the node."""
     for step in range(10_000):
         passed_s = step * OPTIONS.watch_interval_s
-        if connection.judge(Flow(10), begins_s + passed_s, is_waiting=True) is Verdict.LEAVE:
+        if connection.judge(ConnectionByteCounters(10), begins_s + passed_s, is_waiting=True) is Verdict.LEAVE:
             return passed_s
     raise AssertionError("it is never left")
 
@@ -234,7 +234,9 @@ def test_the_extended_silence_timeout_expires(single_node_connection: Connection
     needed_s = 1.0 + PATIENT_S - 0.1
     for passed_s, heard in ((0.0, 20), (OPTIONS.ping_after_s, 20), (2 * OPTIONS.hung_after_s, 21)):
         assert (
-            single_node_connection.judge(Flow(heard), needed_s - 2 * OPTIONS.hung_after_s + passed_s, is_waiting=True)
+            single_node_connection.judge(
+                ConnectionByteCounters(heard), needed_s - 2 * OPTIONS.hung_after_s + passed_s, is_waiting=True
+            )
             is not Verdict.LEAVE
         )
     assert silence_tolerated_s(single_node_connection, 1.0 + PATIENT_S) > 2 * OPTIONS.hung_after_s

@@ -25,7 +25,7 @@ from replog.wire.client_messages import (
     QueryRefused,
     RequestRefused,
 )
-from replog.wire.connection_byte_counters import Flow
+from replog.wire.connection_byte_counters import ConnectionByteCounters
 from replog.wire.version_negotiation import BASE_PROFILE, CLIENT_PROFILE, Profile
 from replog.wire.watch_messages import SNAPSHOT_EXPIRED, WatchCancel, WatchChanges, WatchNext, WatchProgress, WatchStart
 
@@ -134,7 +134,9 @@ def test_a_quiet_watch_pings_rarely() -> None:
     client.sent()
     client.hear(WatchProgress(1, 5, DIGEST))
     pinged_s = next(
-        step / 20 for step in range(100) if client.protocol.judge(Flow(10, 0, 0), step / 20) is Verdict.PING
+        step / 20
+        for step in range(100)
+        if client.protocol.judge(ConnectionByteCounters(10, 0, 0), step / 20) is Verdict.PING
     )
     assert QUIET_S_MAX <= pinged_s < 2 * QUIET_S_MAX
 

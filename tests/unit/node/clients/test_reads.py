@@ -52,7 +52,7 @@ class FakeConnections:
 
 class Position:
     applied_through = verified_through = 1
-    applier = SimpleNamespace(refutation=None, is_bare=False)
+    applier = SimpleNamespace(refutation=None, is_stateless=False)
 
 
 def new_reads(connections: Any, quota: MemoryQuota) -> ClientReads:

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from replog.apply.metadata import Restored
-from replog.node.clients.log_subscriptions import Subscriptions
+from replog.node.clients.log_subscriptions import LogSubscriptions
 from replog.node.clients.position import NodePosition
 from replog.node.interface.authorization import Caller
 from replog.node.interface.client_link import ClientLink
@@ -56,8 +56,8 @@ class RecordingSender:
         return serve(*arguments)
 
 
-def new_subscriptions(position: Position, speaker: Any) -> Subscriptions:
-    return Subscriptions(cast("NodePosition", position), send=speaker.say, attempt=speaker.attempt)
+def new_subscriptions(position: Position, speaker: Any) -> LogSubscriptions:
+    return LogSubscriptions(cast("NodePosition", position), send=speaker.say, attempt=speaker.attempt)
 
 
 def read_log(first: Slot, last: Slot, _slots_max: int, _bytes_max: int) -> list[AcceptedSlot]:

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 from replog.apply.applier import Applier
 from replog.apply.deploys.verified_results import Refutation
-from replog.node.deploys.divergence_recovery import Recovery
+from replog.node.deploys.divergence_recovery import DivergenceRecovery
 from replog.node.settings import NodeOptions
 from replog.paxos.ballot import NodeId, Slot
 from tests.verification.scenarios.interpreter import ScenarioInterpreter
@@ -36,7 +36,7 @@ def test_an_outdated_installed_snapshot_is_replaced_by_another() -> None:
 
 def recovery_of(replica):
     replica.options.heartbeat_interval_s, replica.peers = 0.1, {}
-    return Recovery(replica, NodeOptions(), "new", Mock(), Mock())
+    return DivergenceRecovery(replica, NodeOptions(), "new", Mock(), Mock())
 
 
 def test_code_that_is_too_new_fetches_no_snapshot_that_it_could_not_run():

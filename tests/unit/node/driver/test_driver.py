@@ -416,12 +416,12 @@ def test_a_leader_with_an_apply_backlog_still_proposes_its_session_settings(monk
         for _ in range(3):
             leader.submit(b"slow", b"slow", b"slow")
             leader.turn()
-    assert leader.driver.applier.settings_to_tell()
+    assert leader.driver.applier.settings_to_propose()
     for _ in range(40):
         leader.submit(b"slow", b"slow", b"slow")
         leader.turn()
         assert leader.driver.applied_through < leader.driver.replica.chosen_through
-    assert not leader.driver.applier.settings_to_tell()
+    assert not leader.driver.applier.settings_to_propose()
 
 
 def test_a_late_damage_report_for_a_repaired_slot_is_ignored() -> None:

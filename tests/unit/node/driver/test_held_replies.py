@@ -11,7 +11,7 @@ from tests.unit.node.drivers import DrivenNode, Drivers
 from tests.unit.node.machines import Ledger
 
 UNCERTIFIED_SLOTS_MAX = 256
-"""The limit that docs/internals/verified-replies.md states."""
+"""The limit that docs/internals/safe-deploys.md states."""
 
 
 class DoublingLedger(Ledger):

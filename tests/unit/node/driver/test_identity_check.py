@@ -10,7 +10,7 @@ import structlog
 from crc32c import crc32c
 
 from replog.node.driver.startup_reconciliation import reconcile
-from replog.node.driver.wiped_disk_detector import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, IdentityCheck
+from replog.node.driver.wiped_disk_detector import UNREACHABLE_WAIT_S, UNRESPONSIVE_WAIT_S, WipedDiskDetector
 from replog.node.interface.address_book import AddressBook
 from replog.node.interface.events import IdentityAnswered, IdentityUnanswered, RefusedByPeer
 from replog.paxos.ballot import BEFORE_LOG, Ballot, NodeId
@@ -45,7 +45,7 @@ class Founder:
             time_ms=0,
         )
         reach = AddressBook(N2, {node: f"n{node}:1" for node in FOUNDERS.voters}, FOUNDERS)
-        self.check = IdentityCheck(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
+        self.check = WipedDiskDetector(self.replica, reach, self.log, structlog.get_logger(), lambda: self.genesis, 0.0)
 
     def hears(self, peer: NodeId, **facts: Any) -> None:
         usual = {"incarnation": b"", "is_removed": False, "genesis": b"", "uptime_s": 1.0, "is_authenticated": False}

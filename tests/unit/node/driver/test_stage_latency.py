@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from replog.client import ClientOptions, connect
-from replog.node.driver.stage_latency import SLOW_FOR_MS, SLOW_KEPT, SlotTimes, Slowest
+from replog.node.driver.stage_latency import SLOW_FOR_MS, SLOW_KEPT, Slowest, StageLatency
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.messages import AcceptedSlot
 from replog.wire.status import SlowSlot
@@ -52,7 +52,7 @@ def test_waiting_behind_a_slow_command_counts_as_apply_time() -> None:
     now_s = 10.0
     replica: Any = SimpleNamespace(is_leading=True, peers=SimpleNamespace(decisive=NodeId(2)), submissions_waiting=0)
     clients: Any = SimpleNamespace(timed={}, on_outcomes=lambda *_: None)
-    times = SlotTimes(replica, clients, lambda: now_s)
+    times = StageLatency(replica, clients, lambda: now_s)
     record = AcceptedSlot(Slot(7), Ballot(1, NodeId(1)), 0, b"")
     times.on_proposed(1, [record])
     now_s += 0.3

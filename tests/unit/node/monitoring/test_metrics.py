@@ -24,7 +24,7 @@ from replog.node.monitoring import status as report_module
 from replog.node.monitoring.health import live_checks, ready_checks
 from replog.node.monitoring.metrics import METRICS
 from replog.node.monitoring.prometheus import BOUNDS_US, Family, exposition
-from replog.node.monitoring.status_provider import metrics, told
+from replog.node.monitoring.status_provider import encode_status_part, metrics
 from replog.paxos.effects import LogWrite
 from replog.paxos.status import PeerStatus, ReplicaStatus
 from replog.process import operating_system
@@ -208,8 +208,8 @@ async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
         )  # the commands' slot, the leader's barrier and the session's opening
         assert node.sampler.log_begins_ms > 0
         assert "replog_log_oldest_age_seconds " in metrics(node)
-        assert b'"columns":["at_ms"' in told(node, "history")
-        assert b"driver_events" in told(node, "debug")
+        assert b'"columns":["at_ms"' in encode_status_part(node, "history")
+        assert b"driver_events" in encode_status_part(node, "debug")
 
 
 async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

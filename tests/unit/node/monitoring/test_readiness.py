@@ -10,7 +10,7 @@ import pytest
 
 from replog.node.monitoring.catch_up_tracker import CatchUpTracker
 from replog.node.monitoring.health import ready_checks
-from replog.paxos.catch_up.requester import CatchUp
+from replog.paxos.catch_up.requester import CatchUpRequester
 from tests.unit.node.in_process_cluster import eventually, running_cluster
 
 
@@ -44,7 +44,7 @@ async def test_the_probe_fails_for_a_backlog_and_for_an_expired_certificate(
         await eventually(lambda: not any(check.problem for check in ready_checks(node)), "it is ready")
         with monkeypatch.context() as patch:
             patch.setattr(node.sampler, "_catch_up", CatchUpTracker())  # as after a start
-            patch.setattr(CatchUp, "goal", node.applied_through + 400)
+            patch.setattr(CatchUpRequester, "goal", node.applied_through + 400)
             assert [check.name for check in ready_checks(node) if check.problem] == ["caught_up"]
         with monkeypatch.context() as patch:
             patch.setattr(node.transport.trust, "credentials", SimpleNamespace(valid_until=datetime.now(UTC)))

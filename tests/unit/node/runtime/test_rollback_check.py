@@ -17,8 +17,8 @@ from replog.node.driver.driver import Driver
 from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import SteadyLog
 from replog.node.interface.address_book import Route
-from replog.node.interface.events import Event, PeerOpened, Remembered
-from replog.node.runtime.disk_rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, RollbackCheck
+from replog.node.interface.events import Event, PeerOpened, WatermarkReported
+from replog.node.runtime.disk_rollback_check import ASKED_EACH_S, TOLD_EACH_S, Ask, DiskRollbackCheck
 from replog.node.server import log
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.disk_rollback import EMPTY_WATERMARK, Watermark
@@ -33,17 +33,17 @@ LONG_S = 1e6
 """An uptime long enough to show that the peer has not restarted since its handshake."""
 
 
-def rollback_check(node: DrivenNode, ask: Ask) -> RollbackCheck:
+def rollback_check(node: DrivenNode, ask: Ask) -> DiskRollbackCheck:
     def deliver(event: Event) -> None:
         node.driver.put(event)
         node.turn()
 
-    return RollbackCheck(node.driver.replica, node.driver.peer_handler, SteadyLog(log), deliver, ask)
+    return DiskRollbackCheck(node.driver.replica, node.driver.peer_handler, SteadyLog(log), deliver, ask)
 
 
 def higher_watermark(driver: Driver) -> Watermark:
     """Return a watermark which claims that the node once had one more slot than it has now."""
-    had = driver.replica.memory
+    had = driver.replica.watermark
     return Watermark(Slot(had.log_through + 1), had.promise, had.incarnation)
 
 
@@ -64,10 +64,10 @@ def test_a_node_with_a_suspected_rollback_does_not_vote_until_cleared() -> None:
         f"it may have lost data that it acknowledged to n{other.number}, and is verifying that",
     )
     cluster.clock.now_s += 1.0
-    silent.driver.put(Remembered(other.number, silent.driver.replica.memory, uptime_s=0.0))
+    silent.driver.put(WatermarkReported(other.number, silent.driver.replica.watermark, uptime_s=0.0))
     cluster.settle()
     assert not silent.driver.replica.status().is_voting  # the peer has restarted, so it has forgotten its claim
-    silent.driver.put(Remembered(other.number, silent.driver.replica.memory, LONG_S))
+    silent.driver.put(WatermarkReported(other.number, silent.driver.replica.watermark, LONG_S))
     cluster.until(lambda: leader.driver.replica.chosen_through > chosen_through)
     assert (silent.driver.replica.status().is_voting, silent.driver.peer_handler.problem) == (True, "")
 
@@ -89,7 +89,9 @@ def test_a_leader_with_a_suspected_rollback_steps_down(count: int) -> None:
     cluster.clock.now_s += 5.0
     cluster.settle()
     assert not leader.is_leading
-    leader.driver.put(Remembered(NodeId(9), leader.driver.peer_handler.suspected_rollbacks[NodeId(9)].had, LONG_S))
+    leader.driver.put(
+        WatermarkReported(NodeId(9), leader.driver.peer_handler.suspected_rollbacks[NodeId(9)].had, LONG_S)
+    )
     cluster.wait_for_leader()
     assert leader.driver.replica.status().is_voting
 
@@ -102,14 +104,14 @@ def test_a_rollback_claim_is_compared_with_the_log_at_startup() -> None:
     following = PeerHandler(driver.replica, {}, driver.peer_handler._peers, driver.peer_sender)
     leader.submit(b"a")
     cluster.settle()
-    once = driver.replica.memory
+    once = driver.replica.watermark
     following.on_opened(PeerOpened(leader.number, once), 1.0)
     following.on_opened(
         PeerOpened(leader.number, EMPTY_WATERMARK), 2.0
     )  # the peer restarted before the claim was verified
     assert following.suspected_rollbacks
     with pytest.raises(SetBack, match="its log had reached slot"):
-        following.on_remembered(Remembered(leader.number, once, LONG_S), 3.0)
+        following.on_watermark_reported(WatermarkReported(leader.number, once, LONG_S), 3.0)
 
 
 HEARD: dict[str, dict[str, Any]] = {

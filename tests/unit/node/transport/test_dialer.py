@@ -10,7 +10,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from replog.node.interface.address_book import Route
-from replog.node.transport.connection_failure_log import LinkLog
+from replog.node.transport.connection_failure_log import ConnectionFailureLog
 from replog.node.transport.dialer import PeerDialer
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports
@@ -32,7 +32,7 @@ async def test_the_dialer_falls_back_to_a_members_second_address() -> None:
         await trio.sleep(0.01)  # much longer than the redial delay
 
     dialling = PeerDialer(
-        LinkLog(structlog.get_logger(), trio.current_time),
+        ConnectionFailureLog(structlog.get_logger(), trio.current_time),
         dial_timeout_s=1.0,
         redial_first_s=0.001,
         redial_max_s=0.001,
@@ -57,7 +57,7 @@ async def test_a_dial_task_exits_if_its_peer_is_removed_as_it_wakes_up() -> None
         sock.close()
 
     dialling = PeerDialer(
-        LinkLog(structlog.get_logger(), trio.current_time),
+        ConnectionFailureLog(structlog.get_logger(), trio.current_time),
         dial_timeout_s=1.0,
         redial_first_s=0.001,
         redial_max_s=0.001,

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from replog.node.transport.connection_failure_log import HOSTS_MAX, INTERVAL_S, REASON_CHARACTERS_MAX, LinkLog
+from replog.node.transport.connection_failure_log import (
+    HOSTS_MAX,
+    INTERVAL_S,
+    REASON_CHARACTERS_MAX,
+    ConnectionFailureLog,
+)
 from replog.paxos.ballot import NodeId
 
 
@@ -21,12 +26,12 @@ class Lines:
 
 
 class LinkLogHarness:
-    """A ``LinkLog`` with a clock that the test controls."""
+    """A ``ConnectionFailureLog`` with a clock that the test controls."""
 
     def __init__(self) -> None:
         self.now_s = 100.0
         self.lines = Lines()
-        self.notes = LinkLog(self.lines, lambda: self.now_s)
+        self.notes = ConnectionFailureLog(self.lines, lambda: self.now_s)
 
 
 def test_a_host_is_logged_once_a_minute_across_all_its_ports() -> None:

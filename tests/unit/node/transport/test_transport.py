@@ -463,7 +463,7 @@ async def test_refusing_an_impostor_does_not_change_the_real_members_status(tmp_
         assert welcome.refusal
         link.close()
         assert cluster[1].node.status().links["n2"] == ""
-        assert cluster[1].node.transport._link_log.problems[NodeId(2)] == "the link was lost"
+        assert cluster[1].node.transport._connection_log.problems[NodeId(2)] == "the link was lost"
 
 
 async def test_a_peers_claim_of_a_disk_rollback_is_verified(tmp_path: Path) -> None:

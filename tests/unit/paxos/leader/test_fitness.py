@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import NoticeKind
-from replog.paxos.leader.leader_health import Fitness
+from replog.paxos.leader.leader_health import LeaderHealth
 from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.pending_writes import PendingWrites
@@ -12,12 +12,12 @@ from tests.unit.paxos.build import N1, ballot, local_state, record
 
 
 class FitnessHarness:
-    """A node's ``Fitness``, with the applied and chosen positions that it reads."""
+    """A node's ``LeaderHealth``, with the applied and chosen positions that it reads."""
 
     def __init__(self) -> None:
         self.turn, self.local_state = Outbox(N1), local_state()
         self.writes = PendingWrites(N1)
-        self.role = Fitness(PaxosOptions(apply_stall_rounds=3), self.turn, self.local_state, self.writes)
+        self.role = LeaderHealth(PaxosOptions(apply_stall_rounds=3), self.turn, self.local_state, self.writes)
 
     def apply(self, through: int) -> None:
         self.role.on_applied(has_progressed=through != self.local_state.applied_through)

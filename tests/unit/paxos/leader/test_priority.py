@@ -71,7 +71,7 @@ def test_a_preferred_node_with_a_full_disk_never_gets_leadership() -> None:
 def test_a_preferred_node_that_does_not_keep_up_never_gets_leadership() -> None:
     cluster = Prioritized(0, 0, 1)
     cluster.last.driver.apply_queue.stop()
-    cluster.last.driver.replica._fitness.end_round = lambda: None  # type: ignore[method-assign]
+    cluster.last.driver.replica._health.end_round = lambda: None  # type: ignore[method-assign]
     cluster.wait(2 * WAIT_S)
     assert cluster.transfers == 0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import Notice, NoticeKind
 from replog.paxos.membership import Membership
-from replog.paxos.replication.state_digest_comparison import Divergence
+from replog.paxos.replication.state_digest_comparison import StateDigestComparison
 from replog.paxos.shared.outbox import Outbox
 from tests.unit.paxos.build import FIVE, N1, N2, N3, N4, N5, THREE, members
 
@@ -13,8 +13,8 @@ DIVERGED, CONTRADICTED = NoticeKind.STATE_DIVERGED, NoticeKind.STATE_CONTRADICTE
 Digests = dict[NodeId, bytes]
 
 
-def divergence(node: NodeId, membership: Membership) -> Divergence:
-    return Divergence(Outbox(node), *members(membership, node))
+def divergence(node: NodeId, membership: Membership) -> StateDigestComparison:
+    return StateDigestComparison(Outbox(node), *members(membership, node))
 
 
 class DivergenceHarness:

@@ -11,7 +11,7 @@ from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.messages import Confirmed, HeartbeatReply, Outbound, ReadIndexReply, ReadIndexRequest
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.follower_reads import FollowerReads
-from replog.paxos.replication.read_index import Reads
+from replog.paxos.replication.read_index import ReadIndex
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
 from tests.unit.paxos.build import N1, N2, N3, THREE, ballot, local_state, sent
@@ -72,14 +72,14 @@ def test_the_number_of_waiting_reads_is_limited() -> None:
     assert [reads.read(1), reads.read(2)] == [None, Refusal.OVERLOADED]
 
 
-def leader() -> tuple[Reads, Outbox]:
+def leader() -> tuple[ReadIndex, Outbox]:
     outbox = Outbox(N1)
-    reads = Reads(PaxosOptions(), outbox, local_state())
+    reads = ReadIndex(PaxosOptions(), outbox, local_state())
     reads.begin_ballot(ballot(1))
     return reads, outbox
 
 
-def confirm(reads: Reads, outbox: Outbox, round_: int) -> list[Outbound]:
+def confirm(reads: ReadIndex, outbox: Outbox, round_: int) -> list[Outbound]:
     """Deliver a quorum's confirmations, and return the messages that they cause."""
     outbox.clear()
     for voter in (N1, N3):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 
 from replog.paxos.ballot import NodeId, Slot
-from replog.paxos.catch_up.requester import CatchUp
+from replog.paxos.catch_up.requester import CatchUpRequester
 from replog.paxos.messages import AcceptedSlot, Learn, Message, SnapshotChunk
 from replog.paxos.options import PaxosOptions
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.paxos.replication.learner import Learner
 from replog.paxos.shared.outbox import Outbox
 from replog.paxos.shared.peers import Peers
@@ -18,12 +18,12 @@ from tests.unit.paxos.build import N1, N2, ballot, checksum, local_state, record
 class LearnerHarness:
     """A node's learner and catch-up roles. The helper updates their ``LocalState`` as the replica would."""
 
-    def __init__(self, start: Recovered | None = None, options: PaxosOptions | None = None) -> None:
+    def __init__(self, start: RecoveredState | None = None, options: PaxosOptions | None = None) -> None:
         start, options = start or recovered(), options or PaxosOptions()
         self.turn = Outbox(N1)
         self.local_state, self.peers = local_state(start), Peers(N1, start.membership)
         self.learner = Learner(options, start, self.turn, self.local_state, checksum)
-        self.catch_up = CatchUp(options, self.turn, self.local_state, self.peers, checksum, random.Random(1))
+        self.catch_up = CatchUpRequester(options, self.turn, self.local_state, self.peers, checksum, random.Random(1))
 
     def advance(self) -> list[int]:
         """Advance the learner, and return all slots released so far."""

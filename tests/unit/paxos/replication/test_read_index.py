@@ -6,14 +6,14 @@ from replog.paxos.ballot import Slot
 from replog.paxos.effects import ReadReady, Refusal
 from replog.paxos.messages import Confirm, Confirmed
 from replog.paxos.options import PaxosOptions
-from replog.paxos.replication.read_index import Reads
+from replog.paxos.replication.read_index import ReadIndex
 from replog.paxos.shared.outbox import Outbox
 from tests.unit.paxos.build import N1, N2, N3, N4, ballot, local_state
 
 
-def reads(options: PaxosOptions | None = None) -> tuple[Reads, Outbox]:
+def reads(options: PaxosOptions | None = None) -> tuple[ReadIndex, Outbox]:
     turn = Outbox(N1)
-    role = Reads(options or PaxosOptions(), turn, local_state())
+    role = ReadIndex(options or PaxosOptions(), turn, local_state())
     role.begin_ballot(ballot(1))
     return role, turn
 

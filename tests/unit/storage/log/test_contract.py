@@ -17,7 +17,7 @@ from replog.paxos.ballot import BALLOT_ZERO, Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.sim.disk import SimDisk, SimLogStore
 from replog.storage.datadir.layout import DataDirectory, format_directory, open_directory
 from replog.storage.log.interface import LogStore
@@ -189,12 +189,12 @@ def accept(*slots: int, chosen_through: int | None = None) -> LogWrite:
     return LogWrite(None, tuple(record(slot) for slot in slots), chosen)
 
 
-def opened(disk: Disk) -> tuple[LogStore, Recovered]:
+def opened(disk: Disk) -> tuple[LogStore, RecoveredState]:
     store = disk.open()
     return store, store.recover()
 
 
-def recover_again(disk: Disk) -> Recovered:
+def recover_again(disk: Disk) -> RecoveredState:
     return opened(disk)[1]
 
 
@@ -210,7 +210,7 @@ def read(store: LogStore, first: int, last: int, *, slots_max: int = 1000, bytes
 def test_a_new_store_contains_only_the_founding_membership(disk: Disk) -> None:
     """Formatting gives ballot zero, no slots, and the membership the cluster was founded with."""
     store, recovered = opened(disk)
-    assert recovered == Recovered(BALLOT_ZERO, Slot(0), Slot(0), (), (), "", FOUNDERS)
+    assert recovered == RecoveredState(BALLOT_ZERO, Slot(0), Slot(0), (), (), "", FOUNDERS)
     assert (store.identity.cluster, store.identity.node) == (CLUSTER, NODE)
     assert len(store.identity.incarnation) == 16
 

@@ -21,7 +21,7 @@ from replog.errors import Damaged
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.layout import LOG_FOLDER, open_directory
 from replog.storage.lmdb.environment import open_environment
 from replog.storage.log.journal.store import JournaledLogStore
@@ -79,12 +79,12 @@ def tamper(directory: Path, change: Tamper) -> None:
     env.close()
 
 
-def recover(directory: Path) -> Recovered:
+def recover(directory: Path) -> RecoveredState:
     with opened(directory) as store:
         return store.recover()
 
 
-def peek_recovery(directory: Path) -> Recovered:
+def peek_recovery(directory: Path) -> RecoveredState:
     """Return what a starting node would recover, without storing a reason to abstain."""
     with closing(LmdbLogStore.open(directory / LOG_FOLDER, None, LIMITS)) as log:
         return log.recover()
@@ -215,7 +215,7 @@ def test_a_missing_or_misplaced_piece_of_a_large_record_is_corruption(directory:
     assert not _is_damaged(peek_recovery(directory), slot)
 
 
-def _is_damaged(recovered: Recovered, slot: int) -> bool:
+def _is_damaged(recovered: RecoveredState, slot: int) -> bool:
     return slot in recovered.damaged_chosen if slot <= recovered.chosen_through else bool(recovered.damaged_reason)
 
 

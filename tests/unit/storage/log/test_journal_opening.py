@@ -19,7 +19,7 @@ import replog.storage.log.journal.file
 from replog.errors import Damaged, Lacking, StorageError
 from replog.paxos.ballot import Ballot, Slot
 from replog.paxos.effects import LogWrite
-from replog.paxos.recovered_state import Recovered
+from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.layout import LOG_FOLDER, ORIGIN_FILE, format_directory, open_directory
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.journal import format
@@ -58,7 +58,7 @@ def opened(directory: Path, limits: LogLimits = JOURNALED) -> Iterator[Journaled
         held.close()
 
 
-def recovered(directory: Path, limits: LogLimits = JOURNALED) -> Recovered:
+def recovered(directory: Path, limits: LogLimits = JOURNALED) -> RecoveredState:
     with opened(directory, limits) as store:
         return store.recover()
 

@@ -1,4 +1,4 @@
-"""An exhaustive model of verified replies (docs/internals/verified-replies.md).
+"""An exhaustive model of safe deploys (docs/internals/safe-deploys.md).
 
 The model trusts Paxos, so the log is one shared list. The result of a command is the letter of the code that ran it, so
 any difference of code shows, and a node's history doubles as its digest. Nodes join, apply, flush, install snapshots,
@@ -55,7 +55,7 @@ class Instance(NamedTuple):
     def __str__(self) -> str:
         rules = "all rules" if self.without is None else f"without {self.without.value}"
         rules = rules if self.has_records else f"{rules} but V8, V10 and V11"
-        return f"verified replies, {self.nodes} nodes, {self.commands} commands, {rules}"
+        return f"safe deploys, {self.nodes} nodes, {self.commands} commands, {rules}"
 
 
 _RECORD_RULES = tuple(rule for rule in Rule if rule.value.startswith(("V8", "V10", "V11")))

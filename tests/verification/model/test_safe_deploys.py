@@ -1,10 +1,10 @@
-"""The small instances of the model of verified replies; ``make model`` also checks the large ones."""
+"""The small instances of the model of safe deploys; ``make model`` also checks the large ones."""
 
 from __future__ import annotations
 
 import pytest
 
-from .verified_replies import FAULTY, SMALL, Instance, search
+from .safe_deploys import FAULTY, SMALL, Instance, search
 
 
 @pytest.mark.parametrize("instance", SMALL, ids=str)

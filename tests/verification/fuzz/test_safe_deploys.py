@@ -1,4 +1,4 @@
-"""Arbitrary messages and log entries of verified replies crash neither a node nor an applier."""
+"""Arbitrary messages and log entries of safe deploys crash neither a node nor an applier."""
 
 from __future__ import annotations
 

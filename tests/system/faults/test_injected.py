@@ -16,7 +16,8 @@ import pytest
 
 from replog.errors import Lacking, StorageError
 from replog.storage.datadir.layout import open_directory
-from replog.storage.log.journal.file import JOURNAL_FILE
+from replog.storage.log.journal.file import JOURNAL_FILE, read_journal
+from replog.storage.log.journal.format import BLOCK_BYTES, FIRST_BLOCK, SECTOR_BYTES, STAMP, STAMPED_MARK_OFFSET
 
 from .acknowledged import Acknowledged, check_log, check_state
 from .directories import ROOT, adopt, formatted, workload
@@ -32,7 +33,11 @@ FAULTS = {
     "short": (WRITES, "retval=100"),
 }
 CALL = re.compile(r"\d+ +(\w+)\(")
-BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+, \"(\\0)+\")")
+BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+<[^>]+>, \"(\\0)+\")")
+STAMPS_WRITE = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}>, \"(\\0){{8}}.*, (?P<offset>\d+)\) += ")
+"""A write of blank stamps or of the header's mark (J21). Both start with sequence number 0, which no record has."""
+STAMPS_FSYNC = re.compile(rf"\d+ +fsync\(\d+<[^>]+/{JOURNAL_FILE}>")
+"""The workload creates its journal under another name and appends with ``O_DSYNC``, so only stamping fsyncs it."""
 
 
 @cache
@@ -68,7 +73,7 @@ def traced(
 ) -> tuple[subprocess.CompletedProcess[str], list[str]]:
     """Run the workload under strace, tracing only the calls on the LMDB data files and the journal."""
     trace = directory.with_suffix(".trace")
-    strace = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", str(trace), "-e", f"trace={','.join(CALLS)}", *injection]
+    strace = ["strace", "-f", "--seccomp-bpf", "-qqy", "-o", str(trace), "-e", f"trace={','.join(CALLS)}", *injection]
     for folder in ("log", "state"):
         strace += ["-P", str(directory / folder / "data.mdb")]
     for name in (JOURNAL_FILE, f"{JOURNAL_FILE}.partial"):
@@ -111,16 +116,44 @@ def _inject_fault(directory: Path, injection: str, words: tuple[str, ...]) -> No
         # A failed or partial preallocation is not a failed commit, so the workload continues with the space it has.
         # If there is no space to create the journal, the workload runs without one.
         assert done.returncode == 0, done.stderr
+    elif _postpones_stamping(injection, injected[0]):
+        assert done.returncode == 0, done.stderr
+        is_mark_written = any(map(_is_mark_write, lines[: lines.index(injected[0])]))
+        assert read_journal(directory / "log" / JOURNAL_FILE, None)[0].is_stamped == is_mark_written, injection
     else:
         expected = Lacking if "error=ENOSPC" in injection else StorageError
         assert done.returncode == expected.exit_code, f"{injection}: {done.returncode} {done.stderr}"
         assert re.search(r"(data.mdb|journal): a write failed|journal can't be made", done.stderr), done.stderr
         assert "Traceback" not in done.stderr
+    _check_stamps(directory / "log" / JOURNAL_FILE)
     said = Acknowledged.read(done.stdout)
     last = check_log(directory, said).chosen_through
     check_state(directory, said)
     _check_can_append(directory, said)
     assert last <= said.slot + 1
+
+
+def _is_mark_write(call: str) -> bool:
+    found = STAMPS_WRITE.match(call)
+    return found is not None and int(found["offset"]) == STAMPED_MARK_OFFSET
+
+
+def _postpones_stamping(injection: str, call: str) -> bool:
+    """Return whether the fault means that there is no space for the stamps, so the workload runs without them (J21).
+
+    A full disk can shorten a write of many sectors, but not the write of the mark, which lies within one sector.
+    """
+    is_stamping = bool(STAMPS_WRITE.match(call) or STAMPS_FSYNC.match(call))
+    return is_stamping and ("error=ENOSPC" in injection or ("retval=" in injection and not _is_mark_write(call)))
+
+
+def _check_stamps(journal: Path) -> None:
+    """Check that a journal that is marked as stamped has a stamp in every sector."""
+    if journal.exists():
+        ring, data = read_journal(journal, None)
+        sectors = range(FIRST_BLOCK * BLOCK_BYTES, len(data), SECTOR_BYTES)
+        unstamped = [offset for offset in sectors if data.startswith(bytes(STAMP.size), offset)]
+        assert not (ring.is_stamped and unstamped), f"{len(unstamped)} sectors of a marked journal have no stamp"
 
 
 def _check_can_append(directory: Path, said: Acknowledged) -> None:

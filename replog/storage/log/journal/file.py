@@ -99,8 +99,9 @@ def stamp_unused_sectors(path: Path) -> None:
             os.close(descriptor)
     except OSError as error:
         if error.errno not in NO_SPACE:
-            raise lacking(f"{path} can't be written", error) or StorageError(
-                f"{path} can't be written: {error}; check the disk (dmesg)."
+            raise lacking(f"{path}: a write failed", error) or StorageError(
+                f"{path}: a write failed ({error}). Acknowledged data is intact: check the disk (dmesg), then start "
+                "the node again."
             ) from error
 
 

@@ -64,6 +64,10 @@ class Cluster:
             self.start_node(node, tree)
         self.wait_until_healthy(tree)
 
+    def set_clock(self, now_ms: int) -> None:
+        """Give the nodes that start later a log clock that shows ``now_ms`` at this moment and runs on from there."""
+        self.program = (PROGRAMS / "shifted_node.py", now_ms - time.time_ns() // 1_000_000)
+
     def configure(self, admin_address: str = "") -> None:
         """Write the nodes' configuration files."""
         members = "".join(f'{node} = "{address}"\n' for node, address in self.addresses.items())

@@ -2,13 +2,15 @@
 
 A dataset is a folder with the nodes' directories and ``expected.json``. After a clean stop of a release that has
 backups, it also holds ``saved.backup`` and ``archive/``.
+
+No check depends on today's date. The shop's nodes run with a clock that is set from the dataset. The catalog's timers
+are either years overdue or centuries away. The ledger does not use the time.
 """
 
 from __future__ import annotations
 
 import copy
 import json
-import time
 from pathlib import Path
 from typing import Any
 
@@ -155,7 +157,7 @@ def _check_ledger(state: dict[str, str], expected: Expected) -> None:
 
 
 def _check_shop(state: dict[str, Any], expected: Expected) -> None:
-    orders = [order for key, order in state.items() if key.startswith("order/")]
+    orders = _orders(state)
     assert sum(totals["orders"] for totals in state["totals"]["currencies"]) == len(orders)
     reserved = sum(order["customer"] == "load" and not order["closed_ms"] for order in orders)
     stock = state["stock/load"]
@@ -164,12 +166,27 @@ def _check_shop(state: dict[str, Any], expected: Expected) -> None:
         assert state[f"order/{name}"]["total_minor"] == total_minor
 
 
+def _orders(state: dict[str, Any]) -> list[dict[str, Any]]:
+    return [order for key, order in state.items() if key.startswith("order/")]
+
+
+def _check_expiry(cluster: Cluster, before: dict[str, Any]) -> dict[str, Any]:
+    """Restart the shop after its last deadline, check that exactly the unpaid orders expire, and return the state."""
+    cluster.stop()
+    cluster.set_clock(max(order["due_ms"] for order in _orders(before)) + 1)
+    cluster.start(TODAY)
+    TODAY.run(*cluster.workload("expire"))
+    state = dump_state(TODAY, cluster)
+    check_state(cluster.machine, state, Expected(_after_expiry(before)))
+    return state
+
+
 def _after_expiry(state: dict[str, Any]) -> dict[str, Any]:
-    """Return what a dump of the shop must become when the load's overdue orders have expired."""
+    """Return what a dump of the shop must become when the load's unpaid orders have expired."""
     state = copy.deepcopy(state)
     totals = next(row for row in state["totals"]["currencies"] if row["currency"] == "USD")
-    for key, order in state.items():
-        if key.startswith("order/") and order["status"] == Status.PLACED and order["due_ms"] <= time.time() * 1000:
+    for order in _orders(state):
+        if order["status"] == Status.PLACED:
             order["status"] = Status.EXPIRED
             del order["closed_ms"]
             for stock in (state["stock/load"], state["product/load"]):
@@ -192,18 +209,16 @@ def _contains(new: Any, old: Any) -> bool:
 
 def _check_cluster(release: Release, cluster: Cluster, expected: Expected) -> None:
     """Check the data, write more, restart, finalize, and check again. The nodes must agree throughout."""
+    if cluster.machine == "shop":  # Resume at the time of the last order, when no order is overdue.
+        cluster.set_clock(max(order["placed_ms"] for order in _orders(expected.state)))
     cluster.start(TODAY)
     if cluster.machine == "catalog":
         catalog_data.wait_for_pending_work(cluster)
         expected = attrs.evolve(expected, state=catalog_data.after_timers(expected.state))
-    if cluster.machine == "shop" and release.has_services:  # a timer is closing the overdue orders of an old fixture
-        expected = attrs.evolve(expected, state=_after_expiry(expected.state))
-        TODAY.run(*cluster.workload("expire"))
     state = dump_state(TODAY, cluster)
     check_state(cluster.machine, state, expected)
-    if cluster.machine == "shop":  # Any command may expire the unpaid orders of an old fixture, so expire them first.
-        TODAY.run(*cluster.workload("expire"))
-        state = dump_state(TODAY, cluster)
+    if cluster.machine == "shop":
+        state = _check_expiry(cluster, state)
     expected = Expected.after(state, TODAY.run(*cluster.workload("step", "new", NEW_SLOTS)))
     assert len(expected.acknowledged) == NEW_SLOTS
     check_replicas_agree(cluster)

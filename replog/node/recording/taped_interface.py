@@ -10,7 +10,7 @@ import functools
 import inspect
 import types
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, TypeVar, get_type_hints
+from typing import Any, NamedTuple, Protocol, TypeVar, get_type_hints
 
 from .tape import Tape, WatchedValue, unchanged
 
@@ -47,7 +47,7 @@ def taped(tape: Tape, name: str, interface: Callable[..., _T], inner: _T | None,
         hide = hiders.get(declared, unchanged)
         if inspect.isfunction(declared):
             members[member] = _method(tape, label, kind, functools.partial(getattr, inner, member), hide)
-        elif getattr(kind, "_is_protocol", False):
+        elif Protocol in getattr(kind, "__bases__", ()):
             members[member] = taped(tape, label, kind, inner and getattr(inner, member), rules)
         else:
             members[member] = _attribute(tape, label, kind, functools.partial(getattr, inner, member), hide)

@@ -532,7 +532,7 @@ def test_a_node_keeps_its_genesis_after_a_snapshot_from_the_previous_release() -
     cluster.settle()
     genesis = leader.driver.applier.genesis
     leader.store.put_record(GENESIS_KEY, None)
-    leader.driver.apply_queue.on_snapshot_installed()
+    leader.driver.position.reopen_state()
     assert leader.driver.applier.genesis == genesis != b""
 
 
@@ -542,12 +542,12 @@ def test_counters_do_not_decrease_when_a_snapshot_is_installed() -> None:
     leader = cluster.leader()
     leader.submit(b"a", b"b")
     cluster.settle()
-    applying = leader.driver.apply_queue
-    before = applying.counts()
+    position = leader.driver.position
+    before = position.counts()
     assert before["commands_applied"] == leader.driver.applier.commands_applied == 2
-    applying.on_snapshot_installed()
+    position.reopen_state()
     assert leader.driver.applier.commands_applied == 0
-    assert applying.counts() == before
+    assert position.counts() == before
 
 
 def test_a_snapshot_older_than_the_applied_state_is_not_installed() -> None:

@@ -99,8 +99,8 @@ class Replayed:
         return self.compared_through < self.first_failed_slot
 
     def __str__(self) -> str:
-        told = f"{self.failed:,} of {self.commands:,} commands failed in the state machine"
-        return f"{told}, the first in slot {self.first_failed_slot:,}: {self.first_error}" if self.failed else told
+        text = f"{self.failed:,} of {self.commands:,} commands failed in the state machine"
+        return f"{text}, the first in slot {self.first_failed_slot:,}: {self.first_error}" if self.failed else text
 
 
 def refuse_other_python(terms: Mapping[str, str]) -> None:
@@ -187,8 +187,8 @@ def _compare(slot: Slot, own: str, theirs: str) -> None:
 
 def _first_error(slot: Slot, outcomes: Iterable[Outcome]) -> str:
     """Return the text of the first error in ``slot``, ignoring cached replies that come from earlier slots."""
-    told = (message for _, message, _ in outcomes if isinstance(message, Replies) and message.slot == slot)
-    return next(replies.replies[replies.failed[0]] for replies in told if replies.failed).decode()
+    messages = (message for _, message, _ in outcomes if isinstance(message, Replies) and message.slot == slot)
+    return next(replies.replies[replies.failed[0]] for replies in messages if replies.failed).decode()
 
 
 def flush_if_large(applier: Applier) -> None:

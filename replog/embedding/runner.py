@@ -329,13 +329,13 @@ async def _listen(of: Node) -> Sequence[trio.SocketListener]:
     listeners = await _bound(node_name(of.node), of.address) if of.address else []
     hosts = sorted({listener.socket.getsockname()[0] for listener in listeners})
     try:
-        told = check_exposure(node_name(of.node), hosts, of.config)
+        exposure = check_exposure(node_name(of.node), hosts, of.config)
     except ConfigError:
         for listener in listeners:
             listener.socket.close()
         raise
-    if told:
-        of.log.warning("links_not_protected", reason=told)
+    if exposure:
+        of.log.warning("links_not_protected", reason=exposure)
     others = [
         split_address(address)[0] for node, address in of.driver.peer_handler.address_book.advertised if node != of.node
     ]

@@ -347,9 +347,9 @@ def replay_record(path: Path, say: Say) -> RecordReplay:
             turns, events, ended = turns + 1, events + len(turn.events), turn.error
             if difference is not None:
                 break
-    told = 0 if difference is not None else _print_newest(path, beginning, say)
+    printed = 0 if difference is not None else _print_newest(path, beginning, say)
     name = node_name(beginning.node)
-    return RecordReplay(name, beginning.release, turns, events, told, ended, difference)
+    return RecordReplay(name, beginning.release, turns, events, printed, ended, difference)
 
 
 def _print_newest(path: Path, beginning: Beginning, say: Say) -> int:

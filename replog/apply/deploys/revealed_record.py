@@ -1,6 +1,6 @@
 """A node's record of the results that it has revealed, which outlives its process (V10, V11).
 
-The record lives in a shared memory map that is never fsynced. It therefore costs no I/O per slot, and survives the
+The record is kept in a shared memory map that is never fsynced. It therefore costs no I/O per slot, and survives the
 death of the process but not a loss of power. Its checksum covers the id of the boot and of the data directory, so a
 record that may be out of date is not accepted.
 

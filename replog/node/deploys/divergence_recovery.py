@@ -91,7 +91,7 @@ class DivergenceRecovery:
         """Ask the peers which command's result differs, or for a snapshot, if due. Return whether it asked for one.
 
         Args:
-            is_needed: Whether this node's code is in force, and a snapshot would restore it for good. That ends the
+            is_needed: Whether this node's code is in force, and a snapshot would not be refuted again. That ends the
                 backoff, and so does the lack of a leader.
             is_newer_state_known: Whether a member's state has a machine version that this node's code supports.
         """

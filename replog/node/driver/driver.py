@@ -119,9 +119,9 @@ def on_notice(
             clients.on_leader_changed()
         case NoticeKind.MEMBERSHIP_CHANGED:
             peer_handler.on_changed()
-            told = MembersChanged(peer_handler.address_book.version, peer_handler.address_book.advertised)
+            changed = MembersChanged(peer_handler.address_book.version, peer_handler.address_book.advertised)
             for link in clients.links:
-                clients.enqueue(link, told)  # long-lived clients could not find new members otherwise
+                clients.enqueue(link, changed)  # long-lived clients could not find new members otherwise
         case NoticeKind.REMOVED:
             raise MemberRemoved(
                 f"this node was removed from the cluster in membership version {notice.facts['version']}; the other "

@@ -81,9 +81,9 @@ class PeerHandler:
         if problem := why_impossible(asked):
             return NoChange(NoChangeCode.IMPOSSIBLE, problem)
         membership = self._replica.membership
-        told = {member.node for member in (*membership.described, *asked.described) if member.address}
+        addressed = {member.node for member in (*membership.described, *asked.described) if member.address}
         seeds = [Member(node, address) for node, address in self.address_book.addresses.items() if address]
-        described = [*(member for member in seeds if member.node not in told), *asked.described]
+        described = [*(member for member in seeds if member.node not in addressed), *asked.described]
         addressed, unused_from = {member.node for member in described if member.address}, membership.unused_from
         if lost := [node_name(node) for node in asked.learners if node >= unused_from and node not in addressed]:
             return NoChange(NoChangeCode.NO_ADDRESS, f"no address is known for {', '.join(lost)}")

@@ -71,11 +71,11 @@ class WipedDiskDetector:
         self._log = log
         self._genesis = genesis
         self._started_s = now_s
-        standing = replica.local_state
-        is_founder = standing.membership.version == 1 and standing.membership.is_voter(replica.node)
-        self._started_empty = is_founder and replica.promise == BALLOT_ZERO and bool(standing.incarnation)
+        local_state = replica.local_state
+        is_founder = local_state.membership.version == 1 and local_state.membership.is_voter(replica.node)
+        self._started_empty = is_founder and replica.promise == BALLOT_ZERO and bool(local_state.incarnation)
         self.inquiries: dict[NodeId, Inquiry] = {}
-        if self._started_empty and not standing.abstain_reason:
+        if self._started_empty and not local_state.abstain_reason:
             self.inquiries = {
                 peer: Inquiry(route.addresses, now_s, blocks_vote=True) for peer, route in address_book.routes.items()
             }

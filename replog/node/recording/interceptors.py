@@ -137,8 +137,8 @@ class _Peers:
         tape.call(line, None, lambda: self.inner.send(peer, messages))
 
     def bytes_received(self, peer: NodeId) -> int:
-        sight = self.received.setdefault(peer, WatchedValue(f"bytes received from {node_name(peer)}"))
-        return self.tape.seen(sight, lambda: self.inner.bytes_received(peer))
+        watched = self.received.setdefault(peer, WatchedValue(f"bytes received from {node_name(peer)}"))
+        return self.tape.seen(watched, lambda: self.inner.bytes_received(peer))
 
     def reset(self, peer: NodeId) -> None:
         self.tape.call(f"closes the link to {node_name(peer)}", None, lambda: self.inner.reset(peer))

@@ -17,10 +17,10 @@ import msgspec
 from catalog import LONG, SHORT, Book, Catalog, CatalogV2, CatalogV3, Chapter, Isbn, Size
 from catalog_samples import BOOKS, EAST, KEYS, NOON, UNSORTED, VALUES
 from client_replies import replies_in
+from replog.apply.versions import NEWEST_CLUSTER_VERSION
 
 from replog.apply.applier import Applier
 from replog.apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession, Tick
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.paxos.values import Batch, encode_value
 from replog.service.method_lookup import method_of
 from replog.storage.state.memory_store import MemoryStateStore

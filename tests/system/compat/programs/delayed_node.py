@@ -12,8 +12,9 @@ _DELAY_NS = 10 * 365 * 86_400 * 10**9
 
 
 def main() -> None:
-    from replog.apply.submission_format import MigrateStep
     from replog.node.driver.upgrades import Upgrades
+
+    from replog.apply.submission_format import MigrateStep
 
     propose, time_ns = Upgrades._propose, time.time_ns
 

@@ -150,13 +150,13 @@ class Upgrades:
             UnsupportedVersion: The code is too new for this node's state, and no member has a newer state.
         """
         applier = self._position.applier
-        if not self._is_busy and applier.versions is self._versions and applier.local_versions is self._local:
+        is_unchanged = applier.versions is self._versions and applier.local_versions is self._local
+        if is_unchanged and not self._is_busy and applier.refutation is None:
             return False
         self._follow(applier)
         progress = applier.versions.migration
         self._is_busy = not applier.is_stateless and (_is_empty(applier) or progress is not None)
         if _is_outdated(applier):
-            self._is_busy = True
             self._await_snapshot(applier, now_s)
             return False
         if self.is_founding():

@@ -6,8 +6,10 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from replog.apply.deploys.verified_results import Refutation
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, CLUSTER_VERSION_10, NEWEST_CLUSTER_VERSION, Versions
 from replog.apply.submission_format import FoundCluster, OpenSession, decode_submission, session_key
+from replog.errors import UnsupportedVersion
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages, PeerClosed, PeerOpened, PeerProfileChanged
 from replog.paxos.ballot import Slot
@@ -169,3 +171,14 @@ def test_a_new_leader_finishes_the_migration() -> None:
     others = [node for node in cluster.nodes if node is not leader]
     cluster.until(lambda: all(node.driver.applier.versions == Versions(NEW, 2) for node in others))
     assert others[0].driver.applier.query(b"") == b",".join([b"v1+"] * 20)
+
+
+def test_a_node_stops_if_its_code_turns_out_to_be_too_new_although_no_version_has_changed() -> None:
+    """The log's first batch shows that, and applying it may take several turns."""
+    cluster = Drivers(1)
+    node = cluster.leader()
+    node.submit(b"a")
+    cluster.settle()
+    node.driver.applier.refutation = Refutation(3, 3, b"", b"", "", is_explained=True, is_outdated=True)
+    with pytest.raises(UnsupportedVersion):
+        node.driver.upgrades.step(cluster.clock.now_s)

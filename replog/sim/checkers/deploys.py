@@ -123,8 +123,9 @@ class DeployChecker:
 
     def behaviour_at(self, slot: Slot) -> Behaviour | None:
         """Return the state machine code that computed the verified digest of ``slot``, or None if it has none."""
-        digest, _ = self._verified.get(slot, (b"", None))
-        origin = self._origins[slot].get(digest)
+        if slot not in self._verified:  # every node may have verified it before it applied the overruling certificate
+            return self.certified_history().get(slot, (b"", None))[1]
+        origin = self._origins[slot].get(self._verified[slot][0])
         return None if origin is None else origin.behaviour
 
     def certified_history(self) -> dict[Slot, tuple[bytes, Behaviour]]:

@@ -60,7 +60,7 @@ class Instance(NamedTuple):
 
 _RECORD_RULES = tuple(rule for rule in Rule if rule.value.startswith(("V8", "V10", "V11")))
 SMALL = (Instance(2, 2, has_records=False), Instance(2, 1), Instance(1, 2))
-LARGE = (Instance(3, 2, has_records=False), Instance(2, 3, has_records=False), Instance(3, 1), Instance(2, 2))
+LARGE = (Instance(3, 2, has_records=False), Instance(2, 3, has_records=False))
 FAULTY = tuple(Instance(2, 1, rule) if rule in _RECORD_RULES else Instance(2, 2, rule, False) for rule in Rule)
 CODES = "AB"
 

@@ -215,7 +215,7 @@ def _state(path: Path) -> tuple[Slot | None, Slot, str, str]:
         return None, BEFORE_LOG, "", str(error) if (path / STATE_FOLDER).exists() else ""
     mark = repr((report.applied_through, report.page_count, report.free_bytes))
     installed_through = report.installed_through
-    if report.is_stateless:
+    if report.is_bare:
         return None, installed_through, mark, "the node is a witness, which keeps no state"
     if damaged:
         return None, installed_through, mark, damaged[0]

@@ -128,7 +128,7 @@ def _log_lines(log: LogReport) -> list[tuple[str, str]]:
 def _state_lines(state: StateReport | None) -> list[tuple[str, str]]:
     if state is None:
         return [("state", "none yet")]
-    if state.is_stateless:
+    if state.is_bare:
         return [
             (
                 "state",

@@ -41,7 +41,7 @@ class StateReport:
         live_bytes: The size of the pages in use.
         free_bytes: The size of the pages that LMDB can reuse.
         unfinished: A flush that is complete except for writing LMDB's meta page, if any.
-        is_stateless: Whether this is a witness's state, which has no state machine data.
+        is_bare: Whether this is a witness's state, which has no state machine data.
         installed_through: The slot of the last installed snapshot; 0 if none was installed.
         timer_count: The number of pending timers.
     """
@@ -53,7 +53,7 @@ class StateReport:
     live_bytes: int
     free_bytes: int
     unfinished: UnfinishedCommit | None
-    is_stateless: bool = False
+    is_bare: bool = False
     installed_through: Slot = BEFORE_LOG
     timer_count: int = 0
 
@@ -112,7 +112,7 @@ def _report(environment: PinnedEnvironment) -> StateReport:
         live_bytes=pages.live_pages * pages.page_size,
         free_bytes=pages.free_pages * pages.page_size,
         unfinished=pages.unfinished,
-        is_stateless=environment.transaction.get(BARE_KEY, db=environment.trees[RECORDS]) is not None,
+        is_bare=environment.transaction.get(BARE_KEY, db=environment.trees[RECORDS]) is not None,
         installed_through=position.installed_through,
         timer_count=int.from_bytes(timers[:-SUM_BYTES]),
     )

@@ -18,7 +18,7 @@ CHANGED_BYTES_MAX = 16 * MIB
 """The old and the new rows of one revision. A watch gets them all in one response."""
 QUERY_RESPONSE_BYTES_MAX = 16 * MIB
 COMMAND_RESPONSE_BYTES_MAX = 7 * MIB
-"""This leaves room for the other fields within the 8 MiB that replog allows for a command's reply."""
+"""With the other fields, this stays within the 8 MiB that replog allows for a command's reply."""
 
 
 def size_of(kv: KeyValue) -> int:

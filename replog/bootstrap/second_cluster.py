@@ -32,6 +32,6 @@ def refuse_second_cluster(path: Path) -> None:
             f"{path} holds a second cluster: this node founded it alone, and a member of an earlier cluster with the "
             "same name has since connected. To rejoin the earlier cluster, add its members to [bootstrap] founders, "
             "and start this node with an empty directory; keep this one if you need the commands that it accepted. To "
-            "go on with the second cluster instead, stop the earlier members for good and delete "
+            "go on with the second cluster instead, stop the earlier members permanently and delete "
             f"{path / SECOND_CLUSTER_FILE}."
         )

@@ -124,7 +124,7 @@ class HandshakeDecision:
     def lineage_refusal(self, peer: NodeId, theirs: Lineage) -> str:
         """Return why ``peer`` belongs to another cluster with the same name, or an empty string.
 
-        Clusters are told apart by the id of their log's first batch. A node that does not know its own yet accepts only
+        The id of the log's first batch identifies a cluster. A node that does not know its own yet accepts only
         peers that agree on that id. Otherwise it could mix the logs of two clusters.
         """
         lineages = {NodeId(self.own.node): self.own.lineage}

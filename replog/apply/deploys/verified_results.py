@@ -218,7 +218,7 @@ class VerifiedResults:
             )
 
     def on_membership(self, slot: Slot, before: Membership | None, after: Membership) -> None:
-        """Remember the members that ``slot`` removes, because nobody can ask them what they have revealed.
+        """Remember the members that ``slot`` removes, because no leader can ask them what they revealed.
 
         ``before`` is None for the first membership, which the state does not store.
         """

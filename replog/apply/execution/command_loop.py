@@ -130,7 +130,7 @@ class SlotRun:
             self.is_full = True
 
     def admit_rejection(self, reply: bytes) -> bytes:
-        """Mark the next pending reply as a rejection. Return ``reply``, or an error text if the slot has no room."""
+        """Mark the next pending reply as a rejection. Return ``reply``, or an error text past the size limit."""
         position, size = len(self.replies), uncounted_bytes(reply)
         self.rejected.append(position)
         self.rejected_offsets.append(self.offset + position)

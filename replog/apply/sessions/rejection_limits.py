@@ -24,7 +24,7 @@ def uncounted_bytes(rejection: bytes) -> int:
 
 
 def dropped_text(rejection: bytes) -> bytes:
-    """Return the error text that a client gets in place of a rejection that the node has no room for."""
+    """Return the error text that a client gets in place of a rejection that exceeds a size limit."""
     return (
         f"the command was rejected, but the node had too many large rejections to keep this one ({len(rejection):,} "
         f"bytes); put less data in rejections: those of up to {FAILURE_BYTES_MAX:,} bytes are always kept"

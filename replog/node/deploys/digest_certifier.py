@@ -1,6 +1,6 @@
 """The leader's part in safe deploys: collect digests, and propose certificates and changes of the guard.
 
-One ``DigestCertifier`` lives for one ballot. It asks all members for their digests once per heartbeat interval. While a
+Each ballot has its own ``DigestCertifier``. It asks all members for their digests once per heartbeat interval. While a
 result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
 needs.
 

@@ -8,8 +8,10 @@ from replog.service.service import Service
 
 from .kv import KV, Entry, RevisionMismatch
 from .leases import LeaseLost
-from .locks import Holder, Lease, Locks
-from .queue import Delivery, Job, Queue
+from .locks import Holder, Locks
+from .locks_client import Lease
+from .queue import Job, Queue
+from .queue_client import Delivery
 
 __all__ = [
     "KV",

@@ -15,16 +15,13 @@ from contextlib import (
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 import anyio
 
 from replog.errors import ReplogError
 
 from .leases import RENEW_AFTER, LeaseLost, Link, Renewal, RoundTrips, seconds_of
-
-if TYPE_CHECKING:
-    from .locks import Locks
 
 
 class Lease:
@@ -35,7 +32,7 @@ class Lease:
     """
 
     def __init__(
-        self, locks: Locks, link: Link, name: str, ttl: timedelta, timeout: float, label: str, *, is_quiet: bool
+        self, locks: Any, link: Link, name: str, ttl: timedelta, timeout: float, label: str, *, is_quiet: bool
     ) -> None:
         if not timeout >= 0:
             raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")

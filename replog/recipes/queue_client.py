@@ -14,7 +14,7 @@ from contextlib import (
 )
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self
+from typing import Any, Final, Generic, NoReturn, Self
 
 import anyio
 from typing_extensions import TypeVar
@@ -23,9 +23,6 @@ from replog.errors import ReplogError
 from replog.process.logger import Logger
 
 from .leases import LeaseLost, Link, Renewal, RoundTrips
-
-if TYPE_CHECKING:
-    from .queue import Job, Queue
 
 T = TypeVar("T", default=Any)
 
@@ -37,7 +34,7 @@ ERROR_LENGTH_MAX: Final = 1000
 class Deliveries(Generic[T]):
     """An endless iterator, async or blocking, over the jobs that one worker takes."""
 
-    def __init__(self, queue: Queue[T], link: Link) -> None:
+    def __init__(self, queue: Any, link: Link) -> None:
         self._queue, self._link = queue, link
 
     def __aiter__(self) -> Self:
@@ -70,7 +67,7 @@ class Deliveries(Generic[T]):
 class _JobRequest(Generic[T]):
     """A worker's request for one job. Its id lets the worker give back a job whose id it never received."""
 
-    def __init__(self, queue: Queue[T], link: Link) -> None:
+    def __init__(self, queue: Any, link: Link) -> None:
         self._queue, self._link, self._taker = queue, link, secrets.token_hex(8)
         self._may_have_job = False
 
@@ -79,7 +76,7 @@ class _JobRequest(Generic[T]):
         queue, link, lease_s = self._queue, self._link, self._queue._lease.total_seconds()
         round_trips = RoundTrips("lease", lease_s)
 
-        async def take() -> tuple[float, Job[T] | None]:
+        async def take() -> tuple[float, Any]:
             return anyio.current_time(), await link.client.call(queue.take, self._taker)
 
         while True:
@@ -117,13 +114,15 @@ class Delivery(Generic[T]):
 
     def __init__(
         self,
-        queue: Queue[T],
+        queue: Any,
         link: Link,
-        job: Job[T],
+        job: Any,
         renewal: Renewal,
         withdraw: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:
-        self.id, self.value, self.attempt = job.id, job.value, job.attempt
+        self.id: int = job.id
+        self.value: T = job.value
+        self.attempt: int = job.attempt
         self._queue, self._link, self._renewal = queue, link, renewal
         self._withdraw, self._is_used = withdraw, False
         self._async_block: AbstractAsyncContextManager[None]

@@ -45,7 +45,7 @@ from .digest import RunningDigest
 from .execution import fixed_stack
 from .execution.command_loop import CommandLoop, Outcome, SlotRun
 from .execution.fixed_stack import is_raising_warnings, warnings_never_raised
-from .execution.space_estimate import SpaceEstimate, estimate_space
+from .execution.space_estimate import SpaceEstimate, estimate_space, estimate_timer_space
 from .execution.state_access import Reader, StagedState
 from .execution.time_slice import TimeSlice, never
 from .execution.traceback_log import TracebackLog
@@ -475,7 +475,8 @@ class Applier:
         """
         if self.restored is not None:
             self._sessions.resume(time_ms)
-        self.genesis, self.restored = record_genesis(self._store, self.restored, first_batch)
+        resumed_ms = time_ms if self.versions.cluster >= CLUSTER_VERSION_11 else 0
+        self.genesis, self.restored = record_genesis(self._store, self.restored, first_batch, resumed_ms)
 
     def counts(self) -> dict[str, int]:
         """Return the counters since this applier was created, by name."""
@@ -543,6 +544,17 @@ class Applier:
         )
         estimate: SpaceEstimate = fixed_stack.in_place(
             lambda: estimate_space(self._machine, self._store, self._timers, commands)
+        )
+        return estimate
+
+    def estimate_timer_space(self, time_ms: int) -> SpaceEstimate:
+        """Run on trial the timers that a slot with this log time would fire. See ``estimate_space``."""
+        self.raise_failure()
+        if self.is_stateless or self.refutation is not None:
+            return SpaceEstimate()
+        template = Command(b"", Slot(self.applied_through + 1), 0, 0, time_ms, self.versions.machine)
+        estimate: SpaceEstimate = fixed_stack.in_place(
+            lambda: estimate_timer_space(self._machine, self._store, self._timers, template)
         )
         return estimate
 

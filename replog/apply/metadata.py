@@ -53,6 +53,7 @@ class Restored(msgspec.Struct, array_like=True, frozen=True):
         log_time_ms: The log time at ``slot``.
         position: The slot at which the new timeline starts, far above ``slot``.
         has_resumed: Whether the new timeline has applied a batch, so that log time is running again.
+        resumed_ms: The log time of that batch. It is 0 below cluster version 11, where some nodes may not record it.
     """
 
     cluster: bytes
@@ -60,6 +61,16 @@ class Restored(msgspec.Struct, array_like=True, frozen=True):
     log_time_ms: int
     position: Slot
     has_resumed: bool = False
+    resumed_ms: int = 0
+
+    @property
+    def id_floor(self) -> int:
+        """The number above which the recipes give out job ids, fencing tokens and revisions in the new timeline.
+
+        The gap in slots leaves room for 10**12 ids of the original cluster, whatever the clocks say. The time separates
+        two restores of one backup. The result stays below 2**53, so JavaScript can represent it.
+        """
+        return (self.position + self.resumed_ms) * 1000
 
 
 class Safe(msgspec.Struct, array_like=True, frozen=True):
@@ -153,7 +164,7 @@ def follow(store: StateStore, current: Membership | None, chosen: Membership) ->
     return chosen
 
 
-def read_restored(store: StateStore) -> Restored | None:
+def read_restored(store: Records) -> Restored | None:
     """Read which backup the state was restored from, or None if it was never restored."""
     stored = store.get_record(_RESTORED_KEY)
     return msgspec.msgpack.decode(stored, type=Restored) if stored else None
@@ -164,7 +175,9 @@ def write_restored(store: StateStore, restored: Restored) -> None:
     store.put_record(_RESTORED_KEY, _encoder.encode(restored))
 
 
-def record_genesis(store: StateStore, restored: Restored | None, first_batch: bytes) -> tuple[bytes, Restored | None]:
+def record_genesis(
+    store: StateStore, restored: Restored | None, first_batch: bytes, resumed_ms: int
+) -> tuple[bytes, Restored | None]:
     """Store the hash of the first batch, which identifies the cluster. Return it and the updated ``restored``.
 
     Raises:
@@ -180,7 +193,7 @@ def record_genesis(store: StateStore, restored: Restored | None, first_batch: by
     store.put_record(GENESIS_KEY, genesis)
     if restored is None:
         return genesis, None
-    resumed = msgspec.structs.replace(restored, has_resumed=True)
+    resumed = msgspec.structs.replace(restored, has_resumed=True, resumed_ms=resumed_ms)
     write_restored(store, resumed)
     return genesis, resumed
 

@@ -10,6 +10,7 @@ import attrs
 from typing_extensions import TypeVar
 
 from replog.errors import Rejected
+from replog.service.context import next_id
 from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Selection, Table
@@ -31,7 +32,7 @@ class Entry(Generic[ValueT]):
 
     Attributes:
         value: The value.
-        revision: A number that rises with every write to the store. It is not reused when a key is deleted.
+        revision: A number that rises with every write to the store. It is not reused after a deletion or a restore.
         expires: When the key is deleted, in log time, or None.
     """
 
@@ -90,7 +91,7 @@ class KV(Part, Generic[ValueT]):
         if ttl is not None:
             ttl = duration_checked("ttl", ttl)
         self.delete(key, expect)
-        revision = self._revision[None] = self._revision.get(None, 0) + 1
+        revision = self._revision[None] = next_id(self._revision.get(None, 0))
         self._entries[key] = Entry(value, revision, None if ttl is None else self.now + ttl)
         if ttl is not None:
             self.after(ttl, self._expire, key)

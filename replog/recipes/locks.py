@@ -16,6 +16,7 @@ import attrs
 
 from replog import blocking
 from replog.client import Client
+from replog.service.context import allow_on_full_disk, next_id
 from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
@@ -116,12 +117,13 @@ class Locks(Part):
             wait: Join the queue if the lock is held. A waiter must repeat the call within ``ttl`` to keep its place.
             label: Shown to other clients as ``Holder.label``.
         """
+        allow_on_full_disk()
         ttl = duration_checked("ttl", ttl)
         claim, is_free = self._claims.get((name, owner)), name not in self.holders
         if claim is not None:
             claimant = claim.holder
         elif is_free or wait:
-            ticket = self._tickets[None] = self._tickets.get(None, 0) + 1
+            ticket = self._tickets[None] = next_id(self._tickets.get(None, 0))
             claimant = self._line[name, ticket] = Holder(owner, ticket, label)
         else:
             return None
@@ -134,12 +136,14 @@ class Locks(Part):
     @command
     def renew(self, name: str, token: int, ttl: timedelta = DEFAULT_TTL) -> bool:
         """Extend the lease of a held lock. Return False if the lock is not held under this token."""
+        allow_on_full_disk()
         holder = self.holders.get(name)
         return holder is not None and holder.token == token and self.acquire(name, holder.owner, ttl) is not None
 
     @command
     def release(self, name: str, owner: str) -> bool:
         """Release a lock to the next waiter, or leave its queue. Return False if the owner neither held nor waited."""
+        allow_on_full_disk()
         claim = self._claims.pop((name, owner), None)
         if claim is None:
             return False

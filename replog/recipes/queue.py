@@ -15,6 +15,7 @@ from typing_extensions import TypeVar
 
 from replog import blocking
 from replog.client import Client
+from replog.service.context import allow_on_full_disk, next_id
 from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
@@ -104,7 +105,7 @@ class Queue(Part, Generic[T]):
     @command
     def push(self, value: T, delay: timedelta | None = None) -> int:
         """Add a job, which becomes ready at once or after ``delay``. Return its id."""
-        job_id = self._last_id[None] = self._last_id.get(None, 0) + 1
+        job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
         self._store(None, Job(job_id, value, "delayed" if delay else "ready"), delay)
         return job_id
@@ -117,6 +118,7 @@ class Queue(Part, Generic[T]):
             taker: A new unique id, which makes the call safe to repeat or to ``withdraw`` if its reply is lost. A
                 repeated call renews the lease and returns the same job.
         """
+        allow_on_full_disk()
         if (job := self._last_taken_by(taker)) and job.state == "taken":
             return self._store(job, job, self._lease)
         self.withdraw(taker)  # the lease of an earlier call may have expired
@@ -131,6 +133,7 @@ class Queue(Part, Generic[T]):
 
         The job becomes ready again. If its lease has expired and no other worker has taken it, that failure is undone.
         """
+        allow_on_full_disk()
         if job := self._last_taken_by(taker):
             failures = job.failures if job.state == "taken" else job.failures - 1
             error = job.error if failures or job.state == "taken" else ""
@@ -140,6 +143,7 @@ class Queue(Part, Generic[T]):
     @command
     def extend(self, id: int, attempt: int) -> bool:
         """Renew a worker's lease on job ``id``. Return False if delivery number ``attempt`` has already ended."""
+        allow_on_full_disk()
         if job := self._taken(id, attempt):
             self._store(job, job, self._lease)
         return job is not None
@@ -147,6 +151,7 @@ class Queue(Part, Generic[T]):
     @command
     def ack(self, id: int, attempt: int) -> bool:
         """Remove a finished job. Return False if the attempt has ended, so the job may run again."""
+        allow_on_full_disk()
         if job := self._taken(id, attempt):
             self._remove(job)
         return job is not None
@@ -154,6 +159,7 @@ class Queue(Part, Generic[T]):
     @command
     def fail(self, id: int, attempt: int, error: str = "") -> bool:
         """Retry a job after its backoff, or move it to the dead-letter list. Return False if the attempt has ended."""
+        allow_on_full_disk()
         if job := self._taken(id, attempt):
             # Microseconds, because the product can exceed the range of timedelta.
             unit = timedelta.resolution
@@ -164,6 +170,7 @@ class Queue(Part, Generic[T]):
     @command
     def release(self, id: int, attempt: int) -> bool:
         """Make a taken job ready again without counting a failure. Return False if the attempt has ended."""
+        allow_on_full_disk()
         if job := self._taken(id, attempt):
             self._store(job, attrs.evolve(job, state="ready", taker=""))
         return job is not None
@@ -201,6 +208,7 @@ class Queue(Part, Generic[T]):
 
     @command
     def _wake(self, id: int) -> None:
+        allow_on_full_disk()
         job = self._jobs.get(id)
         if job is None or job.until is None or job.until > self.now:
             return

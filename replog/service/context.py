@@ -7,6 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+
 
 class Frame(msgspec.Struct, gc=False):
     """One run of a command, query, invariant or migration step.
@@ -42,6 +44,32 @@ def has_cluster_version(version: int) -> bool:
     """
     frame = running.get(None)
     return frame is not None and frame.state.versions.cluster >= version
+
+
+def require_cluster_version(version: int, what: str) -> None:
+    """Fail the running command or query below this cluster version, as a release that lacks ``what`` does."""
+    if not has_cluster_version(version):
+        current_frame(what)
+        raise RuntimeError(
+            f"{what} is not available until the upgrade is finalized: upgrade every node, then run "
+            "`replog upgrade finalize`"
+        )
+
+
+def next_id(last: int) -> int:
+    """Return the id that follows ``last``. After a restore, it is above all ids that the original cluster gave out."""
+    floor: int = running.get().state.id_floor if has_cluster_version(CLUSTER_VERSION_11) else 0
+    return max(last, floor) + 1
+
+
+def allow_on_full_disk() -> None:
+    """Let a leader with a full disk accept the running command or timer, even if it adds a few bytes to the state.
+
+    This is for steps towards freeing space, such as leasing a job. It changes no result.
+    """
+    frame = current_frame("a command")
+    if frame.time_ms is not None:
+        frame.state.is_allowed_on_full_disk = True
 
 
 def current_frame(what: str) -> Frame:

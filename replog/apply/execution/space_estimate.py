@@ -7,15 +7,20 @@ proposed, so it need not be exact: each command sees the current state, without 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from replog.apply.limits import SLOT_WRITES_BYTES_MAX
-from replog.apply.timers.timer_table import TimerTable
+from msgspec.structs import replace
+
+from replog.apply.limits import SLOT_WRITES_BYTES_MAX, TIMERS_PER_SLOT_MAX
+from replog.apply.timers.timer_table import Timer, TimerTable
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import StateStore
 
 from .fixed_stack import call_with_moved_limit
 from .state_access import StagedState
+
+_ALLOWED_GROWTH_BYTES_MAX: Final = 8192
+"""A command that adds more than this is not accepted on a full disk, even if it also leases a job."""
 
 
 class SpaceEstimate(NamedTuple):
@@ -23,36 +28,81 @@ class SpaceEstimate(NamedTuple):
 
     Attributes:
         written_bytes: The size of the rows and timers that they store.
-        growth_bytes: The same, minus the size of the rows that they replace or delete.
+        growth_bytes: The same, minus the size of the rows and timers that they replace or delete.
+        leads_to_space: Whether space can be freed only after they have run, as a job is leased before it is deleted.
     """
 
     written_bytes: int = 0
     growth_bytes: int = 0
+    leads_to_space: bool = False
 
 
 def estimate_space(
     machine: StateMachine, store: StateStore, timers: TimerTable, commands: Iterable[Command]
 ) -> SpaceEstimate:
     """Run ``commands`` on trial, up to the limit of one slot's writes. Raises ``StorageError``."""
-    sizes: dict[bytes, int] = {}
-    written_bytes = growth_bytes = 0
-    for command in commands:
-        state = StagedState(store, timers)
+    trial = _Trial(machine, store, timers)
+    each = [trial.run(command) for command in commands if not trial.is_slot_full]
+    other_growth_bytes = sum(one.growth_bytes for one in each if not one.leads_to_space)
+    return trial.total(leads_to_space=other_growth_bytes <= 0 and any(one.leads_to_space for one in each))
+
+
+def estimate_timer_space(
+    machine: StateMachine, store: StateStore, timers: TimerTable, template: Command
+) -> SpaceEstimate:
+    """Run on trial the timers that are due at the log time of ``template``. Raises ``StorageError``.
+
+    Timers fire in order, so all of them lead to space if one does, or if more may wait for the next slot.
+    """
+    trial = _Trial(machine, store, timers)
+    each = [
+        trial.run(replace(template, payload=timer.payload, offset=offset))
+        for offset, timer in enumerate(timers.due(template.time_ms, TIMERS_PER_SLOT_MAX))
+        if not trial.is_slot_full
+    ]
+    frees_space = any(one.leads_to_space or one.growth_bytes < 0 for one in each)
+    return trial.total(leads_to_space=frees_space or len(each) == TIMERS_PER_SLOT_MAX)
+
+
+class _Trial:
+    """Runs commands without effect, and adds up their writes."""
+
+    def __init__(self, machine: StateMachine, store: StateStore, timers: TimerTable) -> None:
+        self._machine, self._store, self._timers = machine, store, timers
+        self._row_sizes: dict[bytes, int] = {}
+        self._timer_sizes: dict[bytes, int] = {}
+        self._written_bytes = self._growth_bytes = 0
+
+    @property
+    def is_slot_full(self) -> bool:
+        return self._written_bytes >= SLOT_WRITES_BYTES_MAX
+
+    def total(self, *, leads_to_space: bool) -> SpaceEstimate:
+        return SpaceEstimate(self._written_bytes, self._growth_bytes, leads_to_space)
+
+    def run(self, command: Command) -> SpaceEstimate:
+        """Return the effect of one command."""
+        written_before, growth_before = self._written_bytes, self._growth_bytes
+        state = StagedState(self._store, self._timers)
         state.begin()
-        if call_with_moved_limit(_succeeds, machine, state, command):
+        if call_with_moved_limit(_succeeds, self._machine, state, command):
             for key, value in state.staged.items():
-                old_bytes = sizes[key] if key in sizes else _row_bytes(key, store.get(key))
-                sizes[key] = new_bytes = _row_bytes(key, value)
-                written_bytes, growth_bytes = written_bytes + new_bytes, growth_bytes + new_bytes - old_bytes
-            timer_bytes = sum(len(name) + len(timer.payload) for name, timer in state.timer_writes.items() if timer)
-            written_bytes, growth_bytes = written_bytes + timer_bytes, growth_bytes + timer_bytes
+                self._count(self._row_sizes, key, _row_bytes(key, self._store.get(key)), _row_bytes(key, value))
+            for name, timer in state.timer_writes.items():
+                self._count(self._timer_sizes, name, _timer_bytes(self._timers.get(name)), _timer_bytes(timer))
         state.forget()
         state.end()
         if state.failure is not None:
             raise state.failure
-        if written_bytes >= SLOT_WRITES_BYTES_MAX:
-            break
-    return SpaceEstimate(written_bytes, growth_bytes)
+        growth_bytes = self._growth_bytes - growth_before
+        is_allowed = state.is_allowed_on_full_disk and growth_bytes <= _ALLOWED_GROWTH_BYTES_MAX
+        return SpaceEstimate(self._written_bytes - written_before, growth_bytes, is_allowed)
+
+    def _count(self, sizes: dict[bytes, int], key: bytes, stored_bytes: int, new_bytes: int) -> None:
+        """Count one write. ``sizes`` has the size that each key was last given in this trial."""
+        self._written_bytes += new_bytes
+        self._growth_bytes += new_bytes - sizes.get(key, stored_bytes)
+        sizes[key] = new_bytes
 
 
 def _succeeds(machine: StateMachine, state: StagedState, command: Command) -> bool:
@@ -65,3 +115,7 @@ def _succeeds(machine: StateMachine, state: StagedState, command: Command) -> bo
 
 def _row_bytes(key: bytes, value: bytes | None) -> int:
     return 0 if value is None else len(key) + len(value)
+
+
+def _timer_bytes(timer: Timer | None) -> int:
+    return 0 if timer is None else len(timer.name) + len(timer.payload)

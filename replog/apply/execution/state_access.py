@@ -20,6 +20,7 @@ from weakref import ref
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, Versions, read_versions
 from replog.apply.limits import NUMBER_MAX
+from replog.apply.metadata import read_restored
 from replog.apply.timers.timer_table import Timer, TimerTable
 from replog.errors import StorageError
 from replog.state_machine import (
@@ -199,8 +200,10 @@ class StagedState(Reader):
     """
 
     __slots__ = (
+        "_id_floor",
         "_own",
         "_usual_writes",
+        "is_allowed_on_full_disk",
         "is_rejected",
         "large_bytes",
         "needs_cleanup",
@@ -217,6 +220,9 @@ class StagedState(Reader):
         self.needs_cleanup = False
         self.is_rejected = False
         """Whether the running command's reply is a rejection, which replicas do not compare."""
+        self.is_allowed_on_full_disk = False
+        """Set by a command that is a step towards freeing space. Only a trial run (``space_estimate``) reads it."""
+        self._id_floor: int | None = None
         self.large_bytes = 0
         self._own: Generation | None = None
         """The scans' view of the staged writes. The first scan over them creates it, and later writes go through it."""
@@ -235,6 +241,18 @@ class StagedState(Reader):
     def follow(self, versions: Versions) -> None:
         """Set the versions that the next commands see."""
         self._versions = versions
+
+    @property
+    def id_floor(self) -> int:
+        """``Restored.id_floor``, or 0 if the state was never restored. It is fixed before the first command runs."""
+        if self._id_floor is None:
+            try:
+                restored = _with_stack(read_restored, self._store)
+            except StorageError as error:
+                self._remember(error)
+                raise
+            self._id_floor = 0 if restored is None else restored.id_floor
+        return self._id_floor
 
     def successor(self) -> StagedState:
         """Invalidate this object, which a command has kept a reference to, and return its replacement."""

@@ -13,7 +13,7 @@ timers, and an operation costs one B-tree lookup.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -61,16 +61,29 @@ class TimerTable:
     def is_pending(self, name: bytes) -> bool:
         return self._store.get_record(_BY_NAME + name) is not None
 
+    def get(self, name: bytes) -> Timer | None:
+        """Return the pending timer with this name, or None."""
+        stored = self._store.get_record(_BY_NAME + name)
+        return None if stored is None else Timer(int.from_bytes(stored[:_NUMBER_BYTES]), name, stored[_NUMBER_BYTES:])
+
+    def due(self, time_ms: int, count: int) -> Iterator[Timer]:
+        """Yield the first ``count`` timers that log time ``time_ms`` has reached, without removing them."""
+        for key, _ in list(islice(self._store.scan_records(_BY_TIME), count)):
+            timer = self.get(key[len(_BY_TIME) + _NUMBER_BYTES :])
+            assert timer is not None, key
+            if time_ms < timer.at_ms:
+                return
+            yield timer
+
     def take_due(self, time_ms: int) -> Timer | None:
         """Remove and return the earliest timer if log time ``time_ms`` has reached it."""
         at_ms = self.next_ms
         if at_ms is None or at_ms > time_ms:
             return None
-        name = self._first()[_NUMBER_BYTES:]
-        stored = self._store.get_record(_BY_NAME + name)
-        assert stored is not None, name
+        timer = self.get(name := self._first()[_NUMBER_BYTES:])
+        assert timer is not None, name
         self.write({name: None})
-        return Timer(at_ms, name, stored[_NUMBER_BYTES:])
+        return timer
 
     def write(self, writes: TimerWrites) -> None:
         """Store the timers that a command has scheduled or cancelled. A timer replaces one with the same name."""

@@ -315,8 +315,7 @@ class ClientDispatcher:
         if not clients.may_submit(link, submission.key) and replica.is_leading:
             refusal: Refusal | None = Refusal.STORAGE_FULL if replica.is_refusing_for_space else Refusal.OVERLOADED
         elif space.is_short or replica.is_refusing_for_space:
-            is_exhausted = replica.is_out_of_space or (self._jobs.is_full and self._jobs.is_behind())
-            refusal = space.submit(message.submission, submission, is_exhausted=is_exhausted)
+            refusal = space.submit(message.submission, submission, is_exhausted=self._jobs.is_exhausted())
         else:
             refusal = replica.submit(message.submission)
         if refusal is not None:

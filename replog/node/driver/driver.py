@@ -252,7 +252,7 @@ class Driver:
             self.watchers,
             self.dispatcher,
             self.jobs,
-            TimerTicks(replica, self.position, self.verifier),
+            TimerTicks(replica, self.position, self.verifier, self.jobs),
         )
         """The parts that run after slots were applied. Those that queue messages for clients precede the dispatcher."""
         self._parts = (*self._parts_at_start, *self._parts_before_effects, *self._parts_at_end)

@@ -15,23 +15,28 @@ import msgspec
 from replog.apply.submission_format import Tick
 from replog.node.clients.position import NodePosition
 from replog.node.deploys.reply_verifier import ReplyVerifier
+from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.replica import Replica
 
 _TICK: Final = msgspec.msgpack.encode(Tick())
 _MARGIN_S: Final = 0.0002
 """Added to the wait, so that rounding cannot wake the driver just before the timer is due."""
+_TRIAL_INTERVAL_S: Final = 1.0
+"""How long a leader with a full disk waits after a trial run has shown that the due timers must wait."""
 
 
 class TimerTicks:
     """Proposes a tick when this node is an idle leader and log time has reached the next timer.
 
-    A leader proposes none while its disk is full, because timers may write, or while a deploy has paused it.
+    A leader proposes none while a deploy has paused it. While its disk is full, it proposes one only if a trial run
+    shows that the due timers free space or lead to that.
     """
 
     due_s = -math.inf
 
-    def __init__(self, replica: Replica, position: NodePosition, verifier: ReplyVerifier) -> None:
+    def __init__(self, replica: Replica, position: NodePosition, verifier: ReplyVerifier, jobs: StateJobs) -> None:
         self._replica, self._position, self._verifier = replica, position, verifier
+        self._jobs, self._next_trial_s = jobs, -math.inf
         self.deadline_s = math.inf
 
     def step(self, now_s: float) -> bool:
@@ -43,4 +48,17 @@ class TimerTicks:
         if (wait_s := replica.seconds_until(due_ms)) > 0:
             self.deadline_s = now_s + wait_s + _MARGIN_S
             return False
-        return replica.submit(_TICK) is None
+        if not replica.is_refusing_for_space:
+            return replica.submit(_TICK) is None
+        if now_s >= self._next_trial_s:
+            if self._submit_on_full_disk(due_ms - int(wait_s * 1000)):
+                return True
+            self._next_trial_s = now_s + _TRIAL_INTERVAL_S
+        self.deadline_s = self._next_trial_s
+        return False
+
+    def _submit_on_full_disk(self, time_ms: int) -> bool:
+        """Propose a tick if the timers that are due at ``time_ms`` help to free space. Return whether it was."""
+        if self._jobs.is_exhausted():
+            return False
+        return self._jobs.space.submit_if_fits(_TICK, self._position.applier.estimate_timer_space(time_ms)) is None

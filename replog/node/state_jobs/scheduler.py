@@ -194,6 +194,10 @@ class StateJobs:
             Size("requesters waiting for a snapshot chunk", len(self._requests.waiting), requests_max),
         ]
 
+    def is_exhausted(self) -> bool:
+        """Return whether there is no space to log or apply even the commands that would free some."""
+        return self._replica.is_out_of_space or (self.is_full and self.is_behind())
+
     def is_behind(self) -> bool:
         """Return whether applying must wait for a flush (backpressure), and if so schedule one immediately.
 

@@ -4,7 +4,7 @@
 |---|---|
 | Plenty | Every submission, unexamined |
 | Short: a few of the largest slots could use it up | Submissions whose writes fit, as a trial run shows |
-| Full: below the reserve, or the log is nearly full | Session changes, and submissions that shrink the state |
+| Full: below the reserve, or the log is nearly full | Session changes, and what frees space or leads to that |
 | Exhausted: nothing more can be logged or applied | Only the closing of sessions |
 
 A command's size says nothing about how much it writes or deletes, hence the trial run
@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from replog.apply.execution.space_estimate import SpaceEstimate
 from replog.apply.limits import SLOT_WRITES_BYTES_MAX
 from replog.apply.submission_format import CloseSession, Commands, Submission
 from replog.node.clients.position import NodePosition
@@ -112,12 +113,17 @@ class SpaceGuard:
             return replica.submit(encoded)
         if not isinstance(submission, Commands):
             return replica.submit(encoded, frees_space=True)  # a client needs a session before it can delete
-        written_bytes, growth_bytes = self._position.applier.estimate_space(submission)
-        is_shrinking = growth_bytes < 0
-        margin_bytes = min(self._reserve_bytes // 8, _LAST_MARGIN_BYTES) if is_shrinking else self._reserve_bytes // 2
+        return self.submit_if_fits(encoded, self._position.applier.estimate_space(submission))
+
+    def submit_if_fits(self, encoded: bytes, estimate: SpaceEstimate) -> Refusal | None:
+        """Pass a submission with the effect ``estimate`` to the Paxos core, or return why it is refused."""
+        replica, written_bytes, is_shrinking = self._replica, estimate.written_bytes, estimate.growth_bytes < 0
+        margin_bytes = min(self._reserve_bytes // 8, _LAST_MARGIN_BYTES)
+        if not is_shrinking:  # it must leave room for those that are
+            margin_bytes = 2 * margin_bytes if estimate.leads_to_space else self._reserve_bytes // 2
         if written_bytes > max(0, self._available_bytes - self._admitted_bytes - margin_bytes):
             return Refusal.STORAGE_FULL
-        refusal = replica.submit(encoded, frees_space=is_shrinking)
+        refusal = replica.submit(encoded, frees_space=is_shrinking or estimate.leads_to_space)
         if refusal is None and written_bytes:
             self._admitted.append((replica.accepted_through + 1, written_bytes))
             self._admitted_bytes += written_bytes

@@ -11,6 +11,7 @@ from replog.errors import StorageError
 from replog.state_machine import Command, State
 
 from .harness import KEY, BadSectorStore, Run
+from .test_timers import Timed
 
 
 def edit(state: State, command: Command) -> bytes:
@@ -48,21 +49,41 @@ def test_the_estimate_counts_the_rows_of_the_commands_that_succeed(
     run = Run(edit)
     run(b"old=12345")
     digest = run.applier.digest
-    assert estimate(run, *payloads) == (written_bytes, growth_bytes)
+    assert estimate(run, *payloads) == SpaceEstimate(written_bytes, growth_bytes)
     assert (list(run.store.scan(b"", None)), run.applier.digest) == ([(b"old", b"12345")], digest)
 
 
 def test_the_trial_ends_at_the_limit_of_one_slots_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(space_estimate, "SLOT_WRITES_BYTES_MAX", 4)
-    assert estimate(Run(edit), b"a=1", b"b=1", b"c=1") == (4, 4)
+    assert estimate(Run(edit), b"a=1", b"b=1", b"c=1") == SpaceEstimate(4, 4)
 
 
 def test_a_witness_runs_no_command_on_trial() -> None:
     run = Run(edit)
     run.applier.strip()
-    assert estimate(run, b"a=1") == (0, 0)
+    assert estimate(run, b"a=1") == run.applier.estimate_timer_space(1) == SpaceEstimate(0, 0)
 
 
 def test_a_disk_error_in_a_trial_is_not_taken_for_a_failed_command() -> None:
     with pytest.raises(StorageError, match="the disk failed"):
         estimate(Run(edit, BadSectorStore()), b"unreadable=1")
+
+
+def test_a_timer_that_is_moved_or_cancelled_frees_its_old_size() -> None:
+    run = Timed()
+    run.schedule(old=10)
+    run.do(lambda state: state.schedule("old", 20, b"old"))
+    assert estimate(run, b"the same again") == SpaceEstimate(6, 0)
+    run._act = lambda state: state.cancel("old")
+    assert estimate(run, b"") == SpaceEstimate(0, -6)
+
+
+def test_a_trial_of_timers_runs_those_that_are_due_and_leaves_them_pending() -> None:
+    run = Timed()
+    run.on_timer[b"a"] = lambda state: state.put(b"key", b"value")
+    run.on_timer[b"b"] = lambda state: state.delete(b"k")
+    run.do(lambda state: state.put(b"k", b"v"))
+    run.schedule(a=10, b=20)
+    assert run.applier.estimate_timer_space(19) == SpaceEstimate(8, 8, leads_to_space=False)
+    assert run.applier.estimate_timer_space(20) == SpaceEstimate(8, 6, leads_to_space=True)
+    assert run.at(20) == [b"a", b"b"]

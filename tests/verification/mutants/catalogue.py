@@ -18,6 +18,7 @@ from . import (
     rate_limits,
     reads,
     services,
+    timers,
     versions,
 )
 from .mutation import Mutant
@@ -39,5 +40,6 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "bootstrap": bootstrap.MUTANTS,
     "fingerprint": fingerprint.MUTANTS,
     "services": services.MUTANTS,
+    "timers": timers.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

@@ -25,9 +25,9 @@ from bench.scenarios.timers import measure_lateness_ms, measure_operation_s
 from bench.scenarios.watch import Watched, measure_event_delays
 from replog.cli_kit import new_table, note, print_table
 
-_WATCHED, _STALLED = "100 watchers", "1 stalled watcher"
+_WATCHED, _STALLED, _IDLE = "100 watchers", "1 stalled watcher", "1,000 idle watchers"
 _NOISE = 0.05
-"""A stalled watcher meets its target if it costs less than this share, or if the interval includes 1."""
+"""Stalled and idle watchers meet their target if they cost less than this share, or if the interval includes 1."""
 _SAMPLES_PER_ROUND = 20
 
 Fact = dict[str, Any]
@@ -38,22 +38,29 @@ def feed(
     *,
     pending: Count = 100_000,
     connections: Count = 16,
+    watchers: Count = 100,
     instances: Count = 3,
     options: RunOptions = RunOptions(rounds=18, seconds=0.4, warmup=0.5),  # noqa: B008 - frozen
 ) -> int:
     """Measure what watchers cost writes, how soon a watcher gets a change, and how timers scale.
 
-    Whatever is compared takes turns in --rounds short slices. The whole run takes about two minutes.
+    Whatever is compared takes turns in --rounds short slices. The whole run takes about three minutes.
 
     Example: `python -m bench feed`
 
     Args:
         pending: Number of pending timers. The cost of an operation is also measured with ten times as many.
         connections: Number of clients that the 100 watchers share.
+        watchers: Number of clients that watch one key, when the time until the last has a write is measured.
         instances: Number of times the clusters of the throughput comparison are recreated.
     """
     plan = LoadPlan(outstanding=256, connections=16, seconds=options.seconds, warmup_s=options.warmup)
-    systems = (Replog(), Watched(_WATCHED, 100, connections), Watched(_STALLED, 0, 1))
+    systems = (
+        Replog(),
+        Watched(_WATCHED, 100, connections),
+        Watched(_STALLED, 0, 1),
+        Watched(_IDLE, 1000, connections, is_idle=True),
+    )
     cells = [Cell(setup=Setup(system), plan=plan, label="256 callers") for system in systems]
     with options.data_folder() as folder:
         outcome = trio.run(
@@ -62,6 +69,7 @@ def feed(
         facts = list(_throughput(outcome))
         note("measuring the delay of events")
         facts.append(_event_delay(Path(tempfile.mkdtemp(dir=folder)), options.rounds))
+        facts.append(_fan_out(Path(tempfile.mkdtemp(dir=folder)), options.rounds, watchers))
         note("measuring timers")
         facts.append(_lateness(Path(tempfile.mkdtemp(dir=folder)), pending, options.rounds))
         facts.append(_scaling(folder, pending, options.rounds))
@@ -69,7 +77,7 @@ def feed(
             "feed",
             results=options.results,
             data=folder,
-            settings=options.settings(pending=pending, connections=connections, instances=instances),
+            settings=options.settings(pending=pending, connections=connections, watchers=watchers, instances=instances),
             series=outcome.series,
             facts=facts,
             failures=outcome.failures,
@@ -84,7 +92,7 @@ def _fact(what: str, measured: str, target: str, is_met: bool | None) -> Fact:
 
 def _throughput(outcome: Interleaved) -> Iterator[Fact]:
     slices = {each.system: each.rounds for each in outcome.series}
-    for name in (_WATCHED, _STALLED):
+    for name in (_WATCHED, _STALLED, _IDLE):
         if not (pairs := paired(slices.get(name, ()), slices.get(Replog.name, ()))):
             continue
         ratio = estimate_ratio(pairs, confidence_intervals.throughput)
@@ -99,12 +107,23 @@ def _throughput(outcome: Interleaved) -> Iterator[Fact]:
 def _event_delay(folder: Path, slices: int) -> Fact:
     p50_us = {
         name: [1e6 * statistics.median(column) for column in zip(*delays, strict=True)]
-        for name, delays in trio.run(measure_event_delays, folder, slices).items()
+        for name, delays in trio.run(measure_event_delays, folder, slices, 1).items()
     }
     texts = {name: "{:.0f} us ({:.0f} us after the request)".format(*both) for name, both in p50_us.items()}
     # An event that precedes the reply has no delay, so it cannot be beaten.
     is_met = p50_us["replog"][0] <= max(0.0, p50_us["etcd"][0]) if "etcd" in p50_us else None
     return _fact("from reply to event, p50", texts["replog"], f"etcd: {texts.get('etcd', 'not installed')}", is_met)
+
+
+def _fan_out(folder: Path, slices: int, watchers: int) -> Fact:
+    p50_ms = {
+        name: 1e3 * statistics.median(delay.after_request_s for delay in delays)
+        for name, delays in trio.run(measure_event_delays, folder, slices, watchers).items()
+    }
+    what, measured = f"from request to the last of {watchers:,} watchers, p50", f"{p50_ms['replog']:.1f} ms"
+    if "etcd" not in p50_ms:
+        return _fact(what, measured, "etcd: not installed", None)
+    return _fact(what, measured, f"1.5 times etcd's {p50_ms['etcd']:.1f} ms", p50_ms["replog"] <= 1.5 * p50_ms["etcd"])
 
 
 def _lateness(folder: Path, pending: int, rounds: int) -> Fact:

@@ -1,7 +1,8 @@
-"""A process that watches the keys of the put workload: ``python -m bench.load.watchers ENDPOINTS COUNT CONNECTIONS``.
+"""A process that watches the put workload: ``python -m bench.load.watchers ENDPOINTS COUNT CONNECTIONS busy|idle``.
 
-Each of COUNT watchers keeps a copy of 1 % of the keys. With a COUNT of 0, one watcher of all keys reads its snapshot
-and then stalls. The process prints ``ready`` once every watch has started, and runs until it is killed.
+Each of COUNT busy watchers keeps a copy of 1 % of the keys. An idle one watches a key that is never written. With a
+COUNT of 0, one watcher of all keys reads its snapshot and then stalls. The process prints ``ready`` once every watch
+has started, and runs until it is killed.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ _KEYS_PER_PREFIX = 10
 _PREFIXES = 100
 
 
-async def _keep_copy(client: replog.Client, number: int, task_status: trio.TaskStatus[None]) -> None:
-    watch = client.watch(key_name(number % _PREFIXES * _KEYS_PER_PREFIX)[:-1])
+async def _keep_copy(client: replog.Client, prefix: bytes, task_status: trio.TaskStatus[None]) -> None:
+    watch = client.watch(prefix)
     copy = {change.key: change.value for change in (await anext(watch)).changes}
     task_status.started()
     async for batch in watch:
@@ -35,16 +36,18 @@ async def _stall(client: replog.Client, task_status: trio.TaskStatus[None]) -> N
         await trio.sleep_forever()
 
 
-async def _main(endpoints: list[str], count: int, connections: int) -> None:
+async def _main(endpoints: list[str], count: int, connections: int, is_idle: bool) -> None:
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(replog.connect(endpoints)) for _ in range(connections)]
         async with trio.open_nursery() as nursery:
             if not count:
                 await nursery.start(_stall, clients[0])
             for number in range(count):
-                await nursery.start(_keep_copy, clients[number % connections], number)
+                key = key_name(number % _PREFIXES * _KEYS_PER_PREFIX)
+                prefix = b"%s/%d" % (key, number) if is_idle else key[:-1]
+                await nursery.start(_keep_copy, clients[number % connections], prefix)
             print("ready", flush=True)
 
 
 if __name__ == "__main__":
-    trio.run(_main, sys.argv[1].split(","), int(sys.argv[2]), int(sys.argv[3]))
+    trio.run(_main, sys.argv[1].split(","), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4] == "idle")

@@ -30,12 +30,15 @@ _IDLE_S = 0.005
 
 
 class Watched(Replog):
-    """A system under test: replog, plus a process that keeps ``count`` watches open over ``connections`` clients."""
+    """A system under test: replog, plus a process that keeps ``count`` watches open over ``connections`` clients.
 
-    def __init__(self, name: str, count: int, connections: int) -> None:
+    With ``is_idle``, each watches a key of its own that is never written.
+    """
+
+    def __init__(self, name: str, count: int, connections: int, *, is_idle: bool = False) -> None:
         super().__init__()
         self.name = name
-        self._arguments = str(count), str(connections)
+        self._arguments = str(count), str(connections), "idle" if is_idle else "busy"
 
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
@@ -52,7 +55,7 @@ class Watched(Replog):
 
 
 class EventDelay(NamedTuple):
-    """The seconds until a watcher saw one write, counted from the write's reply and from its request.
+    """The seconds until the last watcher saw one write, counted from the write's reply and from its request.
 
     ``after_reply_s`` is negative if the watcher saw the write before the writer got its reply.
     """
@@ -72,12 +75,12 @@ class _Probe(NamedTuple):
     watcher: Child
 
 
-async def measure_event_delays(folder: Path, slices: int) -> dict[str, list[EventDelay]]:
+async def measure_event_delays(folder: Path, slices: int, watchers: int) -> dict[str, list[EventDelay]]:
     """Measure replog, and etcd if it is installed, in alternating slices of single writes."""
     async with AsyncExitStack() as stack:
-        probes = {"replog": await stack.enter_async_context(_replog_probe(folder))}
+        probes = {"replog": await stack.enter_async_context(_replog_probe(folder, watchers))}
         if Etcd().program.exists():
-            probes["etcd"] = await stack.enter_async_context(_etcd_probe(folder))
+            probes["etcd"] = await stack.enter_async_context(_etcd_probe(folder, watchers))
         delays: dict[str, list[EventDelay]] = {name: [] for name in probes}
         for order in round_orders(list(probes), slices, random.Random()):
             for name in order:
@@ -96,32 +99,32 @@ async def _one_write(probe: _Probe) -> EventDelay:
 
 
 @asynccontextmanager
-async def _watcher(system: str, endpoints: str, folder: Path) -> AsyncIterator[Child]:
-    words = python_command("bench.load.event_times", system, endpoints)
+async def _watcher(system: str, endpoints: str, folder: Path, count: int) -> AsyncIterator[Child]:
+    words = python_command("bench.load.event_times", system, endpoints, str(count))
     with started(words, log_path=folder / f"{system}-watcher.log", has_pipes=True) as child:
         await child.read_line(_START_S_MAX)
         yield child
 
 
 @asynccontextmanager
-async def _replog_probe(folder: Path) -> AsyncIterator[_Probe]:
+async def _replog_probe(folder: Path, watchers: int) -> AsyncIterator[_Probe]:
     async with (
         Replog().running(folder, [LOOPBACK] * 3) as cluster,
         replog.connect(cluster.endpoints) as client,
-        _watcher("replog", ",".join(cluster.endpoints), folder) as watcher,
+        _watcher("replog", ",".join(cluster.endpoints), folder, watchers) as watcher,
     ):
         yield _Probe(lambda: client.submit(encode_put(WATCHED_KEY, _VALUE)), watcher)
 
 
 @asynccontextmanager
-async def _etcd_probe(folder: Path) -> AsyncIterator[_Probe]:
-    """Start an etcd cluster with a writer and a watcher.
+async def _etcd_probe(folder: Path, watchers: int) -> AsyncIterator[_Probe]:
+    """Start an etcd cluster with a writer and watchers.
 
-    Both use the leader's JSON gateway, so its overhead affects the reply and the event alike.
+    All use the leader's JSON gateway, so its overhead affects the reply and the event alike.
     """
     async with Etcd().running(folder, [LOOPBACK] * 3) as cluster:
         leader = cluster.endpoint(await cluster.leader())
-        async with await connect_to_gateway(leader) as stream, _watcher("etcd", leader, folder) as watcher:
+        async with await connect_to_gateway(leader) as stream, _watcher("etcd", leader, folder, watchers) as watcher:
 
             async def write() -> None:
                 await post(stream, "/v3/kv/put", {"key": WATCHED_KEY, "value": _VALUE})

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from os.path import commonprefix
 from typing import Final
 
 import msgspec
@@ -50,12 +51,12 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
     """The writes of consecutive slots, ending at ``position``.
 
     Attributes:
-        by_prefix: For each requested prefix, the writes to its keys, in log order.
+        by_prefix: For the index of each requested prefix that has writes, those writes in log order.
         scanned: The number of writes in those slots, whatever their keys.
     """
 
     position: Position
-    by_prefix: list[list[Write]]
+    by_prefix: dict[int, list[Write]]
     scanned: int
 
 
@@ -131,7 +132,7 @@ class ChangeFeed:
     def changes(self, after: Position, through: Slot, prefixes: Sequence[bytes]) -> Changes | None:
         """Return the next writes after a position, in whole slots up to ``through`` at most.
 
-        Returns None if the history does not include that position.
+        ``prefixes`` must be sorted. Returns None if the history does not include that position.
         """
         slot = after.slot
         if slot not in self._slots or self._slots[slot][0] != after.digest:
@@ -187,23 +188,24 @@ def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: i
     return Page(position, taken, is_last=True)
 
 
-def _select(writes: list[Write], prefixes: Sequence[bytes]) -> list[list[Write]]:
-    """Return the writes under each prefix, in their original order.
+def _select(writes: list[Write], prefixes: Sequence[bytes]) -> dict[int, list[Write]]:
+    """Return the writes under each prefix that has any, in their original order, by the index of the prefix.
 
-    The keys are sorted once, so that a prefix costs two binary searches instead of a pass over all writes.
+    This is a merge join of the sorted keys and the sorted prefixes. Binary searches skip the keys that no prefix
+    matches, and the prefixes that match no key.
     """
     keys = [key for key, _ in writes]
     order = sorted(range(len(keys)), key=keys.__getitem__)
     keys.sort()
-    selected: dict[bytes, list[Write]] = {}
-    for prefix in prefixes:
-        if prefix in selected:
-            continue
-        first = bisect_left(keys, prefix)
-        if first == len(keys) or not keys[first].startswith(prefix):
-            selected[prefix] = []
-            continue
-        stop = scan_range(prefix, None, None)[1]
-        found = order[first : None if stop is None else bisect_left(keys, stop, first)]
-        selected[prefix] = [writes[index] for index in sorted(found)]
-    return [selected[prefix] for prefix in prefixes]
+    selected: dict[int, list[Write]] = {}
+    at = 0
+    while at < len(prefixes) and (first := bisect_left(keys, prefixes[at])) < len(keys):
+        prefix, key = prefixes[at], keys[first]
+        if key.startswith(prefix):
+            stop = scan_range(prefix, None, None)[1]
+            found = order[first : None if stop is None else bisect_left(keys, stop, first)]
+            selected[at] = [writes[index] for index in sorted(found)]
+            at += 1
+        else:  # skip to the shortest prefix of this key that sorts after ``prefix``
+            at = bisect_left(prefixes, key[: len(commonprefix((prefix, key))) + 1], at + 1)  # noqa: RUF071 - not paths
+    return selected

@@ -5,9 +5,11 @@ only each watcher's position. It sends one batch per request, read from the shar
 (``apply.change_feed``), so nothing queues up for a slow watcher. A watcher whose position has left the history gets a
 new snapshot.
 
-Changes are sent in *rounds*. A round reads the history once for all watchers at the same position. It is followed by a
-pause in proportion to its work, which bounds the share of time that watchers can take from writes. On a quiet cluster
-the pause is a few microseconds, and a change leaves in the same turn as the reply to its command, just ahead of it.
+Changes are sent in *rounds*. A round reads the history once for all watchers at the same position, and visits only
+those whose keys have changed. The next round may begin when the estimated cost of this one has passed, multiplied by
+the number of commands applied since. So an occasional change leaves in the same turn as the reply to its command, while
+busy writers lose about a tenth of the leader's time to watchers. The cost is estimated from counts, because the socket
+writes and the clients' next requests fall outside the round.
 
 While the leader has watchers, it asks the other members to keep a history too, so that watches resume after a failover.
 """
@@ -36,6 +38,7 @@ from replog.wire.watch_messages import SNAPSHOT_EXPIRED, TOO_MANY_WATCHERS, Watc
 from .change_retention import ChangeRetention
 from .position import NodePosition
 from .refusals import REASONS
+from .watch_groups import WatchGroup, WatchGroups
 
 WATCH_SNAPSHOTS_MAX: Final = 32
 """The most snapshots of more than one page that are open at a time. Each holds an LMDB reader. Further ones wait."""
@@ -43,13 +46,19 @@ TURN_BYTES: Final = 4 * 2**20
 """No further batch is produced in a turn that has produced this many bytes."""
 EARLY_BATCHES_MAX: Final = 4
 """This many batches of a round are written at once, before the replies. Each delays the replies by one socket write."""
+BATCH_COST_S: Final = 0.000_05
+"""The leader's time to send a batch and to receive the request for the next one."""
+_WRITE_COST_S: Final = 0.000_000_3
+"""The leader's time for each write that a round reads or sends."""
+_ROUND_WRITES_MAX: Final = 25_000
+"""A round that has read and sent this many writes serves no further group."""
+PAUSE_FACTOR_MAX: Final = 10
+"""Under load, the time from one round to the next is this multiple of the round's cost."""
 PAUSE_MAX_S: Final = 0.05
-"""The longest pause between two rounds."""
-_PAUSE_PER_BATCH_S: Final = 0.001
-_PAUSE_PER_ITEM_S: Final = 0.000_002
-"""The pause for each write that a round reads or sends, and for each watcher that it examines."""
+"""The longest time from one round to the next, unless the round itself takes more than half of it."""
 WATCH_PROGRESS_S: Final = 0.5
 """How often the leader sends their position to watchers without changes. Very many watchers lengthen it."""
+_PROGRESS_PER_WATCHER_S: Final = 0.001
 
 
 class _Phase(enum.Enum):
@@ -58,6 +67,7 @@ class _Phase(enum.Enum):
     PAGE_WANTED = "has asked for the next page of its open snapshot"
     PAGE_HELD = "has a page that may not leave the node yet"
     CHANGES_WANTED = "has asked for the changes after its position"
+    DEFERRED = "has changes that its connection or the last round had no room for"
     ANSWERED = "has not asked for its next batch yet"
 
 
@@ -68,7 +78,8 @@ class _Watcher:
     Attributes:
         number: An id that is unique on this node.
         watch: The client's id of the watch.
-        position: The state whose changes have all been sent, or that the snapshot shows.
+        position: The state whose changes have all been sent, or that the snapshot shows. While the watcher wants
+            changes, its group has the current position.
         reported_slot: The slot of the last position that was sent to the client.
         is_large: Whether the snapshot that the watcher waits for was found to have more than one page.
     """
@@ -128,11 +139,15 @@ class Watchers:
         self._by_link: dict[ClientLink, dict[int, _Watcher]] = {}
         self._in_phase: dict[_Phase, dict[_Watcher, None]] = {phase: {} for phase in _Phase}
         """The watchers in each phase, in order of arrival."""
+        self._groups = WatchGroups[_Watcher]()
+        """The watchers that want changes."""
         self._snapshot_deadlines: dict[_Watcher, float] = {}
         """The watchers that have an open snapshot, earliest deadline first."""
         self._confirmation: _Confirmation | None = None
         self._last_number = 0
-        self._round_at_s = self._progress_at_s = -math.inf
+        self._round_began_s = self._progress_at_s = -math.inf
+        self._round_cost_s = 0.0
+        self._commands_at_round = 0
         self._served_through = BEFORE_LOG
         """No watcher that wants changes has a position before this slot."""
         self._is_progress_unreported = False
@@ -187,7 +202,7 @@ class Watchers:
             return
         if not self._by_link[link]:
             del self._by_link[link]
-        del self._in_phase[watcher.phase][watcher]
+        self._leave_phase(watcher)
         self._close_snapshot(watcher)
         self._set_count(self.count - 1)
 
@@ -214,11 +229,17 @@ class Watchers:
             self._confirmation, self.deadline_s = None, math.inf
 
     def _move(self, watcher: _Watcher, phase: _Phase) -> None:
-        self._in_phase[watcher.phase].pop(watcher, None)
+        self._leave_phase(watcher)
         self._in_phase[phase][watcher] = None
         watcher.phase = phase
-        if phase is _Phase.CHANGES_WANTED and watcher.position.slot < self._served_through:
-            self._served_through = watcher.position.slot
+        if phase is _Phase.CHANGES_WANTED:
+            self._groups.add(watcher, watcher.prefix, watcher.position)
+            self._served_through = min(self._served_through, watcher.position.slot)
+
+    def _leave_phase(self, watcher: _Watcher) -> None:
+        self._in_phase[watcher.phase].pop(watcher, None)
+        if watcher.phase is _Phase.CHANGES_WANTED:
+            watcher.position = self._groups.remove(watcher, watcher.prefix)
 
     def before_state_replaced(self) -> None:
         """Drop everything that refers to the current state. The leader's next heartbeat starts a new history."""
@@ -263,7 +284,7 @@ class Watchers:
         position = watcher.position
         if position.digest and self._feed.changes(position, position.slot, []) is not None:
             self._move(watcher, _Phase.CHANGES_WANTED)
-            self._report_progress(watcher)
+            self._report_progress(watcher, position)
         else:
             self.cursors_missed += bool(position.digest)
             self._move(watcher, _Phase.SNAPSHOT_WANTED)
@@ -292,78 +313,92 @@ class Watchers:
             self.deadline_s = min(self.deadline_s, next(iter(self._snapshot_deadlines.values())))
         return is_more
 
-    def _answer(self, watcher: _Watcher, message: WatchChanges) -> None:
+    def _answer(self, watcher: _Watcher, message: WatchChanges, position: Position) -> None:
         size = _size_of(message.changes)
         self._send(watcher.link, message, size)
         self._turn_bytes += size
         self.batches_sent += 1
-        watcher.reported_slot = watcher.position.slot
         self._move(watcher, _Phase.ANSWERED)
+        watcher.position = position
+        watcher.reported_slot = position.slot
 
     # --- changes ---
 
     def _send_changes(self, now_s: float, through: Slot) -> None:
-        """Send new writes to the watchers that have asked for them, unless the pause between two sends still lasts.
+        """Send new writes to the watchers that have asked for them, unless the pause between two rounds still lasts."""
+        if now_s >= self._next_round_s():
+            deferred = self._in_phase[_Phase.DEFERRED]
+            for watcher in [watcher for watcher in deferred if not watcher.link.unsent_bytes]:
+                self._move(watcher, _Phase.CHANGES_WANTED)
+            if behind := [position for position in self._groups.at if position.slot < through]:
+                self._round_began_s, self._round_cost_s = now_s, self._run_round(behind, through)
+                self._commands_at_round = self._position.applier.commands_applied
+            waiting_at = [*self._groups.at, *(watcher.position for watcher in deferred)]
+            self._served_through = min([through, *(position.slot for position in waiting_at)])
+        if self._served_through < through and now_s < (round_at_s := self._next_round_s()):
+            self.deadline_s = round_at_s
 
-        The watchers that are furthest ahead go first.
+    def _next_round_s(self) -> float:
+        """Return when the next round may begin. Each further command postpones it, up to a limit."""
+        commands, cost_s = self._position.applier.commands_applied - self._commands_at_round, self._round_cost_s
+        pause_s = cost_s * max(1, min(commands, PAUSE_FACTOR_MAX))
+        return self._round_began_s + min(pause_s, max(PAUSE_MAX_S, 2 * cost_s))
+
+    def _run_round(self, behind: list[Position], through: Slot) -> float:
+        """Serve the groups at these positions, up to a work limit, and return the estimated cost in seconds.
+
+        The group that is furthest ahead goes first. One batch is free, so that a single watcher never waits.
         """
-        if now_s >= self._round_at_s:
-            wanting = self._in_phase[_Phase.CHANGES_WANTED]
-            groups: dict[Position, list[_Watcher]] = {}
-            for watcher in wanting:
-                if watcher.position.slot < through and not watcher.link.unsent_bytes:
-                    groups.setdefault(watcher.position, []).append(watcher)
-            if groups:
-                self._round_at_s = now_s + self._run_round(groups, through)
-            self._served_through = min([through, *(watcher.position.slot for watcher in wanting)])
-        if self._served_through < through and now_s < self._round_at_s:
-            self.deadline_s = self._round_at_s
-
-    def _run_round(self, groups: dict[Position, list[_Watcher]], through: Slot) -> float:
-        """Send new writes to groups of watchers, up to a work limit. Return the seconds to pause afterwards."""
-        self._round_batches, items = 0, len(self._in_phase[_Phase.CHANGES_WANTED])
-        newest = max(groups, key=lambda position: position.slot)
-        items += self._serve_group(groups.pop(newest), through)
-        for group in groups.values():
-            items += self._serve_group(group, through)
-            if items * _PAUSE_PER_ITEM_S >= PAUSE_MAX_S or self._turn_bytes >= TURN_BYTES:
+        self._round_batches = 0
+        newest = max(behind, key=lambda position: position.slot)
+        behind.remove(newest)
+        writes = self._serve_group(self._groups.at[newest], through)
+        for position in behind:
+            writes += self._serve_group(self._groups.at[position], through)
+            if writes >= _ROUND_WRITES_MAX or self._turn_bytes >= TURN_BYTES:
                 break
-        further_batches = max(0, self._round_batches - 1)
-        return min(PAUSE_MAX_S, items * _PAUSE_PER_ITEM_S + further_batches * _PAUSE_PER_BATCH_S)
+        return (1 + writes) * _WRITE_COST_S + max(0, self._round_batches - 1) * BATCH_COST_S
 
-    def _serve_group(self, group: list[_Watcher], through: Slot) -> int:
+    def _serve_group(self, group: WatchGroup[_Watcher], through: Slot) -> int:
         """Advance watchers that have the same position, and return the number of writes read and sent."""
-        found = self._feed.changes(group[0].position, through, [watcher.prefix for watcher in group])
+        found = self._feed.changes(group.position, through, group.prefixes)
         if found is None:
-            self.cursors_missed += len(group)
-            for watcher in group:
+            self.cursors_missed += group.count
+            for watcher in [watcher for watchers in group.by_prefix.values() for watcher in watchers]:
                 self._move(watcher, _Phase.SNAPSHOT_WANTED)
             return 0
-        position, items, bytes_end = found.position, found.scanned, self._turn_bytes + TURN_BYTES
-        for watcher, writes in zip(group, found.by_prefix, strict=True):
-            if not writes:
-                watcher.position, self._is_progress_unreported = position, True
-            elif self._turn_bytes < bytes_end:
-                watcher.position = position
-                items += len(writes)
-                self._answer(watcher, WatchChanges(watcher.watch, writes, position.slot, position.digest))
-                self._round_batches += 1
-                if self._round_batches <= EARLY_BATCHES_MAX:
-                    self._send_now(watcher.link)
-        return items
+        position, count, bytes_end = found.position, found.scanned, self._turn_bytes + TURN_BYTES
+        changed = [
+            (watcher, writes)
+            for at, writes in found.by_prefix.items()
+            for watcher in group.by_prefix[group.prefixes[at]]
+        ]
+        for watcher, writes in changed:
+            if watcher.link.unsent_bytes or self._turn_bytes >= bytes_end:
+                self._move(watcher, _Phase.DEFERRED)
+                continue
+            count += len(writes)
+            self._answer(watcher, WatchChanges(watcher.watch, writes, position.slot, position.digest), position)
+            self._round_batches += 1
+            if self._round_batches <= EARLY_BATCHES_MAX:
+                self._send_now(watcher.link)
+        if group.count:
+            self._groups.advance(group, position)
+            self._is_progress_unreported = True
+        return count
 
     def _send_progress(self, now_s: float) -> None:
         if now_s < self._progress_at_s:
             self.deadline_s = min(self.deadline_s, self._progress_at_s)
             return
-        self._progress_at_s = now_s + max(WATCH_PROGRESS_S, self.count * _PAUSE_PER_BATCH_S)
+        self._progress_at_s = now_s + max(WATCH_PROGRESS_S, self.count * _PROGRESS_PER_WATCHER_S)
         self._is_progress_unreported = False
         for watcher in self._in_phase[_Phase.CHANGES_WANTED]:
-            if watcher.reported_slot < watcher.position.slot and not watcher.link.unsent_bytes:
-                self._report_progress(watcher)
+            position = self._groups.position_of(watcher)
+            if watcher.reported_slot < position.slot and not watcher.link.unsent_bytes:
+                self._report_progress(watcher, position)
 
-    def _report_progress(self, watcher: _Watcher) -> None:
-        position = watcher.position
+    def _report_progress(self, watcher: _Watcher, position: Position) -> None:
         watcher.reported_slot = position.slot
         self._send(watcher.link, WatchProgress(watcher.watch, position.slot, position.digest), 0)
 
@@ -429,7 +464,7 @@ class Watchers:
     def _release(self, watcher: _Watcher) -> None:
         message, watcher.held = watcher.held, None
         assert message is not None
-        self._answer(watcher, message)
+        self._answer(watcher, message, watcher.position)
 
     def _close_snapshot(self, watcher: _Watcher) -> None:
         if self._snapshot_deadlines.pop(watcher, None) is not None:

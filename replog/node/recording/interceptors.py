@@ -217,7 +217,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         return found and [redactor.outcome(outcome) for outcome in found if tape.concerns(outcome)]
 
     def changes(found: Changes | None) -> Changes | None:
-        return found and replace(found, by_prefix=list(map(redactor.writes, found.by_prefix)))
+        return found and replace(found, by_prefix={at: redactor.writes(own) for at, own in found.by_prefix.items()})
 
     def page(found: Page) -> Page:
         return replace(found, rows=redactor.writes(found.rows))

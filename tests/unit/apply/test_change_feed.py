@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from replog.apply import change_feed
 from replog.apply.change_feed import DIGEST_BYTES, Page, Position
@@ -36,7 +38,7 @@ def test_the_history_starts_again_after_a_slot_that_is_too_large_for_a_frame(
     assert feed.changes(before, run.applier.applied_through, [b""]) is None
     changes = feed.changes(after, run.applier.applied_through, [b""])
     assert changes is not None
-    assert (changes.by_prefix, changes.position) == ([[(b"c", b"c")]], position(run))
+    assert (changes.by_prefix, changes.position) == ({0: [(b"c", b"c")]}, position(run))
 
 
 def test_no_snapshot_is_opened_while_the_store_cannot_provide_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -49,3 +51,13 @@ def test_no_snapshot_is_opened_while_the_store_cannot_provide_one(monkeypatch: p
         assert not feed.open_snapshot(1, b"", slot)
     assert feed.open_snapshot(1, b"", slot)
     assert feed.next_page(1, 2**20) == Page(position(run), [(b"a", b"a")], is_last=True)
+
+
+KEYS = st.lists(st.sampled_from(b"\0ab\xff"), max_size=4).map(bytes)
+
+
+@given(st.lists(KEYS), st.sets(KEYS).map(sorted))
+def test_each_prefix_gets_exactly_its_writes_in_log_order(keys: list[bytes], prefixes: list[bytes]) -> None:
+    writes = [(key, b"%d" % number) for number, key in enumerate(keys)]
+    expected = [[write for write in writes if write[0].startswith(prefix)] for prefix in prefixes]
+    assert change_feed._select(writes, prefixes) == {at: own for at, own in enumerate(expected) if own}

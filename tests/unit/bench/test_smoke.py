@@ -177,9 +177,10 @@ def test_typed_calls_are_compared_with_bytes_and_with_more_rows(tmp_path: Path) 
 
 @whole_only
 def test_watches_and_timers_are_compared_with_their_targets(tmp_path: Path) -> None:
-    lines, result = measured(tmp_path, "feed", "--pending", "100", "--connections", "2", "--instances", "1", *SHORT)
+    few = "--pending", "100", "--connections", "2", "--watchers", "2", "--instances", "1"
+    lines, result = measured(tmp_path, "feed", *few, *SHORT)
     assert_reproducible(result, "feed")
-    assert [line["what"].split()[0] for line in lines] == ["writes", "writes", "from", "timer", "timer"]
+    assert [line["what"].split()[0] for line in lines] == ["writes"] * 3 + ["from"] * 2 + ["timer"] * 2
     assert all(line["measured"] and line["target"] for line in lines)
 
 

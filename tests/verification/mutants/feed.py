@@ -68,7 +68,7 @@ MUTANTS = (
     _mutant(
         "a watch repeats the changes that it has sent",
         WATCHERS,
-        "                watcher.position = position\n",
+        "        watcher.position = position\n",
         "",
     ),
     _mutant(

@@ -25,6 +25,7 @@ from replog.wire.watch_messages import (
     WatchProgress,
     WatchStart,
 )
+from tests.call_counts import count_calls
 from tests.unit.node.drivers import DrivenNode, Drivers, FakeClientLink
 from tests.unit.node.feed_machine import Scripted, script
 
@@ -316,3 +317,57 @@ def test_many_watchers_get_several_slots_in_one_batch() -> None:
     harness.wait()
     own = [len(batch.changes) for batch in harness.leader.received(WatchChanges) if batch.watch == count]
     assert own == [0, 1, 4]
+
+
+def watch_all(harness: WatchHarness, prefixes: list[bytes]) -> list[WatchNext]:
+    """Start a watch of each prefix, and return the requests for their next batches, which are already sent once."""
+    harness.leader.request(*(WatchStart(watch, prefix) for watch, prefix in enumerate(prefixes, 1)))
+    harness.wait()
+    requests = [WatchNext(watch) for watch in range(1, len(prefixes) + 1)]
+    harness.leader.request(*requests)
+    harness.wait()
+    harness.leader.link.received.clear()
+    return requests
+
+
+def write_without_delay(harness: WatchHarness, key: str) -> None:
+    harness.leader.submit(script((key, "x")))
+    harness.cluster.settle()
+
+
+def test_occasional_changes_reach_many_watchers_without_a_pause() -> None:
+    harness = WatchHarness(1)
+    requests = watch_all(harness, [b"a"] * 100)
+    for number in range(1, 4):
+        write_without_delay(harness, "a")
+        assert len(harness.leader.received(WatchChanges)) == 100 * number
+        harness.leader.request(*requests)
+        harness.cluster.clock.now_s += 101 * watchers.BATCH_COST_S
+
+
+@pytest.mark.parametrize(("count", "share"), [(50, 1 / watchers.PAUSE_FACTOR_MAX), (2000, 0.5)])
+def test_watchers_take_a_bounded_share_of_a_busy_leaders_time(count: int, share: float) -> None:
+    harness, step_s = WatchHarness(1), count * watchers.BATCH_COST_S / 2
+    requests = watch_all(harness, [b"a"] * count)
+    steps, heard = round(6 / share), harness.leader.link.received
+    for _ in range(steps):
+        harness.leader.submit(*[script(("a", "x"))] * 2)
+        harness.cluster.settle()
+        if isinstance(heard[-1], WatchChanges):
+            harness.leader.request(*requests)
+        harness.cluster.clock.now_s += step_s
+    spent_s = len(harness.leader.received(WatchChanges)) * watchers.BATCH_COST_S
+    assert spent_s / (steps * step_s) == pytest.approx(share, rel=0.35)
+
+
+def test_a_write_costs_nothing_for_the_watchers_of_other_keys() -> None:
+    def calls_of_a_write(count: int) -> int:
+        harness = WatchHarness(1)
+        watch_all(harness, [b"lock/%04d" % number for number in range(count)])
+        write_without_delay(harness, "lock/0001")  # also sends the periodic progress notifications
+        harness.cluster.clock.now_s += 0.001
+        calls = count_calls(lambda: write_without_delay(harness, "lock/0002"))
+        assert [batch.watch for batch in harness.leader.received(WatchChanges)] == [2, 3]
+        return calls
+
+    assert calls_of_a_write(500) <= calls_of_a_write(5)

@@ -1,0 +1,23 @@
+"""Count Python calls, for tests of a cost that must not depend on the machine's speed."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+
+
+def count_calls(work: Callable[[], object]) -> int:
+    """Return how many Python and C functions ``work`` calls in this thread."""
+    count = 0
+
+    def on_event(_frame: object, event: str, _argument: object) -> None:
+        nonlocal count
+        count += event in ("call", "c_call")
+
+    before = sys.getprofile()
+    sys.setprofile(on_event)
+    try:
+        work()
+    finally:
+        sys.setprofile(before)
+    return count

@@ -1,8 +1,10 @@
 """``Locks``: leased locks with fencing tokens and a fair queue, and leader election on top of them.
 
 Every client that holds or waits for a lock has a *claim* with a ticket and a lease. The claim with the lowest ticket
-holds the lock, and its ticket is the fencing token. ZooKeeper's lock recipe works the same way. Waiters watch a second
-table that changes only when a lock changes hands, so renewals wake no waiter.
+holds the lock, and its ticket is the fencing token. ZooKeeper's lock recipe works the same way.
+
+A waiter watches its own claim, so a handover wakes one client, which needs no further command. Below cluster version
+11, and in earlier releases, all waiters watch the lock's holder.
 """
 
 from __future__ import annotations
@@ -10,13 +12,14 @@ from __future__ import annotations
 import math
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 import attrs
 
 from replog import blocking
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.client import Client
-from replog.service.context import allow_on_full_disk, next_id
+from replog.service.context import allow_on_full_disk, has_cluster_version, next_id
 from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
@@ -43,9 +46,17 @@ class Holder:
 
 
 @attrs.frozen
-class _Claim:
+class Claim:
+    """A client's lease on a lock, or on its place in the lock's queue.
+
+    Attributes:
+        turn: Whether the client holds the lock. It is empty in a claim that was written below cluster version 11, and a
+            handover does not change such a claim.
+    """
+
     holder: Holder
     expires: datetime
+    turn: Literal["", "waiting", "granted"] = ""
 
 
 class Locks(Part):
@@ -56,7 +67,7 @@ class Locks(Part):
     """
 
     holders = Table[str, Holder]()
-    _claims = Table[tuple[str, str], _Claim](name="claims")
+    _claims = Table[tuple[str, str], Claim](name="claims")
     _line = Table[tuple[str, int], Holder](name="line")
     _tickets = Table[None, int](name="tickets")
 
@@ -119,19 +130,23 @@ class Locks(Part):
         """
         allow_on_full_disk()
         ttl = duration_checked("ttl", ttl)
-        claim, is_free = self._claims.get((name, owner)), name not in self.holders
+        claim, holder = self._claims.get((name, owner)), self.holders.get(name)
         if claim is not None:
             claimant = claim.holder
-        elif is_free or wait:
+        elif holder is None or wait:
             ticket = self._tickets[None] = next_id(self._tickets.get(None, 0))
             claimant = self._line[name, ticket] = Holder(owner, ticket, label)
         else:
             return None
-        self._claims[name, owner] = _Claim(claimant, self.now + ttl)
+        is_granted = holder is None or holder == claimant
+        turn: Literal["waiting", "granted"] = "granted" if is_granted else "waiting"
+        self._claims[name, owner] = Claim(
+            claimant, self.now + ttl, turn if has_cluster_version(CLUSTER_VERSION_11) else ""
+        )
         self.after(ttl, self._expire, name, owner)
-        if is_free:
+        if holder is None:
             self.holders[name] = claimant
-        return claimant.token if self.holders[name] == claimant else None
+        return claimant.token if is_granted else None
 
     @command
     def renew(self, name: str, token: int, ttl: timedelta = DEFAULT_TTL) -> bool:
@@ -153,6 +168,8 @@ class Locks(Part):
             del self.holders[name]
             for _, successor in self._line.scan(prefix=(name,)):
                 self.holders[name] = successor
+                if (waiting := self._claims[name, successor.owner]).turn:
+                    self._claims[name, successor.owner] = Claim(successor, waiting.expires, "granted")
                 break
         return True
 

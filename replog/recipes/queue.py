@@ -1,58 +1,51 @@
 """``Queue``: a work queue with leases, retries and a dead-letter list.
 
 A job is ``delayed``, ``ready``, ``taken`` or ``dead``, until a worker acknowledges it. One timer per job ends its delay
-or its lease. Idle workers watch the count of ready jobs.
+or its lease.
+
+Workers lease jobs with ``_next`` and ``_renew``, and wait in ``IdleWorkers``. Below cluster version 11, and in earlier
+releases, they use ``take`` and ``extend`` and watch the count of ready jobs. Both kinds work on the same rows, so a
+worker can change from one to the other at any time.
 """
 
 from __future__ import annotations
 
+import hashlib
+import heapq
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Any, Generic, Literal
+from typing import Any, Final, Generic
 
 import attrs
-from typing_extensions import TypeVar
 
 from replog import blocking
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.client import Client
-from replog.service.context import allow_on_full_disk, next_id
-from replog.service.methods import command, query
+from replog.errors import Rejected
+from replog.service import keys
+from replog.service.context import allow_on_full_disk, has_cluster_version, next_id
+from replog.service.method_lookup import method_of
+from replog.service.methods import command, is_rejection, query
 from replog.service.service import Part
 from replog.service.table import Table
+from replog.service.value_codecs import pack, unpack
 
+from .cluster_version_gate import added_in
+from .idle_workers import IdleWorkers
+from .job import Grant, T, Term
+from .job import Job as Job
+from .job import JobState as JobState
+from .kv import SCAN_ROWS_MAX
 from .leases import DURATION_MAX, Link, seconds_of
 from .queue_client import ERROR_LENGTH_MAX, Deliveries
 from .queue_client import Delivery as Delivery
 
-T = TypeVar("T", default=Any)
-
-
-JobState = Literal["delayed", "ready", "taken", "dead"]
-
-
-@attrs.frozen
-class Job(Generic[T]):
-    """A job in a ``Queue``.
-
-    Attributes:
-        id: A number that is unique in the queue and the same in every attempt. Use it as an idempotency key.
-        value: What was pushed.
-        state: ``"delayed"``, ``"ready"``, ``"taken"`` or ``"dead"``.
-        attempt: How many times the job has been taken. It identifies the current lease.
-        failures: How many attempts have failed or expired since the job was pushed or requeued.
-        error: Why the last attempt failed.
-        until: When the delay or the lease ends, in log time.
-        taker: The id that was passed to ``take``, while ``withdraw`` can undo that call.
-    """
-
-    id: int
-    value: T
-    state: JobState
-    attempt: int = 0
-    failures: int = 0
-    error: str = ""
-    until: datetime | None = None
-    taker: str = ""
+FREE_RELEASES: Final = 3
+"""How often a job can be released before that counts as a failure. A shutdown and a timeout both release a job."""
+WORKER_LENGTH_MAX: Final = 200
+_MOVED_BACK: Final = "moved back"
+"""What the index by state has in place of ``"ready"`` for a job that was put behind the others."""
 
 
 class Queue(Part, Generic[T]):
@@ -66,13 +59,20 @@ class Queue(Part, Generic[T]):
         attempts_max: After this many failed attempts, a job moves to the dead-letter list.
         backoff: The delay before the first retry. It doubles with each failure.
         backoff_max: The longest delay before a retry.
+        time_limit: How long one attempt may take. The cluster then ends the lease and counts a failure. Without it, a
+            job that hangs keeps its lease as long as its worker lives. It applies from cluster version 11 on.
     """
 
     _jobs = Table[int, Job[T]](name="jobs")
-    _by_state = _jobs.index(lambda job: job.state)
+    _by_state = _jobs.index(lambda job: job.state if job._place is None else _MOVED_BACK)
     _by_taker = _jobs.index(lambda job: job.taker)
     _counts = Table[JobState, int](name="counts")
     _last_id = Table[None, int](name="last_id")
+    _moved_back = Table[tuple[int, int], int](name="moved_back")
+    """The ids of the ready jobs that were put behind the others, by the last id at that time and a serial number."""
+    _keys = Table[bytes, int](name="keys")
+    """The ids of the jobs that have a key and are not dead, by the hash of the key."""
+    _idle = IdleWorkers()
 
     def __init__(
         self,
@@ -81,13 +81,17 @@ class Queue(Part, Generic[T]):
         attempts_max: int = 5,
         backoff: timedelta = timedelta(seconds=1),
         backoff_max: timedelta = timedelta(minutes=10),
+        time_limit: timedelta | None = None,
     ) -> None:
         for name, duration in (("lease", lease), ("backoff", backoff), ("backoff_max", backoff_max)):
             seconds_of(name, duration)
+        if time_limit is not None:
+            seconds_of("time_limit", time_limit)
         if type(attempts_max) is not int or attempts_max < 1:
             raise ValueError(f"attempts_max must be an int of at least 1, not {attempts_max!r}")
         self._lease, self._attempts_max = min(lease, DURATION_MAX), attempts_max
         self._backoff, self._backoff_max = backoff, min(backoff_max, DURATION_MAX)
+        self._time_limit = None if time_limit is None else min(time_limit, DURATION_MAX)
 
     def jobs(self, client: Client | blocking.Client) -> Deliveries[T]:
         """Take jobs one after another, without end: ``async for job in ...: async with job: ...``.
@@ -103,41 +107,46 @@ class Queue(Part, Generic[T]):
         return Deliveries(self, Link(client))
 
     @command
-    def push(self, value: T, delay: timedelta | None = None) -> int:
-        """Add a job, which becomes ready at once or after ``delay``. Return its id."""
+    @added_in(CLUSTER_VERSION_11, "key")
+    def push(self, value: T, delay: timedelta | None = None, *, key: str | None = None) -> int:
+        """Add a job, and return its id.
+
+        Args:
+            value: What the worker gets.
+            delay: The time until the job becomes ready. Without it, the job is ready at once.
+            key: If a delayed, ready or taken job has this key, add nothing and return the id of that job.
+        """
+        if key is not None and (existing := self._keys.get(_hashed(key))) is not None:
+            return existing
         job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
-        self._store(None, Job(job_id, value, "delayed" if delay else "ready"), delay)
+        until = None if delay is None else self.now + delay
+        self._store(None, Job(job_id, value, "delayed" if delay else "ready", until=until, key=key))
         return job_id
 
     @command
     def take(self, taker: str = "") -> Job[T] | None:
-        """Lease the oldest ready job, or return None if there is none.
+        """Lease the first ready job, or return None if there is none.
 
         Args:
             taker: A new unique id, which makes the call safe to repeat or to ``withdraw`` if its reply is lost. A
                 repeated call renews the lease and returns the same job.
         """
         allow_on_full_disk()
-        if (job := self._last_taken_by(taker)) and job.state == "taken":
-            return self._store(job, job, self._lease)
-        self.withdraw(taker)  # the lease of an earlier call may have expired
-        for _, job in self._by_state.find("ready"):
-            taken = attrs.evolve(job, state="taken", attempt=job.attempt + 1, taker=taker)
-            return self._store(job, taken, self._lease)
-        return None
+        return self._take(taker, "")
 
     @command
     def withdraw(self, taker: str) -> bool:
         """Undo the ``take`` with this id, whose job was never started. Return False if there is nothing to undo.
 
         The job becomes ready again. If its lease has expired and no other worker has taken it, that failure is undone.
+        A job that has been taken more than three times goes behind the ready ones.
         """
         allow_on_full_disk()
         if job := self._last_taken_by(taker):
-            failures = job.failures if job.state == "taken" else job.failures - 1
-            error = job.error if failures or job.state == "taken" else ""
-            self._store(job, attrs.evolve(job, state="ready", failures=failures, error=error, taker=""))
+            self._undo_take(job)
+        elif not self._idle.remove(taker) and (ready := self._counts.get("ready")):
+            self._idle.on_ready(ready)  # this worker may have been woken for a job
         return job is not None
 
     @command
@@ -145,7 +154,7 @@ class Queue(Part, Generic[T]):
         """Renew a worker's lease on job ``id``. Return False if delivery number ``attempt`` has already ended."""
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            self._store(job, job, self._lease)
+            self._prolong(job, job.started)
         return job is not None
 
     @command
@@ -153,7 +162,7 @@ class Queue(Part, Generic[T]):
         """Remove a finished job. Return False if the attempt has ended, so the job may run again."""
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            self._remove(job)
+            self._store(job, None)
         return job is not None
 
     @command
@@ -161,34 +170,54 @@ class Queue(Part, Generic[T]):
         """Retry a job after its backoff, or move it to the dead-letter list. Return False if the attempt has ended."""
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            # Microseconds, because the product can exceed the range of timedelta.
-            unit = timedelta.resolution
-            backoff_us = min(self._backoff // unit * 2 ** min(job.failures, 64), self._backoff_max // unit)
-            self._count_failure(attrs.evolve(job, taker=""), error[:ERROR_LENGTH_MAX], backoff_us * unit)
+            self._count_failure(job, error[:ERROR_LENGTH_MAX], self._backoff_of(job), taker="")
         return job is not None
 
     @command
     def release(self, id: int, attempt: int) -> bool:
-        """Make a taken job ready again without counting a failure. Return False if the attempt has ended."""
+        """End an attempt, and put the job behind the ready ones. Return False if the attempt has already ended.
+
+        The first three releases of a job count no failure. Each later one acts like ``fail``.
+        """
         allow_on_full_disk()
-        if job := self._taken(id, attempt):
-            self._store(job, attrs.evolve(job, state="ready", taker=""))
-        return job is not None
+        if (job := self._taken(id, attempt)) is None:
+            return False
+        releases = job.releases + 1
+        if not has_cluster_version(CLUSTER_VERSION_11):
+            self._change(job, "ready", taker="")
+        elif releases <= FREE_RELEASES:
+            self._change(job, "ready", taker="", releases=releases, place=self._last_place())
+        else:
+            error = f"the job was cancelled, interrupted or released {releases} times"
+            self._count_failure(job, error, self._backoff_of(job), taker="", releases=releases)
+        return True
 
     @command
     def requeue(self, id: int) -> bool:
-        """Give a dead job a new set of attempts. Return False if there is no such dead job."""
+        """Make a delayed or dead job ready now. A dead job gets a new set of attempts. Return False for any other job.
+
+        Raises:
+            Rejected: The job is dead, and a newer job with its key is unfinished.
+        """
         job = self._jobs.get(id)
-        if job is None or job.state != "dead":
+        if job is not None and job.state == "dead":
+            if job.key is not None and (other := self._keys.get(_hashed(job.key))) is not None:
+                raise Rejected(f"job {id} has the same key as job {other}, which is unfinished; discard one of them")
+            self._change(job, "ready", failures=0, releases=0, taker="")
+        elif job is not None and job.state == "delayed" and has_cluster_version(CLUSTER_VERSION_11):
+            self._change(job, "ready")
+        else:
             return False
-        self._store(job, attrs.evolve(job, state="ready", failures=0, taker=""))
         return True
 
     @command
     def discard(self, id: int) -> bool:
-        """Remove a job in any state. Return False if there is no such job."""
+        """Remove a job in any state. Return False if there is no such job.
+
+        A worker that runs the job loses its lease at its next renewal.
+        """
         if job := self._jobs.get(id):
-            self._remove(job)
+            self._store(job, None)
         return job is not None
 
     @query
@@ -206,16 +235,132 @@ class Queue(Part, Generic[T]):
         """Return the oldest ``limit`` jobs of the dead-letter list."""
         return [job for _, job in islice(self._by_state.find("dead"), max(0, limit))]
 
+    @query
+    @added_in(CLUSTER_VERSION_11)
+    def scan(self, state: JobState | None = None, after: int | None = None, limit: int = 100) -> list[Job[T]]:
+        """Return jobs in the order of their ids.
+
+        Args:
+            state: Only jobs in this state.
+            after: Only ids above this one. Pass the last id of a page to get the next page.
+            limit: The most jobs to return, up to 10,000.
+        """
+        if not 0 <= limit <= SCAN_ROWS_MAX:
+            raise Rejected(f"limit must be from 0 to {SCAN_ROWS_MAX:,}, not {limit}")
+        start = (after or 0) + 1
+        if state is None:
+            rows = self._jobs.scan(start=start)
+        elif state == "ready":
+            rows = iter(heapq.merge(self._in_state(state, start), self._in_state(_MOVED_BACK, start)))
+        else:
+            rows = self._in_state(state, start)
+        return [job for _, job in islice(rows, limit)]
+
+    # --- the protocol of ``jobs`` ---
+
+    @command
+    @added_in(CLUSTER_VERSION_11)
+    def _next(self, taker: str, worker: str) -> Grant | None:
+        """Lease a job like ``take``. If none is ready, add the worker to the idle ones and return None."""
+        allow_on_full_disk()
+        if (job := self._take(taker, worker[:WORKER_LENGTH_MAX], restarts=True)) is None:
+            self._idle.add(taker)
+            return None
+        self._idle.remove(taker)
+        return Grant(job.id, job.attempt, self._term(job), self._jobs._encode_row(job, self.version))
+
+    @command
+    @added_in(CLUSTER_VERSION_11)
+    def _renew(self, id: int, attempt: int) -> Term | None:
+        """Renew a lease like ``extend``, and return its length."""
+        allow_on_full_disk()
+        job = self._taken(id, attempt)
+        return None if job is None else self._term(self._prolong(job, job.started))
+
+    def _value_of(self, grant: Grant) -> T:
+        """Decode a job's value in a worker. The value's class can raise any exception."""
+        return self._jobs._decode_row(grant.row).value
+
+    def _grant_of(self, reply: bytes) -> Grant | None:
+        """Convert the encoded reply to ``take`` in a worker, without decoding the job's value."""
+        if is_rejection(reply):
+            method_of(self.take).decode_reply(reply)
+        job = unpack(reply)[1]
+        return None if job is None else Grant(job["id"], job["attempt"], Term(self._lease), pack((1, job)))
+
+    # --- leases ---
+
+    def _take(self, taker: str, worker: str, *, restarts: bool = False) -> Job[T] | None:
+        """Lease a job. With ``restarts``, a repeated call starts the time limit again, because no work has begun."""
+        if job := self._last_taken_by(taker):
+            if job.state == "taken":
+                return self._prolong(job, None if restarts else job.started)
+            self._undo_take(job)  # the lease of an earlier call has expired
+        if (job := self._first_ready()) is None:
+            return None
+        started = self.now if has_cluster_version(CLUSTER_VERSION_11) else None
+        until, attempt = self._lease_end(started), job.attempt + 1
+        return self._change(job, "taken", until, attempt=attempt, taker=taker, worker=worker, started=started)
+
+    def _undo_take(self, job: Job[T]) -> None:
+        failures = job.failures if job.state == "taken" else job.failures - 1
+        error = job.error if failures or job.state == "taken" else ""
+        # A worker of an earlier release withdraws a job that it cannot decode, every time.
+        moves_back = job.attempt > FREE_RELEASES and has_cluster_version(CLUSTER_VERSION_11)
+        place = self._last_place() if moves_back else None
+        self._change(job, "ready", failures=failures, error=error, taker="", place=place)
+
+    def _prolong(self, job: Job[T], started: datetime | None) -> Job[T]:
+        """Renew the lease of a taken job. Without ``started``, its time limit counts from now."""
+        if not has_cluster_version(CLUSTER_VERSION_11):
+            return self._change(job, "taken", self._lease_end(None))
+        assert job.until is not None
+        started = started or self.now
+        # A new version can shorten the lease, but a worker that misses this reply still trusts the previous one.
+        return self._change(job, "taken", max(job.until, self._lease_end(started)), started=started)
+
+    def _lease_end(self, started: datetime | None) -> datetime:
+        """Return when a lease that is granted now ends, for an attempt that began at ``started``."""
+        end = self.now + self._lease
+        return end if started is None or self._time_limit is None else min(end, started + self._time_limit)
+
+    def _reaches_limit(self, job: Job[T]) -> bool:
+        """Return whether the time limit ends the current lease of a taken job."""
+        if job.started is None or job.until is None or self._time_limit is None:
+            return False
+        return job.until >= job.started + self._time_limit
+
+    def _term(self, job: Job[T]) -> Term:
+        assert job.until is not None
+        return Term(max(job.until - self.now, timedelta(0)), self._reaches_limit(job))
+
     @command
     def _wake(self, id: int) -> None:
         allow_on_full_disk()
         job = self._jobs.get(id)
         if job is None or job.until is None or job.until > self.now:
             return
-        if job.state == "taken":
-            self._count_failure(job, "the lease expired", None)  # the job has already waited for the whole lease
+        if job.state != "taken":
+            self._change(job, "ready")
+        elif self._reaches_limit(job):
+            self._count_failure(job, "the time limit was exceeded", self._backoff_of(job))
         else:
-            self._store(job, attrs.evolve(job, state="ready"))
+            self._count_failure(job, "the lease expired", None)  # the job has already waited for the whole lease
+
+    def _backoff_of(self, job: Job[T]) -> timedelta:
+        unit = timedelta.resolution  # count microseconds, because the product can exceed the range of timedelta
+        return min(self._backoff // unit * (1 << min(job.failures, 64)), self._backoff_max // unit) * unit
+
+    def _count_failure(self, job: Job[T], error: str, delay: timedelta | None, **changes: Any) -> None:
+        changes |= {"failures": job.failures + 1, "error": error}
+        if job.failures + 1 < self._attempts_max:
+            self._change(job, "delayed" if delay else "ready", self.now + delay if delay else None, **changes)
+        elif job.key is None:
+            self._change(job, "dead", **changes)
+        else:  # another job may get the key now, so ``withdraw`` must not revive this one
+            self._change(job, "dead", **changes | {"taker": ""})
+
+    # --- finding jobs ---
 
     def _taken(self, id: int, attempt: int) -> Job[T] | None:
         job = self._jobs.get(id)
@@ -225,30 +370,79 @@ class Queue(Part, Generic[T]):
         """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""
         return next((job for _, job in self._by_taker.find(taker)), None) if taker else None
 
-    def _count_failure(self, job: Job[T], error: str, delay: timedelta | None) -> None:
-        is_dead = job.failures + 1 >= self._attempts_max
-        state: JobState = "dead" if is_dead else "delayed" if delay else "ready"
-        failed = attrs.evolve(job, state=state, failures=job.failures + 1, error=error)
-        self._store(job, failed, None if is_dead else delay)
+    def _first_ready(self) -> Job[T] | None:
+        if not self._counts.get("ready"):
+            return None
+        oldest = next((job for _, job in self._by_state.find("ready")), None)
+        for (last_id, _), moved_id in self._moved_back.scan():
+            return oldest if oldest is not None and oldest.id <= last_id else self._jobs[moved_id]
+        return oldest
 
-    def _store(self, old: Job[T] | None, new: Job[T], duration: timedelta | None = None) -> Job[T]:
-        """Store the job ``new`` in place of ``old``, and update the counts of jobs by state.
+    def _last_place(self) -> tuple[int, int]:
+        """Return a place in line behind all existing jobs, and before those that are pushed later."""
+        _, serial = next(reversed(self._moved_back), (0, 0))
+        return self._last_id[None], serial + 1
 
-        With ``duration``, set a timer that ends the job's delay or lease after that time. Otherwise cancel its timer.
+    def _in_state(self, state: str, start: int) -> Iterator[tuple[int, Job[T]]]:
+        """Iterate over the ids and jobs that the index has under ``state``, from the id ``start`` on."""
+        prefix = self._by_state._position(state)
+        return self._by_state._rows(prefix, prefix + keys.encode(start), None, False)
+
+    # --- writing jobs ---
+
+    def _change(
+        self,
+        job: Job[T],
+        state: JobState,
+        until: datetime | None = None,
+        place: tuple[int, int] | None = None,
+        **changes: Any,
+    ) -> Job[T]:
+        """Store and return a changed job. Its timer and its place in line end, unless new ones are given."""
+        changed = attrs.evolve(job, state=state, until=until, place=place, **changes)
+        self._store(job, changed)
+        return changed
+
+    def _store(self, old: Job[T] | None, new: Job[T] | None) -> None:
+        """Add, replace or remove a job, and update everything that follows from it.
+
+        The order of the writes is part of the digest.
         """
-        new = self._jobs[new.id] = attrs.evolve(new, until=None if duration is None else self.now + duration)
-        if duration is not None:
-            self.after(duration, self._wake, new.id)
+        job = new or old
+        assert job is not None
+        if new is None:
+            del self._jobs[job.id]
+        else:
+            self._jobs[job.id] = new
+        if new is not None and new.until is not None:
+            self.at(new.until, self._wake, job.id)
         elif old is not None and old.until is not None:
-            self.cancel(self._wake, new.id)
-        if old is None or old.state != new.state:
-            self._counts[new.state] = self._counts.get(new.state, 0) + 1
-            if old is not None:
-                self._counts[old.state] -= 1
-        return new
-
-    def _remove(self, job: Job[T]) -> None:
-        del self._jobs[job.id]
-        self._counts[job.state] -= 1
-        if job.until is not None:
             self.cancel(self._wake, job.id)
+        if old is not None and old._place is not None:
+            del self._moved_back[old._place]
+        if new is not None and new._place is not None:
+            self._moved_back[new._place] = job.id
+        before, after = (None if one is None else one.state for one in (old, new))
+        if before != after:
+            self._recount(before, after)
+        if job.key is not None and (before in (None, "dead")) != (after in (None, "dead")):
+            if after in (None, "dead"):
+                del self._keys[_hashed(job.key)]
+            else:
+                self._keys[_hashed(job.key)] = job.id
+
+    def _recount(self, before: JobState | None, after: JobState | None) -> None:
+        """Count a job's change of state, and tell the idle workers how many jobs are ready."""
+        if after is not None:
+            count = self._counts[after] = self._counts.get(after, 0) + 1
+            if after == "ready":
+                self._idle.on_ready(count)
+        if before is not None:
+            count = self._counts[before] = self._counts[before] - 1
+            if before == "ready" and not count:
+                self._idle.end_rounds()
+
+
+def _hashed(key: str) -> bytes:
+    """Return a short stand-in for a job's key, which can be longer than the key of a table."""
+    return hashlib.blake2b(key.encode(), digest_size=20).digest()

@@ -1,0 +1,74 @@
+"""``Job``, the row of a ``Queue``, and the replies with which a queue leases a job to a worker."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Any, Generic, Literal
+
+import attrs
+from typing_extensions import TypeVar
+
+T = TypeVar("T", default=Any)
+
+JobState = Literal["delayed", "ready", "taken", "dead"]
+
+
+@attrs.frozen
+class Job(Generic[T]):
+    """A job in a ``Queue``. Comparisons ignore ``worker``, ``started`` and ``releases``.
+
+    Attributes:
+        id: A number that is unique in the queue and the same in every attempt. Use it as an idempotency key.
+        value: What was pushed.
+        state: ``"delayed"``, ``"ready"``, ``"taken"`` or ``"dead"``.
+        attempt: How many times the job has been taken. It identifies the current lease.
+        failures: How many attempts have failed or expired since the job was pushed or requeued.
+        error: Why the last attempt failed.
+        until: When the delay or the lease ends, in log time.
+        taker: The id that was passed to ``take``, while ``withdraw`` can undo that call.
+        key: The key that was passed to ``push``.
+        worker: The name of the worker that made the latest attempt. It is empty if the job was leased with ``take``.
+        started: When the latest attempt began, in log time.
+        releases: How many attempts ended with ``release`` since the job was pushed or requeued.
+    """
+
+    id: int
+    value: T
+    state: JobState
+    attempt: int = 0
+    failures: int = 0
+    error: str = ""
+    until: datetime | None = None
+    taker: str = ""
+    key: str | None = None
+    worker: str = attrs.field(default="", eq=False)
+    started: datetime | None = attrs.field(default=None, eq=False)
+    releases: int = attrs.field(default=0, eq=False)
+    _place: tuple[int, int] | None = attrs.field(default=None, eq=False, repr=False)
+    """The job's key in ``Queue._moved_back``, while it is there."""
+
+
+@attrs.frozen
+class Term:
+    """How long a worker may keep a job, counted from when it sent its command.
+
+    Attributes:
+        is_last: Whether the queue's time limit ends the term, so that a renewal would add nothing.
+    """
+
+    length: timedelta
+    is_last: bool = False
+
+
+@attrs.frozen
+class Grant:
+    """A job that was leased to a worker.
+
+    Attributes:
+        row: The job as it is stored. It stays encoded, so that a worker can report a job that it cannot decode.
+    """
+
+    id: int
+    attempt: int
+    term: Term
+    row: bytes

@@ -4,6 +4,7 @@ A ``Service`` is an ordinary ``StateMachine``. This package turns its annotation
 defined, and adds nothing to consensus or storage.
 
 - ``value_codecs`` has the shapes that validate and encode values, and ``annotations`` derives them from type hints.
+- ``record_kinds`` inspects record classes, and ``record_codecs`` generates their conversions with ``source_code``.
 - ``keys`` encodes keys so that they sort as in Python.
 - ``methods`` and ``rejections`` define requests and replies, and ``method_lookup`` finds a method's codec for a caller.
 - ``table`` has tables and indexes, and ``context`` connects them to the running command.

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import dataclasses
 import enum
 import inspect
 import types
 import typing
 import weakref
 from collections import ChainMap, abc
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, TypeVar
 
-import attrs
-import msgspec
 from typing_extensions import is_typeddict  # also recognises its own TypedDict, which pydantic needs on Python 3.11
 
 from . import value_codecs
-from .value_codecs import ANY, NONE, SCALARS, Field, Mismatch, Record, Shape
+from .record_codecs import Field, Keyed, Record
+from .record_kinds import ABSENT, DeclaredField, checked_fields, is_record, kind_of, mutable_ids
+from .value_codecs import ANY, NONE, SCALARS, Mismatch, Shape
 
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, an Enum, a Literal, an attrs "
@@ -35,11 +34,6 @@ _COLLECTIONS: Final[Mapping[Any, tuple[type, type | tuple[type, ...]]]] = {
     abc.Iterable: (list, abc.Iterable),
 }
 """For each annotation, the class that decoding returns and the classes that encoding accepts."""
-_ABSENT: Final[Any] = object()
-_CONSTRUCTOR_METHODS: Final = ("__new__", "__init__")
-_CONSTRUCTOR_HOOKS: Final = ("__post_init__", "__attrs_post_init__")
-_GENERATED: Final = ("<string>", "<attrs generated")
-"""How the file names of generated constructors start."""
 
 known_classes: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 """The latest record or enum class of each name that an annotation has used."""
@@ -165,23 +159,23 @@ class Resolver:
         key: tuple[Any, ...] = (cls, *(self.shape(argument, where).name for argument in arguments))
         if key in self._records:
             return self._records[key]
-        is_dict = is_typeddict(cls)
+        kind = kind_of(cls)
         record = self._records[key] = (
-            value_codecs.Keyed(cls.__name__) if is_dict else Record(cls, is_frozen=_is_frozen(cls))
+            Keyed(cls.__name__) if kind is None else Record(cls, kind.constructor(cls), is_frozen=kind.is_frozen(cls))
         )
         record.name += f"[{', '.join(key[1:])}]" if arguments else ""
         try:
             hints, variables = self.hints(cls, where), type_variables(cls, arguments)
             fields = []
-            for name, alias, hint, is_required, default in _declared(cls, hints):
+            for name, alias, own_hint, is_required, default in _keys(cls, hints) if kind is None else kind.fields(cls):
                 place = f"{where}: the field {cls.__name__}.{name}"
-                if hint is _ABSENT:
+                if (hint := hints.get(name, own_hint)) is ABSENT:
                     raise TypeError(f"{place} needs a type annotation")
                 shape = self.binding(variables.get(_declaring_class(cls, name), {})).shape(hint, place)
                 packed = packed_default(shape, default)
                 is_mutable = packed is not None and any(mutable_ids(default))
-                fields.append(Field(name, alias, shape, is_required if is_dict else packed is None, packed, is_mutable))
-            record.define(fields, is_strict=self._is_strict, checked=[] if is_dict else _checked_fields(cls))
+                fields.append(Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable))
+            record.define(fields, is_strict=self._is_strict, checked=checked_fields(cls) if kind else [])
         except BaseException:
             self._records.clear()  # other records may refer to this incomplete one
             raise
@@ -255,103 +249,11 @@ def _union(members: list[Shape], where: str) -> Shape:
     return value_codecs.Nullable(inner) if NONE.name in flat else inner
 
 
-def is_record(cls: type) -> bool:
-    """Return whether ``cls`` is an attrs class, a dataclass, a msgspec struct or a named tuple."""
-    is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
-    return is_named_tuple or attrs.has(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct)
-
-
-def _is_frozen(cls: Any) -> bool:
-    if attrs.has(cls):
-        return attrs.inspect(cls).is_frozen
-    if dataclasses.is_dataclass(cls):
-        return bool(cls.__dataclass_params__.frozen)  # type: ignore[union-attr]
-    return issubclass(cls, tuple) or cls.__struct_config__.frozen
-
-
-def mutable_ids(value: Any) -> Iterator[int]:
-    """Yield the identity of each list, set, dict and unfrozen record in a value."""
-    cls, items = type(value), value.values() if isinstance(value, dict) else value
-    if isinstance(value, (list, set, dict)) or (is_record(cls) and not _is_frozen(cls)):
-        yield id(value)
-    if not isinstance(value, (list, tuple, dict)):
-        items = [getattr(value, field.name) for field in _declared(cls, {})] if is_record(cls) else ()
-    for item in items:
-        yield from mutable_ids(item)
-
-
-def _checked_fields(cls: Any) -> list[str]:
-    """Return the fields that could change when the constructor recreates a record from its stored fields.
-
-    There are none if the constructor was generated and only assigns its arguments. A field with ``init=False`` counts
-    only if it may depend on an ``InitVar``, which is not stored.
-    """
-    stored = [field.name for field in _declared(cls, {})]
-    if hasattr(cls, "__dataclass_fields__") and len(inspect.signature(cls).parameters) > len(stored):
-        return [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
-    methods = [getattr(cls, name, None) for name in _CONSTRUCTOR_METHODS]
-    is_written = any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
-    has_converter = attrs.has(cls) and any(field.converter for field in attrs.fields(cls))
-    return stored if is_written or has_converter or any(hasattr(cls, name) for name in _CONSTRUCTOR_HOOKS) else []
-
-
-class _Declared(NamedTuple):
-    name: str
-    alias: str
-    hint: Any
-    is_required: bool
-    default: Any
-    """The default if it is a constant, otherwise ``_ABSENT``."""
-
-
-def _declared(cls: Any, hints: Mapping[str, Any]) -> Iterator[_Declared]:
-    """Yield the name, type and default of each constructor argument of an attrs class, dataclass or similar class.
-
-    Other fields are not stored, because the constructor computes them again.
-    """
-
-    def declared(name: str, default: Any, factory: Any, missing: Any) -> _Declared:
-        constant = _constant(factory) if factory is not missing else _ABSENT if default is missing else default
-        return _Declared(name, name, hints.get(name, _ABSENT), default is missing and factory is missing, constant)
-
-    if is_typeddict(cls):
-        for name, hint in hints.items():  # __required_keys__ is wrong for annotations that are strings
-            marks: dict[Any, bool] = {typing.Required: True, typing.NotRequired: False}
-            yield _Declared(
-                name, name, hint, marks.get(typing.get_origin(hint), name in cls.__required_keys__), _ABSENT
-            )
-    elif attrs.has(cls):
-        for a in filter(lambda a: a.init, attrs.fields(cls)):
-            factory = getattr(a.default, "factory", attrs.NOTHING)
-            found = declared(a.name, a.default, factory, attrs.NOTHING)
-            yield found._replace(alias=a.alias, hint=hints.get(a.name, a.type or _ABSENT))
-    elif dataclasses.is_dataclass(cls):
-        yield from (
-            declared(f.name, f.default, f.default_factory, dataclasses.MISSING)
-            for f in dataclasses.fields(cls)
-            if f.init
-        )
-    elif issubclass(cls, tuple):
-        yield from (declared(name, cls._field_defaults.get(name, _ABSENT), _ABSENT, _ABSENT) for name in cls._fields)
-    else:
-        names, defaults = cls.__struct_fields__, cls.__struct_defaults__
-        for name, default in zip(names, (msgspec.NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True):
-            yield declared(name, default, getattr(default, "factory", msgspec.NODEFAULT), msgspec.NODEFAULT)
-
-
-def _constant(factory: Callable[[], Any]) -> Any:
-    """Return the default value that a field's ``factory`` creates if it is always the same, and otherwise ``_ABSENT``.
-
-    A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.
-    """
-    if isinstance(factory, type) and is_record(factory):
-        is_constant = all(field.default is not _ABSENT for field in _declared(factory, {}))
-    elif isinstance(factory, types.FunctionType):
-        code = factory.__code__
-        is_constant = not (code.co_names or code.co_freevars or code.co_argcount)
-    else:
-        is_constant = (getattr(factory, "__origin__", factory)) in (list, dict, tuple, set, frozenset, *SCALARS)
-    return factory() if is_constant else _ABSENT
+def _keys(cls: Any, hints: Mapping[str, Any]) -> Iterator[DeclaredField]:
+    """Yield the keys of a ``TypedDict``."""
+    marks: dict[Any, bool] = {typing.Required: True, typing.NotRequired: False}
+    for name, hint in hints.items():  # __required_keys__ is wrong for annotations that are strings
+        yield DeclaredField(name, name, hint, marks.get(typing.get_origin(hint), name in cls.__required_keys__), ABSENT)
 
 
 def packed_default(shape: Shape, default: Any) -> bytes | None:

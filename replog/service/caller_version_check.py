@@ -13,7 +13,8 @@ from functools import partial
 from . import schema_change_check
 from .class_members import Layout
 from .methods import Method, Request
-from .value_codecs import Choice, Record, Shape
+from .record_codecs import Record
+from .value_codecs import Choice, Shape
 
 
 def declare_versions(layout: Layout) -> None:

@@ -29,9 +29,10 @@ import msgspec
 from replog.errors import Rejected
 
 from . import value_codecs
-from .annotations import is_record
 from .class_members import Layout
 from .methods import Method, Request
+from .record_codecs import Record
+from .record_kinds import is_record
 from .rejections import attributes_of, shape_of
 from .value_codecs import Mismatch, Shape, pack
 
@@ -126,7 +127,7 @@ def _from_json(shape: Shape, data: Any) -> Any:
                 continue
     elif isinstance(shape, value_codecs.Dynamic):
         value = json.loads(json.dumps(data, default=float))
-    elif isinstance(shape, value_codecs.Record) and isinstance(data, dict):
+    elif isinstance(shape, Record) and isinstance(data, dict):
         fields = {field.name: field for field in shape.fields}
         if unknown := data.keys() - fields.keys():
             raise ValueError(f"{shape.name} has no field {min(unknown)}")

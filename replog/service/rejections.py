@@ -18,7 +18,8 @@ import attrs
 
 from replog.errors import Rejected
 
-from .annotations import Resolver, is_record, known_classes
+from .annotations import Resolver, known_classes
+from .record_kinds import is_record
 from .value_codecs import Dynamic, Mismatch, Shape
 
 
@@ -37,7 +38,7 @@ class _Detail(Dynamic):
             return [type(value).__name__, shape_of(value.__class__).unstructure(value), None]
         return super().unstructure(value)
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         if type(plain) is not list or len(plain) != 3:
             return super().structure(plain)
         name, value, _ = plain

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from .annotations import mutable_ids
 from .context import Frame
+from .record_kinds import mutable_ids
 
 
 def check_loans(frame: Frame) -> None:

@@ -20,6 +20,7 @@ from replog.errors import SchemaChanged
 from . import keys, value_codecs
 from .class_members import Layout
 from .context import Frame
+from .record_codecs import Record
 from .table import stored_prefix
 from .value_codecs import Shape
 
@@ -95,7 +96,7 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
     inner = (*outer, shape)
     if shape in outer:
         yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up")
-    elif isinstance(shape, value_codecs.Record) and not path.startswith("key"):
+    elif isinstance(shape, Record) and not path.startswith("key"):
         yield path, Fact("a record")
         for field in shape.fields:
             (at, own), *rest = _facts(field.shape, f"{path}.{field.name}", inner)
@@ -112,14 +113,12 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
         for member in shape.parts:
             yield from _facts(member, f"{path}({member.name})", inner)
     else:
-        is_tuple = isinstance(
-            shape, (value_codecs.Fixed, value_codecs.Record)
-        )  # in a key, a named tuple is stored by position
+        is_tuple = isinstance(shape, (value_codecs.Fixed, Record))  # in a key, a named tuple is stored by position
         kind = "optional" if isinstance(shape, value_codecs.Nullable) else shape.name.partition("[")[0]
         yield path, Fact(f"a tuple of {len(shape.parts)}" if is_tuple else kind)
         for position, part in enumerate(shape.parts):
             yield from _facts(part, f"{path}[{position}]", inner)
-        for position, field in enumerate(shape.fields if isinstance(shape, value_codecs.Record) else ()):
+        for position, field in enumerate(shape.fields if isinstance(shape, Record) else ()):
             yield f"{path}.{field.name}{_POSITION}", Fact(str(position))
 
 

@@ -24,8 +24,9 @@ from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 from . import keys
 from .annotations import Resolver
 from .context import Frame, current_frame, running
+from .record_codecs import Keyed, Record
 from .row_loans import check_overwrite
-from .value_codecs import ANY, Keyed, Mismatch, Record, Shape, pack, unpack
+from .value_codecs import ANY, Mismatch, Shape, pack, unpack
 
 K = TypeVar("K")
 V = TypeVar("V")

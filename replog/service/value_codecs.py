@@ -1,6 +1,6 @@
 """Shapes: the compiled form of type annotations, which validate values and convert them to and from plain data.
 
-The terms are those of cattrs. To *unstructure* a value is to convert it to plain data (None, numbers, strings, bytes,
+To *unstructure* a value is to convert it to plain data (None, numbers, strings, bytes,
 lists and dicts), which ``pack`` writes as MessagePack. To *structure* is the reverse. Both directions check types and
 never coerce, except from ``int`` to ``float``.
 
@@ -17,23 +17,19 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal
-from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from uuid import UUID
 
-import attrs
-import cattrs
 import msgspec
-from cattrs.gen import make_dict_structure_fn_from_attrs, make_dict_unstructure_fn_from_attrs, override
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 
 from .context import has_cluster_version
 from .ordered_sets import BUILT_IN, ORDERED
+from .source_code import SourceCode
 
 unpack: Final = msgspec.msgpack.Decoder().decode
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
-_CONVERTER: Final = cattrs.Converter(detailed_validation=False)
 
 
 def pack(plain: object) -> bytes:
@@ -86,20 +82,39 @@ class Shape(ABC):
         classes: The classes of the values, by which a union picks a member.
         parts: The shapes of nested values.
         plain_class: A class whose instances need no conversion, or None. Hot paths test it to avoid a call.
+        is_complete: False for a record whose fields are not known yet.
     """
 
     name: str
     classes: tuple[type, ...] = ()
     parts: Sequence[Shape] = ()
     plain_class: type | None = None
+    is_complete = True
 
     @abstractmethod
     def unstructure(self, value: Any) -> Any:
         """Convert a value to plain data. Raise ``Mismatch`` if it has the wrong type."""
 
     @abstractmethod
-    def structure(self, plain: Any, _type: object = None) -> Any:
-        """Convert plain data to a value, or raise if it is malformed. cattrs passes the second argument."""
+    def structure(self, plain: Any) -> Any:
+        """Convert plain data to a value, or raise if it is malformed."""
+
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        """Return an expression that equals ``unstructure(variable)``. A scalar's avoids the call for usual values."""
+        return f"{code.name_of(self, 'shape')}.unstructure({variable})"
+
+    def structure_source(self, variable: str, code: SourceCode) -> str:
+        """Return an expression that equals ``structure(variable)``. A scalar's avoids the call for usual values."""
+        return f"{code.name_of(self, 'shape')}.structure({variable})"
+
+    @property
+    def leads_to_cycle(self) -> bool:
+        """Whether the type contains a record that is still being defined, which is so for a record inside itself.
+
+        Generated code saves no calls for such a type. The number of calls for each level of nesting decides which
+        values raise ``RecursionError``, and that must be the same in every release.
+        """
+        return not all(shape.is_complete for shape in self.walk())
 
     def walk(self) -> list[Shape]:
         """Return this codec and the codecs of all types nested in its type, once each."""
@@ -115,14 +130,18 @@ class Exact(Shape):
     def __init__(self, cls: type) -> None:
         self.name, self.classes, self.plain_class = "None" if cls is type(None) else cls.__name__, (cls,), cls
 
-    def unstructure(self, value: Any, _type: object = None) -> Any:
+    def unstructure(self, value: Any) -> Any:
         if type(value) is self.plain_class:
             return value
         if self.plain_class is str and isinstance(value, str):  # such as a StrEnum
             return str.__str__(value)
         raise Mismatch(self.name, value)
 
-    structure = unstructure  # type: ignore[assignment]
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        test = f"{variable} is None" if self is NONE else f"type({variable}) is {self.name}"
+        return f"{variable} if {test} else {super().unstructure_source(variable, code)}"
+
+    structure, structure_source = unstructure, unstructure_source  # type: ignore[assignment]
 
 
 class Integer(Shape):
@@ -139,12 +158,19 @@ class Integer(Shape):
             return value
         return msgspec.msgpack.Ext(0, value.to_bytes(value.bit_length() // 8 + 1, signed=True))
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         if type(plain) is int:
             return plain
         if type(plain) is msgspec.msgpack.Ext:
             return int.from_bytes(plain.data, signed=True)
         raise Mismatch("int", plain)
+
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        test = f"type({variable}) is int and -(2**63) <= {variable} < 2**64"
+        return f"{variable} if {test} else {super().unstructure_source(variable, code)}"
+
+    def structure_source(self, variable: str, code: SourceCode) -> str:
+        return f"{variable} if type({variable}) is int else {super().structure_source(variable, code)}"
 
 
 class Float(Shape):
@@ -152,12 +178,16 @@ class Float(Shape):
 
     name, classes = "float", (float,)
 
-    def unstructure(self, value: Any, _type: object = None) -> Any:
+    def unstructure(self, value: Any) -> Any:
         if not isinstance(value, (float, int)) or isinstance(value, bool):
             raise Mismatch("float", value)
         return float(value) if value == value else math.nan
 
-    structure = unstructure  # type: ignore[assignment]
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        test = f"type({variable}) is float and {variable} == {variable}"
+        return f"{variable} if {test} else {super().unstructure_source(variable, code)}"
+
+    structure, structure_source = unstructure, unstructure_source  # type: ignore[assignment]
 
 
 class Converted(Shape):
@@ -172,8 +202,18 @@ class Converted(Shape):
             raise Mismatch(self.name, value)
         return self._stored.unstructure(self._store(value))
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         return self._load(self._stored.structure(plain))
+
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        call = super().unstructure_source(variable, code)
+        if self._stored.plain_class is None:
+            return call
+        test = f"type({variable}) is {code.name_of(self.classes[0], self.name)}"
+        return f"{code.name_of(self._store, 'store')}({variable}) if {test} else {call}"
+
+    def structure_source(self, variable: str, code: SourceCode) -> str:
+        return f"{code.name_of(self._load, 'load')}({self._stored.structure_source(variable, code)})"
 
 
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -215,8 +255,19 @@ class Choice(Shape):
     def unstructure(self, value: Any) -> Any:
         return self._look_up(self._plains, value)
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         return self._look_up(self._values, plain)
+
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        by_identity = {id(value): self.unstructure(value) for value in self.values}  # an enum's hash is a Python call
+        return (
+            f"{code.name_of(by_identity, 'names')}.get(id({variable})) or {super().unstructure_source(variable, code)}"
+        )
+
+    def structure_source(self, variable: str, code: SourceCode) -> str:
+        values = code.name_of({plain: value for (cls, plain), value in self._values.items() if cls is str}, "values")
+        test = f"type({variable}) is str and {variable} in {values}"
+        return f"{values}[{variable}] if {test} else {super().structure_source(variable, code)}"
 
     def _look_up(self, table: Mapping[Any, Any], value: Any) -> Any:
         try:
@@ -233,8 +284,10 @@ class Bits(Choice):
             raise Mismatch(self.name, value)
         return INT.unstructure(value.value)  # type: ignore[attr-defined]
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         return self.classes[0](INT.structure(plain))
+
+    unstructure_source, structure_source = Shape.unstructure_source, Shape.structure_source
 
 
 def _sort_key(plain: Any) -> tuple[int, Any]:
@@ -269,7 +322,7 @@ class Items(Shape):
             plain.sort(key=_sort_key)
         return plain
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         cls = self.classes[0]
         if cls in ORDERED and has_cluster_version(CLUSTER_VERSION_11):
             cls = ORDERED[cls]
@@ -295,7 +348,7 @@ class Fixed(Shape):
             raise error.within(f"[{len(plain)}]") from None
         return plain
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         items = _as_list(plain, self.name, len(self.parts))
         return tuple([part.structure(item) for part, item in zip(self.parts, items, strict=True)])
 
@@ -320,7 +373,7 @@ class Pairs(Shape):
                 raise error.within(f"[{key!r:.60}]") from None
         return sorted(plain, key=lambda pair: _sort_key(pair[0]))
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         keys, values = self.parts
         pairs = (_as_list(pair, self.name, 2) for pair in _as_list(plain, self.name))
         return {keys.structure(key): values.structure(item) for key, item in pairs}
@@ -336,8 +389,18 @@ class Nullable(Shape):
     def unstructure(self, value: Any) -> Any:
         return None if value is None else self._inner.unstructure(value)
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         return None if plain is None else self._inner.structure(plain)
+
+    def unstructure_source(self, variable: str, code: SourceCode) -> str:
+        if self._inner.leads_to_cycle:
+            return super().unstructure_source(variable, code)
+        return f"None if {variable} is None else {self._inner.unstructure_source(variable, code)}"
+
+    def structure_source(self, variable: str, code: SourceCode) -> str:
+        if self._inner.leads_to_cycle:
+            return super().structure_source(variable, code)
+        return f"None if {variable} is None else {self._inner.structure_source(variable, code)}"
 
 
 class Union(Shape):
@@ -359,157 +422,11 @@ class Union(Shape):
                 failures.append(error)
         raise failures[0] if len(exact) == 1 else Mismatch(self.name, value)
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         name, value = _as_list(plain, self.name, 2)
         if STR.structure(name) not in self._by_name:
             raise Mismatch(self.name, name)
         return self._by_name[name].structure(value)
-
-
-class Field(NamedTuple):
-    """A field of a ``Record``.
-
-    Attributes:
-        alias: The field's name as a constructor argument.
-        is_required: Whether the encoding must contain the field.
-        default: The packed default, which is never stored. None if there is none, or if it can vary, like ``uuid4()``.
-    """
-
-    name: str
-    alias: str
-    shape: Shape
-    is_required: bool
-    default: bytes | None = None
-    is_default_mutable: bool = False
-
-
-def _has_sets(shape: Shape) -> bool:
-    return any(part is ANY or frozenset in part.classes or set in part.classes for part in shape.walk())
-
-
-class Record(Shape):
-    """An attrs class, dataclass, msgspec struct or named tuple, stored as a map. cattrs generates the conversions.
-
-    A record can contain itself, so it is created empty and completed by ``define``.
-    """
-
-    fields: Sequence[Field] = ()
-
-    def __init__(self, cls: type, *, is_frozen: bool) -> None:
-        self.name, self.classes, self.is_frozen = cls.__name__, (cls,), is_frozen
-
-    def define(self, fields: Sequence[Field], *, is_strict: bool, checked: Sequence[str]) -> None:
-        """Set the fields, in declaration order.
-
-        Args:
-            is_strict: Whether ``structure`` rejects unknown fields.
-            checked: The fields that the constructor might not recreate, which ``unstructure`` compares.
-        """
-        self._checked_fields = checked
-        self.fields, self.parts = fields, [field.shape for field in fields]
-        self._defaults = [(field.name, unpack(field.default), field.default) for field in fields if field.default]
-        self._containers = {one.name: unpack(one.default) for one in fields if one.default and one.is_default_mutable}
-        """The defaults that are decoded again for each value, so that no two values share a mutable object."""
-        self._frozen_sets = {one.name: unpack(one.default) for one in fields if one.default and _has_sets(one.shape)}
-        """The defaults that are decoded again because the class's own would iterate in the order of hashes."""
-        self._required = {field.name for field in fields if field.is_required}
-        self._allowed = {field.name for field in fields} if is_strict else None
-        self._generate(sorted(fields, key=itemgetter(0)))
-
-    def _generate(self, fields: Sequence[Field]) -> None:
-        described = {
-            field.name: attrs.field(default=attrs.NOTHING if field.is_required else None, alias=field.alias)
-            for field in fields
-        }
-        attributes = list(attrs.fields(attrs.make_class("Fields", described, kw_only=True, init=False)))
-        hooks: dict[str, Any] = {
-            field.name: override(struct_hook=field.shape.structure, unstruct_hook=field.shape.unstructure)
-            for field in fields
-        }
-        cls: Any = self.classes[0]
-        variables = {variable.__name__: Any for variable in getattr(cls, "__parameters__", ())}  # the hooks know them
-        options = {"typevar_map": variables, "_cattrs_use_linecache": False, **hooks}
-        self._to_dict = make_dict_unstructure_fn_from_attrs(attributes, cls, _CONVERTER, **options)
-        self._from_dict: Callable[..., Any] = make_dict_structure_fn_from_attrs(attributes, cls, _CONVERTER, **options)
-
-    def unstructure(self, value: Any) -> Any:
-        if type(value) is not self.classes[0]:  # a subclass would lose its own fields
-            raise Mismatch(self.name, value)
-        try:
-            plain = self._to_dict(value)
-        except Mismatch as error:
-            raise error.within(self._locate(value)) from None
-        if self._checked_fields:
-            self._check_constructor(value)
-        for name, default, packed in self._defaults:
-            if plain[name] == default and pack(plain[name]) == packed:  # equality alone confuses 0.0 and -0.0
-                del plain[name]
-        return plain
-
-    def _check_constructor(self, value: Any) -> None:
-        """Raise ``TypeError`` unless the constructor recreates ``value`` from its fields, as decoding needs."""
-        problem = f"{self.name} cannot be encoded: decoding passes its fields to the constructor, which"
-        advice = "compute the field before you create the object, for example in a classmethod"
-        try:
-            again = self.classes[0](**{field.alias: getattr(value, field.name) for field in self.fields})
-        except TypeError as error:
-            raise TypeError(f"{problem} fails ({error}); {advice}") from None
-        for name in self._checked_fields:
-            before, after = getattr(value, name, None), getattr(again, name, None)
-            if before is not after and before != after:
-                raise TypeError(f"{problem} gives the field {name} another value; {advice}")
-
-    def _locate(self, value: Any) -> str:
-        """Return the name of the first field of ``value`` that has the wrong type, as ``.name``, or "" if none has.
-
-        The conversion code that cattrs generates does not report the field.
-        """
-        for field in sorted(self.fields, key=itemgetter(0)):
-            try:
-                field.shape.unstructure(getattr(value, field.name))
-            except Mismatch:
-                return f".{field.name}"
-        return ""
-
-    def structure(self, plain: Any, _type: object = None) -> Any:
-        given = self._checked(plain)
-        if self._frozen_sets and has_cluster_version(CLUSTER_VERSION_11):
-            given = self._frozen_sets | given
-        return self._from_dict(self._containers | given if self._containers else given)
-
-    def _checked(self, plain: Any) -> dict[str, Any]:
-        if type(plain) is not dict:
-            raise Mismatch(self.name, plain)
-        if not self._required <= plain.keys():
-            raise TypeError(f"the data for {self.name} lacks the required field {min(self._required - plain.keys())}")
-        if self._allowed is not None and not plain.keys() <= self._allowed:
-            raise TypeError(f"{self.name} has no field {min(map(str, plain.keys() - self._allowed)):.60}")
-        return plain
-
-
-class Keyed(Record):
-    """The codec for a ``TypedDict``, which is stored as a map from field names to values."""
-
-    def __init__(self, name: str) -> None:
-        self.name, self.classes, self.is_frozen = name, (dict,), False
-
-    def _generate(self, fields: Sequence[Field]) -> None:
-        self._shapes = {field.name: field.shape for field in fields}
-
-    def unstructure(self, value: Any) -> Any:
-        if not isinstance(value, dict) or not self._required <= value.keys() <= self._shapes.keys():
-            raise Mismatch(f"{self.name}, with the keys {', '.join(self._shapes)}", value)
-        plain = {}
-        for name in sorted(value):
-            try:
-                plain[name] = self._shapes[name].unstructure(value[name])
-            except Mismatch as error:
-                raise error.within(f"[{name!r}]") from None
-        return plain
-
-    def structure(self, plain: Any, _type: object = None) -> Any:
-        given = self._checked(plain)
-        return {name: shape.structure(given[name]) for name, shape in self._shapes.items() if name in given}
 
 
 class Dynamic(Shape):
@@ -530,7 +447,7 @@ class Dynamic(Shape):
                 return [cls.__name__, self._by_class[cls].unstructure(value)]
         raise Mismatch("a scalar or a built-in container", value)
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         if plain is None:
             return None
         name, value = _as_list(plain, self.name, 2)

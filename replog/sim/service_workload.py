@@ -16,6 +16,7 @@ from uuid import UUID
 from replog.errors import ConfigError
 from replog.service import value_codecs
 from replog.service.methods import Method
+from replog.service.record_codecs import Record
 from replog.service.service import Service
 from replog.service.value_codecs import Mismatch, Shape, pack
 
@@ -51,7 +52,7 @@ def _places(methods: Sequence[Method]) -> Iterator[tuple[str, Shape]]:
             yield name, shape
             yield f"{method.name}.{name}", shape
             for part in shape.walk():
-                if isinstance(part, value_codecs.Record):
+                if isinstance(part, Record):
                     yield from ((field.name, field.shape) for field in part.fields)
 
 
@@ -168,7 +169,7 @@ class ServiceWorkload:
                 return tuple(map(inner, shape.parts))
             case value_codecs.Pairs():
                 return {inner(shape.parts[0]): inner(shape.parts[1]) for _ in count}
-            case value_codecs.Record():
+            case Record():
                 fields = [field for field in shape.fields if field.is_required or random.random() < 0.5]
                 return shape.classes[0](
                     **{field.alias: self._named(random, [field.name], field.shape, depth + 1) for field in fields}

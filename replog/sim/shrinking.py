@@ -28,8 +28,9 @@ from replog.apply.sessions.session_table import SessionOptions
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot
 from replog.service.methods import Method, decode_request
+from replog.service.record_codecs import Keyed, Record
 from replog.service.service import Service
-from replog.service.value_codecs import Keyed, Record, pack
+from replog.service.value_codecs import pack
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 from replog.storage.state.memory_store import MemoryStateStore
 

@@ -11,7 +11,7 @@ EXECUTOR, SESSIONS, STATE = (
     "apply/sessions/session_table.py",
     "apply/execution/state_access.py",
 )
-CODECS, ORDERED = "service/value_codecs.py", "service/ordered_sets.py"
+CODECS, RECORDS, ORDERED = "service/value_codecs.py", "service/record_codecs.py", "service/ordered_sets.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = REJECTIONS) -> Mutant:
@@ -91,9 +91,9 @@ MUTANTS = (
     ),
     _mutant(
         "a field's default set iterates in the order of hashes",
-        CODECS,
-        "given = self._frozen_sets | given",
-        "pass",
+        RECORDS,
+        "elif any(part is ANY or frozenset in part.classes or set in part.classes for",
+        "elif any(part is ANY for",
         SETS,
     ),
     _mutant(

@@ -21,7 +21,7 @@ from .distributions import Distribution, Distributions
 from .files import CodeFile, FileReader, digest_of, is_extension, stamp_of
 from .import_scan import imports_of
 
-_REPLOG_NEEDS: Final = ("attrs", "cattrs", "msgspec")
+_REPLOG_NEEDS: Final = ("attrs", "msgspec")
 """The libraries that decide what a typed service computes."""
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__)
 

@@ -1,0 +1,261 @@
+"""The shapes of records, which are stored as maps from field names to values.
+
+A ``Record`` generates one function for each direction. Each handles the fields one after another, with no loop and no
+call for a scalar of the declared type. The text of an error becomes a replicated reply, so no release may change the
+order in which the fields are checked.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from inspect import Parameter
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+
+from .context import has_cluster_version
+from .source_code import SourceCode, indented, is_plain_name
+from .value_codecs import ANY, Mismatch, Shape, pack, unpack
+
+
+class Field(NamedTuple):
+    """A field of a ``Record``.
+
+    Attributes:
+        alias: The field's name as a constructor argument.
+        is_required: Whether the encoding must contain the field.
+        default: The packed default, which is never stored. None if there is none, or if it can vary, like ``uuid4()``.
+    """
+
+    name: str
+    alias: str
+    shape: Shape
+    is_required: bool
+    default: bytes | None = None
+    is_default_mutable: bool = False
+
+
+class Record(Shape):
+    """A class with named fields. ``record_kinds`` lists the supported kinds of classes.
+
+    A record can contain itself, so it is created empty and completed by ``define``.
+
+    Args:
+        construct: Creates an instance from one keyword argument for each field. Those with a default may be missing.
+    """
+
+    fields: Sequence[Field] = ()
+    is_complete = False
+
+    def __init__(self, cls: type, construct: Callable[..., Any], *, is_frozen: bool) -> None:
+        self.name, self.classes, self.construct, self.is_frozen = cls.__name__, (cls,), construct, is_frozen
+
+    def define(self, fields: Sequence[Field], *, is_strict: bool, checked: Sequence[str]) -> None:
+        """Set the fields, in declaration order.
+
+        Args:
+            is_strict: Whether ``structure`` rejects unknown fields.
+            checked: The fields that the constructor might not recreate, which ``unstructure`` compares.
+        """
+        self._checked_fields = checked
+        self.fields, self.parts = fields, [field.shape for field in fields]
+        self._required = {field.name for field in fields if field.is_required}
+        self._allowed = {field.name for field in fields} if is_strict else None
+        self._generate(sorted(fields, key=itemgetter(0)))
+        self.is_complete = True
+
+    def unstructure(self, value: Any) -> Any:
+        if not self.is_complete:  # a default of one of its own fields is being encoded
+            raise Mismatch(self.name, value)
+        return self._unstructure(value)
+
+    def structure(self, plain: Any) -> Any:
+        return self._structure(plain)
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        code = SourceCode(self.name)
+        variables = {
+            f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)
+        }
+        self._unstructure = code.function("unstructure", "value", self._unstructure_lines(variables, code))
+        self._structure = code.function("structure", "plain", self._structure_lines(variables, code))
+        if not any(part.leads_to_cycle for part in self.parts):
+            vars(self).update(unstructure=self._unstructure, structure=self._structure)
+
+    # --- encoding ---
+
+    def _unstructure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
+        """Return the body of ``unstructure``. ``variables`` has a local variable for each field, in stored order."""
+        record, mismatch = code.name_of(self, "record"), code.name_of(Mismatch, "Mismatch")
+        conversions, omissions = [], []
+        for variable, field in variables.items():
+            read = f"value.{field.name}" if is_plain_name(field.name) else f"getattr(value, {field.name!a})"
+            conversions += [f"{variable} = {read}", f"{variable} = {field.shape.unstructure_source(variable, code)}"]
+            if field.default:
+                omissions += [f"if {_is_default(variable, field.default, code)}:", f"    del plain[{field.name!a}]"]
+        return [
+            f"if type(value) is not {code.name_of(self.classes[0], 'cls')}:",  # a subclass would lose its own fields
+            f"    raise {mismatch}({record}.name, value)",
+            "try:",
+            *indented(conversions or ["pass"]),
+            f"except {mismatch} as error:",
+            f"    raise error.within({record}._locate(value)) from None",
+            *([f"{record}._check_constructor(value)"] if self._checked_fields else []),
+            f"plain = {{{', '.join(f'{field.name!a}: {variable}' for variable, field in variables.items())}}}",
+            *omissions,
+            "return plain",
+        ]
+
+    def _check_constructor(self, value: Any) -> None:
+        """Raise ``TypeError`` unless the constructor recreates ``value`` from its fields, as decoding needs."""
+        problem = f"{self.name} cannot be encoded: decoding passes its fields to the constructor, which"
+        advice = "compute the field before you create the object, for example in a classmethod"
+        try:
+            again = self.construct(**{field.alias: getattr(value, field.name) for field in self.fields})
+        except TypeError as error:
+            raise TypeError(f"{problem} fails ({error}); {advice}") from None
+        for name in self._checked_fields:
+            before, after = getattr(value, name, None), getattr(again, name, None)
+            if before is not after and before != after:
+                raise TypeError(f"{problem} gives the field {name} another value; {advice}")
+
+    def _locate(self, value: Any) -> str:
+        """Return the name of the first field of ``value`` that has the wrong type, as ``.name``, or "" if none has."""
+        for field in sorted(self.fields, key=itemgetter(0)):
+            try:
+                field.shape.unstructure(getattr(value, field.name))
+            except Mismatch:
+                return f".{field.name}"
+        return ""
+
+    # --- decoding ---
+
+    def _structure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
+        """Return the body of ``structure``. It checks the names, then the optional fields, then the required ones."""
+        required = {variable: field for variable, field in variables.items() if field.is_required}
+        refusal = f"raise {code.name_of(self, 'record')}._malformed(plain)"
+        is_unknown = (
+            "" if self._allowed is None else f" or not {code.name_of(self._allowed, 'names')}.issuperset(plain)"
+        )
+        lines = [f"if type(plain) is not dict{is_unknown}:", f"    {refusal}"]
+        if required:
+            reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
+            lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
+        parameters = _parameters(self.construct, self.fields)
+        if parameters is None:
+            lines.append("arguments = {}")
+        targets = {
+            one: f"arguments[{field.alias!a}]" if parameters is None else one for one, field in variables.items()
+        }
+        for variable, field in variables.items():
+            if not field.is_required:
+                lines += _optional_field_lines(field, variable, targets[variable], code)
+                if parameters is not None and not field.is_default_mutable:
+                    lines += ["else:", f"    {variable} = {code.name_of(parameters[field.alias].default, 'default')}"]
+        lines += [f"{targets[one]} = {field.shape.structure_source(one, code)}" for one, field in required.items()]
+        arguments = "**arguments" if parameters is None else _arguments(parameters, variables)
+        return [*lines, f"return {code.name_of(self.construct, 'cls')}({arguments})"]
+
+    def _malformed(self, plain: Any) -> TypeError:
+        """Return the error for plain data that is not a map with the names of this record's fields."""
+        if type(plain) is not dict:
+            return Mismatch(self.name, plain)
+        if missing := self._required - plain.keys():
+            return TypeError(f"the data for {self.name} lacks the required field {min(missing)}")
+        unknown = plain.keys() - {field.name for field in self.fields}
+        return TypeError(f"{self.name} has no field {min(map(str, unknown)):.60}")
+
+
+def _is_default(variable: str, packed: bytes, code: SourceCode) -> str:
+    """Return an expression that tests whether the plain data in ``variable`` has the encoding ``packed``."""
+    default = unpack(packed)
+    if default is None or type(default) is bool:
+        return f"{variable} is {default}"
+    is_equal = f"{variable} == {code.name_of(default, 'default')}"
+    if type(default) in (str, bytes) or default in ([], {}):
+        return is_equal
+    if type(default) is int:
+        return f"{is_equal} and type({variable}) is int"
+    # Equality alone confuses 0.0 and -0.0, or 1 and True.
+    return f"{is_equal} and {code.name_of(pack, 'pack')}({variable}) == {code.name_of(packed, 'packed')}"
+
+
+def _optional_field_lines(field: Field, variable: str, target: str, code: SourceCode) -> list[str]:
+    """Return an ``if`` statement that assigns a field's value to ``target``, unless the constructor's default applies.
+
+    A mutable default is decoded for each record, so that no two records share it. So is a default with sets, which
+    would otherwise iterate in the order of hashes.
+    """
+    assert field.default is not None
+    name, conversion = ascii(field.name), f"    {target} = {field.shape.structure_source(variable, code)}"
+    lines = [f"if {name} in plain:", f"    {variable} = plain[{name}]", conversion]
+    if field.is_default_mutable:
+        lines.append("else:")
+    elif any(part is ANY or frozenset in part.classes or set in part.classes for part in field.shape.walk()):
+        lines.append(f"elif {code.name_of(has_cluster_version, 'has_cluster_version')}({CLUSTER_VERSION_11}):")
+    else:
+        return lines
+    return [*lines, f"    {variable} = {code.name_of(unpack(field.default), 'default')}", conversion]
+
+
+def _parameters(construct: Any, fields: Sequence[Field]) -> Mapping[str, Parameter] | None:
+    """Return the parameters of a class whose constructor is one Python function of exactly the fields, or else None.
+
+    Such a class can be called by position and with its own defaults, which is faster than a dict of keywords.
+    """
+    if not isinstance(construct, type) or type(construct).__call__ is not type.__call__:
+        return None
+    own = [
+        getattr(construct, name)
+        for name in ("__new__", "__init__")
+        if getattr(construct, name) is not getattr(object, name)
+    ]
+    if len(own) != 1 or not inspect.isfunction(own[0]) or hasattr(own[0], "__signature__"):
+        return None
+    parameters = dict(list(inspect.signature(own[0], follow_wrapped=False).parameters.items())[1:])
+    is_named = all(
+        one.kind is Parameter.POSITIONAL_OR_KEYWORD or (one.kind is Parameter.KEYWORD_ONLY and is_plain_name(name))
+        for name, one in parameters.items()
+    )
+    if not is_named or sorted(parameters) != sorted(field.alias for field in fields):
+        return None
+    has_defaults = all(field.is_required or parameters[field.alias].default is not Parameter.empty for field in fields)
+    return parameters if has_defaults else None
+
+
+def _arguments(parameters: Mapping[str, Parameter], variables: Mapping[str, Field]) -> str:
+    """Return the argument list that passes each variable to its parameter."""
+    by_alias = {field.alias: variable for variable, field in variables.items()}
+    return ", ".join(
+        f"{name}={by_alias[name]}" if one.kind is Parameter.KEYWORD_ONLY else by_alias[name]
+        for name, one in parameters.items()
+    )
+
+
+class Keyed(Record):
+    """The codec for a ``TypedDict``, which is stored as a map from field names to values."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.classes, self.is_frozen = name, (dict,), False
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        self._shapes = {field.name: field.shape for field in fields}
+
+    def unstructure(self, value: Any) -> Any:
+        if not isinstance(value, dict) or not self._required <= value.keys() <= self._shapes.keys():
+            raise Mismatch(f"{self.name}, with the keys {', '.join(self._shapes)}", value)
+        plain = {}
+        for name in sorted(value):
+            try:
+                plain[name] = self._shapes[name].unstructure(value[name])
+            except Mismatch as error:
+                raise error.within(f"[{name!r}]") from None
+        return plain
+
+    def structure(self, plain: Any) -> Any:
+        is_complete = type(plain) is dict and self._required <= plain.keys()
+        if not is_complete or not (self._allowed is None or self._allowed.issuperset(plain)):
+            raise self._malformed(plain)
+        return {name: shape.structure(plain[name]) for name, shape in self._shapes.items() if name in plain}

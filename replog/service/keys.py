@@ -16,7 +16,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from . import value_codecs
-from .value_codecs import Shape
+from .value_codecs import INT, STR, Shape
 
 _END, _NONE, _BYTES, _STR, _TUPLE, _UUID, _DATE, _NAIVE, _AWARE, _DURATION = (bytes([tag]) for tag in range(10))
 _LOWEST, _NEGATIVE, _ZERO, _POSITIVE, _HIGHEST = (bytes([tag]) for tag in range(16, 21))
@@ -26,6 +26,9 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 _EXPONENT_BIAS: Final = 2**15
 _MICROSECOND: Final = timedelta(microseconds=1)
 _EPOCHS: Final = {_NAIVE: datetime(1970, 1, 1), _AWARE: datetime(1970, 1, 1, tzinfo=UTC)}
+_HEADS: Final = {count: _POSITIVE + (count - 1 + _EXPONENT_BIAS).to_bytes(2) for count in range(1, 21)}
+"""The tag and exponent of a positive integer, by its number of digits."""
+_DIGIT_COUNTS: Final = {head: count for count, head in _HEADS.items()}
 _SUPPORTED: Final = "str, bytes, a number, UUID, datetime, date, timedelta, an Enum, None, or a tuple of these"
 
 
@@ -38,6 +41,9 @@ def encode(value: Any) -> bytes:
     """
     if isinstance(value, str):
         return _STR + value.encode().replace(b"\x00", _ESCAPED_ZERO) + _TERMINATOR
+    if type(value) is int and 0 < value < 10**20:  # the usual case of ``_number``
+        digits = b"%d" % value
+        return _HEADS[len(digits)] + digits.rstrip(b"0") + _END
     if isinstance(value, (int, float, Decimal)):
         return _number(value)
     if isinstance(value, tuple):
@@ -134,6 +140,25 @@ def _time_after(epoch: datetime, duration: timedelta) -> datetime:
     except OverflowError:
         widest = timedelta(days=1) - _MICROSECOND
         return epoch.astimezone(timezone(widest if duration.days < 0 else -widest)) + duration
+
+
+def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
+    """Return a function that decodes the key after ``prefix`` to its declared type. See ``restorer``."""
+    restore, start = restorer(shape, where), len(prefix)
+    digits_start = start + len(_HEADS[1])
+
+    def decode_any(data: bytes) -> Any:
+        return restore(_decode_at(data, start)[0])
+
+    def decode_int(data: bytes) -> Any:
+        count, digits = _DIGIT_COUNTS.get(data[start:digits_start], 0), data[digits_start:].removesuffix(_END)
+        return int(digits.ljust(count, b"0")) if len(digits) <= count and digits.isdigit() else decode_any(data)
+
+    def decode_str(data: bytes) -> Any:
+        content, _, rest = data[start:].partition(_END)
+        return content[1:].decode() if rest == _END and content[:1] == _STR else decode_any(data)
+
+    return decode_int if shape is INT else decode_str if shape is STR else decode_any
 
 
 def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:

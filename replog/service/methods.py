@@ -266,7 +266,7 @@ class Method:
         for name, value in given.items():
             if name not in parameters:
                 raise TypeError(f"{self._title} has no parameter {name:.60}")
-            if type(value) is not parameters[name].plain_class:
+            if type(value) is not parameters[name].unchecked_class:
                 try:
                     given[name] = parameters[name].structure(value)
                 except Mismatch as error:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal
+from operator import itemgetter
 from typing import Any, Final
 from uuid import UUID
 
@@ -30,6 +31,7 @@ from .source_code import SourceCode
 
 unpack: Final = msgspec.msgpack.Decoder().decode
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
+_FIRST: Final = itemgetter(0)
 
 
 def pack(plain: object) -> bytes:
@@ -82,6 +84,8 @@ class Shape(ABC):
         classes: The classes of the values, by which a union picks a member.
         parts: The shapes of nested values.
         plain_class: A class whose instances need no conversion, or None. Hot paths test it to avoid a call.
+        unchecked_class: A class whose instances are valid, and which ``structure`` returns as they are, or None. It is
+            ``plain_class``, or ``int``, which needs a conversion only to encode a large number.
         is_complete: False for a record whose fields are not known yet.
     """
 
@@ -89,6 +93,7 @@ class Shape(ABC):
     classes: tuple[type, ...] = ()
     parts: Sequence[Shape] = ()
     plain_class: type | None = None
+    unchecked_class: type | None = None
     is_complete = True
 
     @abstractmethod
@@ -128,7 +133,8 @@ class Exact(Shape):
     """The codec for ``None``, ``bool``, ``str`` or ``bytes``, which MessagePack stores without conversion."""
 
     def __init__(self, cls: type) -> None:
-        self.name, self.classes, self.plain_class = "None" if cls is type(None) else cls.__name__, (cls,), cls
+        self.name, self.classes = "None" if cls is type(None) else cls.__name__, (cls,)
+        self.plain_class = self.unchecked_class = cls
 
     def unstructure(self, value: Any) -> Any:
         if type(value) is self.plain_class:
@@ -147,7 +153,7 @@ class Exact(Shape):
 class Integer(Shape):
     """An ``int`` of any size. MessagePack has only 64 bits, so a larger number becomes an extension value."""
 
-    name, classes = "int", (int,)
+    name, classes, unchecked_class = "int", (int,), int
 
     def unstructure(self, value: Any) -> Any:
         if type(value) is not int:
@@ -312,10 +318,10 @@ class Items(Shape):
         if not isinstance(value, self._accepted) or isinstance(value, (str, bytes)):
             raise Mismatch(self.name, value)
         plain: list[Any] = []
-        convert = self.parts[0].unstructure
+        convert, plain_class = self.parts[0].unstructure, self.parts[0].plain_class
         try:
             for item in value:  # type: ignore[attr-defined]
-                plain.append(convert(item))
+                plain.append(item if type(item) is plain_class else convert(item))
         except Mismatch as error:
             raise error.within(f"[{len(plain)}]") from None
         if isinstance(value, (set, frozenset)) or self.classes[0] in (set, frozenset):
@@ -371,7 +377,8 @@ class Pairs(Shape):
                 plain.append([keys.unstructure(key), values.unstructure(item)])
             except Mismatch as error:
                 raise error.within(f"[{key!r:.60}]") from None
-        return sorted(plain, key=lambda pair: _sort_key(pair[0]))
+        is_natural = set(map(type, map(_FIRST, plain))) in ({str}, {int})
+        return sorted(plain, key=_FIRST if is_natural else lambda pair: _sort_key(pair[0]))
 
     def structure(self, plain: Any) -> Any:
         keys, values = self.parts
@@ -384,7 +391,7 @@ class Nullable(Shape):
 
     def __init__(self, inner: Shape) -> None:
         self.name, self.parts, self._inner = f"{inner.name} | None", (inner,), inner
-        self.plain_class = inner.plain_class
+        self.plain_class, self.unchecked_class = inner.plain_class, inner.unchecked_class
 
     def unstructure(self, value: Any) -> Any:
         return None if value is None else self._inner.unstructure(value)

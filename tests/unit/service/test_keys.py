@@ -50,9 +50,9 @@ VALUES: dict[Any, st.SearchStrategy[Any]] = {
 @given(data=st.data())
 def test_encoded_keys_sort_like_the_values_and_decode_to_them(hint: Any, data: st.DataObject) -> None:
     values = data.draw(st.lists(VALUES[hint], min_size=2, max_size=8))
-    restore = keys.restorer(Resolver({}).shape(hint, "key"), "key")
+    decode = keys.decoder(Resolver({}).shape(hint, "key"), b"table/", "key")
     for one in values:
-        restored = restore(keys.decode(keys.encode(one)))
+        restored = decode(b"table/" + keys.encode(one))
         assert (restored, type(restored)) == (one, type(one))
         for other in values:
             assert (keys.encode(one) < keys.encode(other)) == (one < other)
@@ -69,6 +69,18 @@ def test_a_prefix_selects_the_strings_that_start_with_it(text: str, prefix: str)
 
 def test_equal_numbers_of_different_types_are_one_key() -> None:
     assert len({keys.encode(number) for number in (100, 100.0, Decimal("100.00"), Decimal("1E2"))}) == 1
+
+
+@pytest.mark.parametrize("exponent", range(23))
+def test_an_integer_is_encoded_like_the_equal_decimal(exponent: int) -> None:
+    for number in (10**exponent - 1, 10**exponent, 10**exponent + 10):
+        assert keys.encode(number) == keys.encode(Decimal(number))
+
+
+@pytest.mark.parametrize("hint", [int, str])
+@pytest.mark.parametrize("stored", [Decimal("1.5"), Decimal("0.5"), 10**20, 0, -1, "", "a\0", "\0", b"a", None, ("a",)])
+def test_a_stored_key_is_never_misread_as_the_declared_type(hint: type, stored: object) -> None:
+    assert keys.decoder(Resolver({}).shape(hint, "key"), b"t/", "key")(b"t/" + keys.encode(stored)) == stored
 
 
 @pytest.mark.parametrize(

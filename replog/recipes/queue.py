@@ -21,10 +21,11 @@ import attrs
 
 from replog import blocking
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
 from replog.service import keys
-from replog.service.context import allow_on_full_disk, has_cluster_version, next_id
+from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version, next_id
 from replog.service.method_lookup import method_of
 from replog.service.methods import command, is_rejection, query
 from replog.service.service import Part
@@ -44,6 +45,8 @@ from .queue_client import Delivery as Delivery
 FREE_RELEASES: Final = 3
 """How often a job can be released before that counts as a failure. A shutdown and a timeout both release a job."""
 WORKER_LENGTH_MAX: Final = 200
+JOB_BYTES_MAX: Final = REPLY_BYTES_MAX - 16 * 1024
+"""The largest new job. With the fields that its attempts add, it must fit in a reply, or no worker could take it."""
 _MOVED_BACK: Final = "moved back"
 """What the index by state has in place of ``"ready"`` for a job that was put behind the others."""
 
@@ -115,13 +118,20 @@ class Queue(Part, Generic[T]):
             value: What the worker gets.
             delay: The time until the job becomes ready. Without it, the job is ready at once.
             key: If a delayed, ready or taken job has this key, add nothing and return the id of that job.
+
+        Raises:
+            Rejected: The job has more than about 8 MiB.
         """
         if key is not None and (existing := self._keys.get(_hashed(key))) is not None:
             return existing
         job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
         until = None if delay is None else self.now + delay
-        self._store(None, Job(job_id, value, "delayed" if delay else "ready", until=until, key=key))
+        job = Job(job_id, value, "delayed" if delay else "ready", until=until, key=key)
+        self._store(None, job)
+        if (size := len(self._stored(job_id))) > JOB_BYTES_MAX and has_cluster_version(CLUSTER_VERSION_11):
+            self._store(job, None)  # a calling command may catch the exception
+            raise Rejected(f"value must encode to at most {JOB_BYTES_MAX:,} bytes, not {size:,}; store it elsewhere")
         return job_id
 
     @command
@@ -267,7 +277,7 @@ class Queue(Part, Generic[T]):
             self._idle.add(taker)
             return None
         self._idle.remove(taker)
-        return Grant(job.id, job.attempt, self._term(job), self._jobs._encode_row(job, self.version))
+        return Grant(job.id, job.attempt, self._term(job), self._stored(job.id))
 
     @command
     @added_in(CLUSTER_VERSION_11)
@@ -365,6 +375,11 @@ class Queue(Part, Generic[T]):
     def _taken(self, id: int, attempt: int) -> Job[T] | None:
         job = self._jobs.get(id)
         return job if job is not None and (job.state, job.attempt) == ("taken", attempt) else None
+
+    def _stored(self, id: int) -> bytes:
+        """Return the encoded row of an existing job."""
+        row: bytes = current_frame("a queue").state.get(self._jobs._stored_key(id))
+        return row
 
     def _last_taken_by(self, taker: str) -> Job[T] | None:
         """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""

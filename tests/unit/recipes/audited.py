@@ -6,17 +6,22 @@ replog sim --state-machine tests.unit.recipes.audited:Audited --seeds 0:200
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from datetime import datetime, timedelta
-from typing import Literal
+from typing import Any, Literal
 
 import attrs
 
 import replog
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.recipes import Job, Locks, Queue
+from replog.recipes.queue import FREE_RELEASES
+from replog.service.context import has_cluster_version
 
 Name = Literal["door", "gate"]
 Owner = Literal["ann", "bob", "eve"]
 LEASE = timedelta(milliseconds=500)
+TIME_LIMIT = timedelta(milliseconds=800)
 
 
 @attrs.frozen
@@ -29,10 +34,31 @@ class Grant:
     end: datetime
 
 
+def queue_violations(queue: Queue[Any]) -> Iterator[str]:
+    """Compare the tables of a queue with each other."""
+    jobs, idle = list(queue._jobs.values()), queue._idle
+    if +Counter(queue.counts()) != Counter(job.state for job in jobs):
+        yield "the counts are wrong"
+    if dict(queue._moved_back) != {job._place: job.id for job in jobs if job._place and job.state == "ready"}:
+        yield "the line of released jobs is wrong"
+    keyed = {job.id: job.key for job in jobs if job.key is not None and job.state != "dead"}
+    if sorted(queue._keys.values()) != list(keyed) or len(set(keyed.values())) < len(keyed):
+        yield "a key is lost, shared or left behind"
+    if queue.counts()["ready"] and idle._since and not idle._woken:
+        yield "a job is ready, and nothing will wake the idle workers"
+    if idle._woken and not queue.counts()["ready"]:
+        yield "workers will be woken without a job"
+    for job in jobs:
+        if (job.until is None) != (job.state in ("ready", "dead")):
+            yield f"job {job.id} is {job.state} until {job.until}"
+        if job.failures < job.releases - FREE_RELEASES:
+            yield f"job {job.id} is released again and again without a failure"
+
+
 class Audited(replog.Service):
     # The underscores keep the simulator from calling the parts directly, which would bypass the records.
     _locks = Locks()
-    _queue = Queue[int](lease=LEASE, attempts_max=3, backoff=timedelta(milliseconds=100))
+    _queue = Queue[int](lease=LEASE, attempts_max=3, backoff=timedelta(milliseconds=100), time_limit=TIME_LIMIT)
 
     grants = replog.Table[tuple[Name, int], Grant]()
     """Every grant of each lock, in log order."""
@@ -71,12 +97,38 @@ class Audited(replog.Service):
         self.pushed[self._queue.push(len(self.pushed) + 1, delay)] = 0
 
     @replog.command
+    def push_with_key(self, key: Name) -> None:
+        if has_cluster_version(CLUSTER_VERSION_11):
+            self.pushed.setdefault(self._queue.push(len(self.pushed) + 1, key=key), 0)
+
+    @replog.command
+    def ask(self, worker: Owner) -> None:
+        """Take a job as ``Queue.jobs`` does, and believe the length of the lease in the reply."""
+        if has_cluster_version(CLUSTER_VERSION_11) and (grant := self._queue._next(worker, worker)):
+            self._record_repeatable_take(worker, self._queue.get(grant.id))
+            self.leases[worker] = grant.id, grant.attempt, self.now + grant.term.length
+
+    @replog.command
+    def prolong(self, worker: Owner) -> None:
+        id, attempt, _ = self.leases.get(worker, (0, 0, self.now))
+        if has_cluster_version(CLUSTER_VERSION_11) and (term := self._queue._renew(id, attempt)):
+            self.leases[worker] = id, attempt, self.now + term.length
+
+    @replog.command
+    def hurry(self) -> None:
+        for id in self.pushed:
+            if (job := self._queue.get(id)) and job.state == "delayed":
+                self._queue.requeue(id)
+
+    @replog.command
     def take(self, worker: Owner) -> None:
         self._record_take(worker, self._queue.take())
 
     @replog.command
     def take_repeatably(self, worker: Owner) -> None:
-        job = self._queue.take(worker)
+        self._record_repeatable_take(worker, self._queue.take(worker))
+
+    def _record_repeatable_take(self, worker: Owner, job: Job[int] | None) -> None:
         if job is not None and self.leases.get(worker, (0, 0))[:2] == (job.id, job.attempt):
             del self.leases[worker]  # a repeated call renews this lease
         self._record_take(worker, job)
@@ -92,7 +144,11 @@ class Audited(replog.Service):
         if job:
             others = [name for name, (id, _, end) in self.leases.items() if id == job.id and end > self.now]
             self.pushed[job.id] += 100 * (job.value != job.id or bool(others))
-            self.leases[worker] = job.id, job.attempt, self.now + LEASE
+            self.leases[worker] = job.id, job.attempt, self._end_of_lease(job)
+
+    def _end_of_lease(self, job: Job[int] | None) -> datetime:
+        assert job is not None
+        return min(self.now + LEASE, (job.started or self.now) + TIME_LIMIT)
 
     @replog.command
     def report(self, worker: Owner, outcome: Literal["ack", "fail", "release", "extend", "requeue"]) -> None:
@@ -101,7 +157,8 @@ class Audited(replog.Service):
             for job in self._queue.dead(1):
                 self._queue.requeue(job.id)
         elif getattr(self._queue, outcome)(id, attempt):
-            self.leases[worker] = id, attempt, self.now + (LEASE if outcome == "extend" else timedelta(0))
+            end = self._end_of_lease(self._queue.get(id)) if outcome == "extend" else self.now
+            self.leases[worker] = id, attempt, end
             self.pushed[id] += outcome == "ack"
 
     @replog.query
@@ -124,3 +181,19 @@ class Audited(replog.Service):
             assert self.pushed[id] == (job is None), f"job {id} was lost, shared or acknowledged twice"
         assert all(0 <= job.failures <= job.attempt for job in jobs.values() if job)
         assert +Counter(self._queue.counts()) == Counter(job.state for job in jobs.values() if job)
+
+    @replog.invariant
+    def the_queue_is_consistent(self) -> Iterator[str]:
+        return queue_violations(self._queue)
+
+    @replog.invariant
+    def no_lease_outlasts_the_time_limit(self) -> None:
+        for job in self._queue._jobs.values():
+            if job.state == "taken" and job.started and job.until:
+                assert job.until <= job.started + TIME_LIMIT, f"job {job.id} may run until {job.until}"
+
+    @replog.invariant
+    def only_the_holder_is_told_that_it_has_the_lock(self) -> None:
+        for (name, owner), claim in self._locks._claims.items():
+            turn = "granted" if self._locks.holder(name) == claim.holder else "waiting"
+            assert claim.turn in ("", turn), f"{owner} is told {claim.turn}"

@@ -6,9 +6,9 @@ from datetime import timedelta
 from unittest import mock
 
 from replog import testing
-from replog.apply.deploys.versions import CLUSTER_VERSION_10
+from replog.apply.deploys.versions import CLUSTER_VERSION_10, CLUSTER_VERSION_11
 from replog.apply.metadata import begin_new_timeline
-from replog.apply.submission_format import CloseSession
+from replog.apply.submission_format import ActivateCluster, CloseSession
 from replog.state_machine import StateMachine
 from replog.testing import Sandbox
 
@@ -17,6 +17,11 @@ def unfinalized(machine: StateMachine) -> Sandbox:
     """Return a sandbox with the cluster version of the previous release."""
     with mock.patch.object(testing, "NEWEST_CLUSTER_VERSION", CLUSTER_VERSION_10):
         return Sandbox(machine)
+
+
+def finalize(sandbox: Sandbox) -> None:
+    """Do what ``replog upgrade finalize`` does."""
+    sandbox._apply(ActivateCluster(CLUSTER_VERSION_11))
 
 
 def restore(sandbox: Sandbox, *, after: timedelta = timedelta(0)) -> None:

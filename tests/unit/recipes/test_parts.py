@@ -10,6 +10,8 @@ import replog
 from replog.recipes import KV, Entry, Holder, Job, LeaseLost, Locks, Queue, RevisionMismatch, Store
 from replog.testing import Sandbox
 
+from .sandboxes import finalize, unfinalized
+
 SECOND = timedelta(seconds=1)
 
 
@@ -23,6 +25,10 @@ class App(replog.Service):
         self.mail.push("receipt")
         self.kv.put("orders", 1)
         self.locks.check("orders", token)
+
+    @replog.query
+    def turns(self) -> dict[str, str]:
+        return {owner: claim.turn for (_, owner), claim in self.locks._claims.items()}
 
 
 @pytest.fixture
@@ -93,6 +99,27 @@ def test_holders_and_waiters_expire_unless_they_renew(app: Sandbox) -> None:
     app.advance(SECOND)
     assert app.call(App.locks.holder, "printer") == Holder("patient", 3)
     assert not app.call(App.locks.renew, "printer", 1)
+
+
+def test_a_handover_changes_only_the_claim_of_the_next_waiter_and_not_its_lease(app: Sandbox) -> None:
+    for owner in "abc":
+        app.call(App.locks.acquire, "printer", owner, (2 if owner == "b" else 9) * SECOND, wait=True)
+    app.advance(SECOND)
+    app.call(App.locks.release, "printer", "a")
+    assert app.call(App.turns) == {"b": "granted", "c": "waiting"}
+    app.advance(SECOND)
+    assert app.call(App.turns) == {"c": "granted"}
+
+
+def test_a_claim_from_before_finalizing_shows_its_turn_once_it_is_repeated() -> None:
+    app = unfinalized(App())
+    for owner in "abcd":
+        app.call(App.locks.acquire, "printer", owner, wait=True)
+    app.call(App.locks.release, "printer", "a")
+    assert app.call(App.turns) == {"b": "", "c": "", "d": ""}
+    finalize(app)
+    assert [app.call(App.locks.acquire, "printer", owner, wait=True) for owner in "bc"] == [2, None]
+    assert app.call(App.turns) == {"b": "granted", "c": "waiting", "d": ""}
 
 
 def test_a_fenced_command_changes_all_parts_or_none(app: Sandbox) -> None:

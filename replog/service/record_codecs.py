@@ -7,10 +7,9 @@ order in which the fields are checked.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping, Sequence
-from inspect import Parameter
 from operator import itemgetter
+from types import FunctionType
 from typing import Any, NamedTuple
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
@@ -153,9 +152,9 @@ class Record(Shape):
             if not field.is_required:
                 lines += _optional_field_lines(field, variable, targets[variable], code)
                 if parameters is not None and not field.is_default_mutable:
-                    lines += ["else:", f"    {variable} = {code.name_of(parameters[field.alias].default, 'default')}"]
+                    lines += ["else:", f"    {variable} = {code.name_of(parameters.defaults[field.alias], 'default')}"]
         lines += [f"{targets[one]} = {field.shape.structure_source(one, code)}" for one, field in required.items()]
-        arguments = "**arguments" if parameters is None else _arguments(parameters, variables)
+        arguments = "**arguments" if parameters is None else parameters.arguments(variables)
         return [*lines, f"return {code.name_of(self.construct, 'cls')}({arguments})"]
 
     def _malformed(self, plain: Any) -> TypeError:
@@ -200,38 +199,43 @@ def _optional_field_lines(field: Field, variable: str, target: str, code: Source
     return [*lines, f"    {variable} = {code.name_of(unpack(field.default), 'default')}", conversion]
 
 
-def _parameters(construct: Any, fields: Sequence[Field]) -> Mapping[str, Parameter] | None:
+class _Parameters(NamedTuple):
+    """The parameters of a constructor that is a Python function."""
+
+    positional: Sequence[str]
+    keyword_only: Sequence[str]
+    defaults: Mapping[str, Any]
+
+    def arguments(self, variables: Mapping[str, Field]) -> str:
+        """Return the argument list that passes each variable to its parameter."""
+        passed = {field.alias: variable for variable, field in variables.items()}
+        return ", ".join(
+            [*map(passed.__getitem__, self.positional), *(f"{one}={passed[one]}" for one in self.keyword_only)]
+        )
+
+
+def _parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
     """Return the parameters of a class whose constructor is one Python function of exactly the fields, or else None.
 
-    Such a class can be called by position and with its own defaults, which is faster than a dict of keywords.
+    Such a class can be called by position and with its own defaults, which is faster than a dict of keywords. This
+    reads the function's code, because ``inspect.signature`` can be overridden and may evaluate annotations.
     """
-    if not isinstance(construct, type) or type(construct).__call__ is not type.__call__:
+    if not isinstance(cls, type) or type(cls).__call__ is not type.__call__:
         return None
-    own = [
-        getattr(construct, name)
-        for name in ("__new__", "__init__")
-        if getattr(construct, name) is not getattr(object, name)
-    ]
-    if len(own) != 1 or not inspect.isfunction(own[0]) or hasattr(own[0], "__signature__"):
+    own = [getattr(cls, name) for name in ("__new__", "__init__") if getattr(cls, name) is not getattr(object, name)]
+    if len(own) != 1 or type(function := own[0]) is not FunctionType or function.__code__.co_posonlyargcount > 1:
         return None
-    parameters = dict(list(inspect.signature(own[0], follow_wrapped=False).parameters.items())[1:])
-    is_named = all(
-        one.kind is Parameter.POSITIONAL_OR_KEYWORD or (one.kind is Parameter.KEYWORD_ONLY and is_plain_name(name))
-        for name, one in parameters.items()
+    code = function.__code__
+    positional = code.co_varnames[1 : code.co_argcount]
+    keyword_only = code.co_varnames[code.co_argcount :][: code.co_kwonlyargcount]
+    defaults = dict(zip(reversed(positional), reversed(function.__defaults__ or ()), strict=False))
+    defaults |= function.__kwdefaults__ or {}
+    is_usable = (
+        sorted(positional + keyword_only) == sorted(field.alias for field in fields)
+        and all(map(is_plain_name, keyword_only))
+        and all(field.is_required or field.alias in defaults for field in fields)
     )
-    if not is_named or sorted(parameters) != sorted(field.alias for field in fields):
-        return None
-    has_defaults = all(field.is_required or parameters[field.alias].default is not Parameter.empty for field in fields)
-    return parameters if has_defaults else None
-
-
-def _arguments(parameters: Mapping[str, Parameter], variables: Mapping[str, Field]) -> str:
-    """Return the argument list that passes each variable to its parameter."""
-    by_alias = {field.alias: variable for variable, field in variables.items()}
-    return ", ".join(
-        f"{name}={by_alias[name]}" if one.kind is Parameter.KEYWORD_ONLY else by_alias[name]
-        for name, one in parameters.items()
-    )
+    return _Parameters(positional, keyword_only, defaults) if is_usable else None
 
 
 class Keyed(Record):

@@ -34,9 +34,9 @@ _HOMES = {
     "DataCorrupted": "errors",
     "DecodedEntry": "client",
     "DiskRolledBack": "errors",
-    "Duplicate": "service.table",
+    "Duplicate": "service.index",
     "EmbeddedReplica": "embedding",
-    "Index": "service.table",
+    "Index": "service.index",
     "LocalCluster": "local_cluster",
     "LogEntry": "wire.client_messages",
     "LoggedCommand": "client",
@@ -163,13 +163,13 @@ if TYPE_CHECKING:
     from .local_cluster import LocalCluster as LocalCluster
     from .local_cluster import local_cluster as local_cluster
     from .paxos.ballot import NodeId as NodeId
+    from .service.index import Duplicate as Duplicate
+    from .service.index import Index as Index
     from .service.methods import command as command
     from .service.methods import invariant as invariant
     from .service.methods import query as query
     from .service.service import Part as Part
     from .service.service import Service as Service
-    from .service.table import Duplicate as Duplicate
-    from .service.table import Index as Index
     from .service.table import Table as Table
     from .state_machine import Command as Command
     from .state_machine import Migration as Migration

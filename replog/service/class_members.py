@@ -14,9 +14,10 @@ from typing import Any, Final
 
 from .annotations import Resolver, type_variables
 from .context import Frame
+from .index import Index
 from .method_lookup import METHOD_ATTRIBUTE
 from .methods import MARKER_ATTRIBUTE, Marker, Method
-from .table import Index, Table
+from .table import Table
 
 _RESERVED: Final = frozenset({"apply", "query", "violations", "migrate_step", "check_state", "now", "version"})
 _CLASS_CREATION: Final = frozenset({"scope_of", "__init_subclass__", "__new__", "new_class"})

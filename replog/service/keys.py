@@ -185,3 +185,14 @@ def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:
         return lambda value: tuple(map(parts[0], value))
     make = getattr(cls, "_make", tuple)
     return lambda value: make(part(item) for part, item in zip(parts, value, strict=True))
+
+
+PREFIX_BYTES_MAX: Final = 100
+"""The longest prefix of a table or index, which leaves room for a shortened value and key."""
+
+
+def stored_prefix(text: str) -> bytes:
+    """Encode the prefix of a table or index. Raise ``ValueError`` if it is too long."""
+    if len(prefix := text.encode()) > PREFIX_BYTES_MAX:
+        raise ValueError(f"the table or index name {text[:-1]} must be shorter than {PREFIX_BYTES_MAX} bytes")
+    return prefix

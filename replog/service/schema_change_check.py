@@ -21,7 +21,6 @@ from . import keys, value_codecs
 from .class_members import Layout
 from .context import Frame
 from .record_codecs import Record
-from .table import stored_prefix
 from .value_codecs import Shape
 
 _ROW_VERSION: Final = "the row version"
@@ -204,7 +203,7 @@ def _differences(frame: Frame, stored: Schema, layout: Layout) -> Iterator[tuple
     wanted = _schema(frame.layout, frame.version)
     for name, before in stored.items():
         if name not in wanted:
-            if any(frame.state.scan(stored_prefix(f"{name}/"))):  # an unused table can go, as in a rollback
+            if any(frame.state.scan(keys.stored_prefix(f"{name}/"))):  # an unused table can go, as in a rollback
                 yield f"the table {name} was removed", ""
             continue
         reported: list[str] = []

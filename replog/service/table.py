@@ -1,29 +1,25 @@
-"""Typed, ordered tables in the replicated state, and their secondary indexes.
+"""Typed, ordered tables in the replicated state.
 
 A row is stored under ``name/`` followed by its encoded key. Its value is ``[version, row]``. The *row version* is the
 service version of the last migration that the row has had, or 1. From it a reader knows which migrations the row still
 needs, and a watcher knows whether its own row type is out of date.
-
-An index entry is stored under ``table#index/`` followed by the encoded value and the row's encoded key. Its value is
-that key again, because long values and keys are shortened in the entry's own key.
 """
 
 from __future__ import annotations
 
-import copy
-import hashlib
 import typing
 from collections.abc import Callable, ItemsView, Iterator, MutableMapping, ValuesView
 from functools import cached_property
 from operator import itemgetter
-from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
+from typing import Any, Generic, NamedTuple, TypeVar, overload
 
-from replog.errors import Rejected
 from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 
 from . import keys
 from .annotations import Resolver
 from .context import Frame, current_frame, running
+from .index import Duplicate as Duplicate  # release 0.2 defined it here
+from .index import Index
 from .record_codecs import Keyed, Record
 from .row_loans import check_overwrite
 from .value_codecs import ANY, Mismatch, Shape, pack, unpack
@@ -32,15 +28,6 @@ K = TypeVar("K")
 V = TypeVar("V")
 _I = TypeVar("_I")
 _T = TypeVar("_T")
-
-ORDERED_BYTES_MAX: Final = 180
-"""An index orders values, and the keys of rows with equal values, by this many bytes of their encoding."""
-PREFIX_BYTES_MAX: Final = 100
-"""The longest prefix of a table or index, which leaves room for a shortened value and key."""
-
-
-class Duplicate(Rejected):
-    """A write would give two rows the same value in a unique index. ``args`` are the index's name and the value."""
 
 
 class RowMigration(NamedTuple):
@@ -132,7 +119,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _attach(self, name: str, resolver: Resolver, annotation: Any) -> None:
         """Name the table, and remember how to resolve its types."""
-        self.name, self._prefix = name, stored_prefix(f"{name}/")
+        self.name, self._prefix = name, keys.stored_prefix(f"{name}/")
         self._resolver, self._annotation = resolver, vars(self).get("__orig_class__", annotation)
 
     def _inherit_migrations(self, previous: Table[Any, Any]) -> None:
@@ -424,127 +411,3 @@ class _Values(ValuesView[V]):
 
     def __iter__(self) -> Iterator[V]:
         return (row for _, row in self._mapping.scan())
-
-
-def stored_prefix(text: str) -> bytes:
-    if len(prefix := text.encode()) > PREFIX_BYTES_MAX:
-        raise ValueError(f"the table or index name {text[:-1]} must be shorter than {PREFIX_BYTES_MAX} bytes")
-    return prefix
-
-
-def _shortened(encoded: bytes) -> bytes:
-    """Replace the end of a long encoding with a hash, so that an index entry fits in a key."""
-    if len(encoded) <= ORDERED_BYTES_MAX:
-        return encoded
-    return encoded[:ORDERED_BYTES_MAX] + hashlib.blake2b(encoded, digest_size=16).digest()
-
-
-def _row_at_start(frame: Frame, scan: int, stored_key: bytes) -> bytes | None:
-    """Return a stored row as it was when the command's index scan number ``scan`` began."""
-    found = None
-    for last_scan, data in reversed(frame.replaced_rows.get(stored_key, {}).items()):
-        if last_scan < scan:
-            break
-        found = data
-    return found or frame.state.get(stored_key)
-
-
-class Index(Generic[K, V, _I]):
-    """A secondary index, which each write to its table maintains. ``Table.index`` creates it.
-
-    While a migration builds the index, each lookup reads the whole table instead.
-    """
-
-    def __init__(self, table: Table[K, V], value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
-        if type(since) is not int or since < 1:
-            raise ValueError(f"since must be a version number of at least 1, not {since!r}")
-        self._table, self._value_of, self._is_unique, self._since = table, value_of, is_unique, since
-        self.name = ""
-        self._prefix = b""
-
-    def _attach(self, name: str) -> None:
-        self.name, self._prefix = name, stored_prefix(f"{self._table.name}#{name.rpartition('.')[2]}/")
-
-    def _copy_for(self, table: Table[K, V]) -> Index[K, V, _I]:
-        index = copy.copy(self)
-        index._table = table
-        return index
-
-    def __repr__(self) -> str:
-        return f"<replog.Index {self.name}>"
-
-    def find(self, value: _I, *, reverse: bool = False) -> Iterator[tuple[K, V]]:
-        """Iterate over the ``(key, row)`` pairs whose indexed value equals ``value``, in key order.
-
-        Args:
-            value: The value to look for.
-            reverse: Iterate in descending order.
-        """
-        return self._rows(self._position(value), None, None, reverse)
-
-    def scan(
-        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
-    ) -> Iterator[tuple[K, V]]:
-        """Iterate over ``(key, row)`` pairs in order of their indexed values.
-
-        Only the first 180 bytes of a value count for the order and the bounds.
-
-        Args:
-            start: The inclusive lower bound of the values. For tuples, a shorter tuple is allowed.
-            stop: The exclusive upper bound of the values.
-            prefix: Only values that start with this string, these bytes, or the items of this tuple.
-            reverse: Iterate in descending order.
-        """
-        first, last = (None if bound is None else self._position(bound) for bound in (start, stop))
-        shared = b"" if prefix is None else keys.encode_prefix(prefix)[:ORDERED_BYTES_MAX]
-        return self._rows(self._prefix + shared, first, last, reverse)
-
-    def _position(self, value: object) -> bytes:
-        try:
-            return self._prefix + _shortened(keys.encode(value))
-        except TypeError as error:
-            raise TypeError(f"the index {self.name}: {error}") from None
-
-    def _entry(self, key: bytes, row: V) -> bytes:
-        """Return the key of a row's index entry: the encoded indexed value, followed by the row's encoded ``key``."""
-        return self._position(self._value_of(row)) + _shortened(key)
-
-    def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
-        frame = current_frame("an index")
-        if not self._prefix:
-            raise RuntimeError("an index must be assigned to a class attribute of its service or part")
-        table: Table[K, V] = frame.layout.tables[self._table.name]
-        stored_keys = (table._prefix + key for key in self._keys(frame, prefix, start, stop, bool(reverse)))
-        scan = frame.index_scans = frame.index_scans + 1
-        found = ((stored_key, _row_at_start(frame, scan, stored_key)) for stored_key in stored_keys)
-        return ((table._key_of(key), table._lend(frame, key, data)) for key, data in found if data is not None)
-
-    def _keys(
-        self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
-    ) -> Iterator[bytes]:
-        """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds.
-
-        While a migration is still building the index, this reads the whole table instead.
-        """
-        if frame.layout.is_complete(self, frame):
-            return (key for _, key in frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
-        table = frame.layout.tables[self._table.name]
-        rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
-        entries = ((self._entry(key, table._decode_row(data)), key) for key, data in rows)
-        wanted = [
-            (at, key) for at, key in entries if at.startswith(prefix) and (start or b"") <= at < (stop or b"\xff")
-        ]
-        return (key for _, key in sorted(wanted, reverse=reverse))
-
-    def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
-        """Return the writes that update this index when a row changes. Raise ``Duplicate`` on a unique violation.
-
-        ``old`` is empty for an insert and ``new`` is empty for a deletion. Otherwise each holds one row.
-        """
-        before, after = [self._entry(key, row) for row in old], [self._entry(key, row) for row in new]
-        if before == after:
-            return []
-        value = self._value_of(new[0]) if new and self._is_unique else None
-        if value is not None and any(other != key for other in self._keys(frame, self._position(value))):
-            raise Duplicate(self.name, value)
-        return [*((entry, None) for entry in before), *((entry, key) for entry in after)]

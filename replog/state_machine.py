@@ -205,7 +205,6 @@ class StateMachine(abc.ABC):
 
     _replog_versions: tuple[int, int] = (1, 1)
     """The declared ``min_version`` and ``version``."""
-    """The declared ``min_version`` and ``version``."""
 
     def __init_subclass__(
         cls, *, version: int | None = None, min_version: int | None = None, **arguments: object
@@ -293,6 +292,10 @@ class StateMachine(abc.ABC):
             view: The read-only state between two commands.
         """
         return ()
+
+    def _replog_needs_preparation(self, old: int, new: int) -> bool:
+        """Return whether ``migrate_step`` has work to do before version ``new`` replaces ``old``, as well as after."""
+        return False
 
 
 def version_range(machine: StateMachine | type[StateMachine]) -> tuple[int, int]:

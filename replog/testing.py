@@ -6,7 +6,6 @@ It uses the production applier, so encodings, rollback, limits, timers and versi
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from types import TracebackType
 from typing import Any, Final
@@ -16,6 +15,7 @@ import msgspec
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.time_slice import never
+from replog.apply.machine_wrapper import MachineWrapper
 
 from .apply.applier import Applier
 from .apply.outcomes import Replies, SessionOpened
@@ -29,7 +29,7 @@ from .node.settings import NodeOptions
 from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
 from .service.methods import decode_request
-from .state_machine import Command, Migration, StateMachine, StateView, version_range
+from .state_machine import Command, Migration, StateMachine, version_range
 from .storage.state.memory_store import MemoryStateStore
 
 __all__ = ["InvariantViolated", "Sandbox", "TimerLoop"]
@@ -51,11 +51,11 @@ class TimerLoop(RuntimeError):
     """Timers in a ``Sandbox`` keep setting timers that are due at once, so log time cannot advance."""
 
 
-class _Observed(StateMachine):
+class _Observed(MachineWrapper):
     """Wraps a state machine and keeps its exceptions, of which the applier keeps only the text."""
 
     def __init__(self, machine: StateMachine) -> None:
-        self.machine, self._replog_versions = machine, version_range(machine)
+        super().__init__(machine)
         self.failures: dict[tuple[int, int], tuple[BaseException, TracebackType | None]] = {}
         """The exceptions of the current slot, by session and offset. A migration step has the session -1."""
         self.chained = 0
@@ -79,15 +79,6 @@ class _Observed(StateMachine):
         except BaseException as error:
             self.failures[-1, 0] = error, error.__traceback__
             raise
-
-    def query(self, view: StateView, request: bytes) -> bytes:
-        return self.machine.query(view, request)
-
-    def violations(self, view: StateView) -> Iterable[str]:
-        return self.machine.violations(view)
-
-    def check_state(self, view: StateView, description: bytes | None) -> bytes | None:
-        return self.machine.check_state(view, description)
 
 
 def _timer_name(payload: bytes) -> str:

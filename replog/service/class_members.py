@@ -13,7 +13,6 @@ from itertools import pairwise
 from typing import Any, Final
 
 from .annotations import Resolver, type_variables
-from .context import Frame
 from .index import Index
 from .method_lookup import METHOD_ATTRIBUTE
 from .methods import MARKER_ATTRIBUTE, Marker, Method
@@ -277,16 +276,17 @@ class Layout:
         return any(old < migration.to <= new for migration in table._migrations)
 
     def is_rebuilt(self, index: Index[Any, Any, Any], old: int, new: int) -> bool:
-        """Return whether the migration between two versions builds ``index`` from the rows."""
+        """Return whether the migration between two versions must check or build ``index``."""
         is_new = index._since > old or index not in self.at(old).indexes
         return index._since <= new and (is_new or self.is_converted(self.tables[index._table.name], old, new))
 
-    def is_complete(self, index: Index[Any, Any, Any], frame: Frame) -> bool:
-        """Return whether ``index`` has an entry for every row."""
-        if self.version == 1 or index._since > frame.version:
-            return self.version == 1
-        migration = frame.state.versions.migration
-        return migration is None or not self.is_rebuilt(index, migration.from_version, frame.version)
+    def rebuilt_indexes(self, old: int, new: int) -> list[Index[Any, Any, Any]]:
+        """Return the indexes whose entries may differ between two versions."""
+        return [index for index in self.indexes if self.is_rebuilt(index, old, new)]
+
+    def index_prefixes(self, version: int) -> set[bytes]:
+        """Return the prefixes of the indexes that are stored while ``version`` is active."""
+        return {index._prefix for index in self.at(version).indexes if index._since <= version}
 
 
 def _own_copy(part: Attachable, name: str, template: Any) -> Any:

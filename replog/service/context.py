@@ -18,6 +18,7 @@ class Frame(msgspec.Struct, gc=False):
         state: The ``TimerState`` of a command, or the ``StateView`` of a query.
         version: The active version of the service.
         time_ms: Log time, or None in a query.
+        upcoming: The ``UpcomingIndexes`` that writes must also maintain, while the next version is being prepared.
         loans: The mutable rows that the command has read or assigned, by stored key. See ``row_loans``.
         index_scans: The number of index scans begun.
         replaced_rows: The indexed rows that were overwritten or deleted after an index scan began, which that scan must
@@ -28,6 +29,7 @@ class Frame(msgspec.Struct, gc=False):
     state: Any
     version: int
     time_ms: int | None
+    upcoming: Any = None
     loans: dict[bytes, list[tuple[Any, Any, bytes]]] = {}
     index_scans: int = 0
     replaced_rows: dict[bytes, dict[int, bytes]] = {}

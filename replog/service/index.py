@@ -2,13 +2,15 @@
 
 An index entry is stored under ``table#index/`` followed by the encoded value and the row's encoded key. Its value is
 that key again, because long values and keys are shortened in the entry's own key.
+
+A migration that changes an index's entries keeps a second copy of them for a while (``upcoming_indexes``).
 """
 
 from __future__ import annotations
 
 import copy
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from replog.errors import Rejected
@@ -25,6 +27,10 @@ _I = TypeVar("_I")
 
 ORDERED_BYTES_MAX: Final = 180
 """An index orders values, and the keys of rows with equal values, by this many bytes of their encoding."""
+COPY: Final = b"+"
+"""Precedes the key of an entry in the second copy of an index."""
+CHANGED: Final = b"!"
+"""Precedes an index's prefix in the key that exists while the index has a second copy."""
 
 
 class Duplicate(Rejected):
@@ -48,10 +54,19 @@ def _row_at_start(frame: Frame, scan: int, stored_key: bytes) -> bytes | None:
     return found or frame.state.get(stored_key)
 
 
+def write_entries(frame: Frame, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    """Store each index entry with its row's key, or delete it if the key is None."""
+    for entry, key in changes:
+        if key is None:
+            frame.state.delete(entry)
+        else:
+            frame.state.put(entry, key)
+
+
 class Index(Generic[K, V, _I]):
     """A secondary index, which each write to its table maintains. ``Table.index`` creates it.
 
-    While a migration builds the index, each lookup reads the whole table instead.
+    Before the version that adds the index is active, each lookup reads the whole table instead.
     """
 
     def __init__(self, table: Table[K, V], value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
@@ -118,14 +133,33 @@ class Index(Generic[K, V, _I]):
         found = ((stored_key, _row_at_start(frame, scan, stored_key)) for stored_key in stored_keys)
         return ((table._key_of(key), table._lend(frame, key, data)) for key, data in found if data is not None)
 
+    def _source(self, frame: Frame) -> bytes | None:
+        """Return what precedes the keys of the entries that cover every row: ``b""``, or ``COPY`` during a migration.
+
+        Returns None if there are no such entries. That is so before the index's version, and during a migration that
+        began below cluster version 11.
+        """
+        if self._since > frame.version:
+            return None
+        migration = frame.state.versions.migration
+        if migration is None or not frame.layout.is_rebuilt(self, migration.from_version, frame.version):
+            return b""
+        if not migration.prepared_for:
+            return None
+        return COPY if self._is_changed(frame) else b""
+
+    def _is_changed(self, frame: Frame) -> bool:
+        """Return whether the migration has found that the new version has other entries than the old one."""
+        return frame.state.get(CHANGED + self._prefix) is not None
+
     def _keys(
         self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
     ) -> Iterator[bytes]:
-        """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds.
-
-        While a migration is still building the index, this reads the whole table instead.
-        """
-        if frame.layout.is_complete(self, frame):
+        """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds."""
+        source = b"" if frame.layout.version == 1 else self._source(frame)
+        if source:
+            prefix, start, stop = source + prefix, start and source + start, stop and source + stop
+        if source is not None:
             return (key for _, key in frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
         table = frame.layout.tables[self._table.name]
         rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
@@ -146,4 +180,13 @@ class Index(Generic[K, V, _I]):
         value = self._value_of(new[0]) if new and self._is_unique else None
         if value is not None and any(other != key for other in self._keys(frame, self._position(value))):
             raise Duplicate(self.name, value)
-        return [*((entry, None) for entry in before), *((entry, key) for entry in after)]
+        return self._moves(frame, key, before, after)
+
+    def _moves(
+        self, frame: Frame, key: bytes, before: list[bytes], after: list[bytes]
+    ) -> list[tuple[bytes, bytes | None]]:
+        """Return the writes that replace a row's entries ``before`` with ``after``, in each copy of the index."""
+        moves = [*((entry, None) for entry in before), *((entry, key) for entry in after)]
+        if frame.layout.version > 1 and self._source(frame) == COPY:
+            moves += [(COPY + entry, value) for entry, value in moves]
+        return moves

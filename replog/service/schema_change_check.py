@@ -256,7 +256,7 @@ def _stale_indexes(frame: Frame) -> Iterator[str]:
     layout: Layout = frame.layout
     for index in layout.indexes:
         table: Any = layout.tables[index._table.name]
-        rows = islice(frame.state.scan(table._prefix), SAMPLED_ROWS) if layout.is_complete(index, frame) else ()
+        rows = islice(frame.state.scan(table._prefix), SAMPLED_ROWS) if index._source(frame) == b"" else ()
         entries = (index._entry(key[len(table._prefix) :], table._decode_row(data)) for key, data in rows)
         if any(frame.state.get(entry) is None for entry in entries):
             yield f"the index {index.name} computes other values than it has stored"

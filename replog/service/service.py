@@ -21,6 +21,7 @@ from .context import Frame, current_frame, running
 from .method_lookup import method_of
 from .methods import decode_request, encode_rejection
 from .row_loans import check_loans
+from .upcoming_indexes import upcoming_indexes
 
 _P = ParamSpec("_P")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -184,9 +185,15 @@ class Service(Scheduling, StateMachine):
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
         """Rewrite some rows and index entries for a new version. replog calls this; do not override it."""
-        frame = Frame(self._replog_layout.at(migration.version), state, migration.version, migration.time_ms)
-        with _entered(frame):
+        layout = self._replog_layout
+        upcoming = upcoming_indexes(layout, state.versions)
+        with _entered(Frame(layout.at(migration.version), state, migration.version, migration.time_ms)) as frame:
+            if upcoming is not None:
+                return row_migration.preparation_step(frame, upcoming, migration.cursor)
             return row_migration.migrate_step(frame, migration.from_version, migration.cursor)
+
+    def _replog_needs_preparation(self, old: int, new: int) -> bool:
+        return bool(self._replog_layout.at(new).rebuilt_indexes(old, new))
 
     def check_state(self, view: StateView, description: bytes | None) -> bytes:
         """Compare the tables with those that wrote the state. replog calls this; do not override it."""
@@ -236,8 +243,9 @@ def _instance(service: Service, layout: Layout) -> Any:
 
 def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: int | None) -> bytes:
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
-    request, layout = decode_request(data), service._replog_layout
+    request, layout, upcoming = decode_request(data), service._replog_layout, None
     if version != layout.version or (method := layout.methods.get(request.method)) is None:
+        upcoming = upcoming_indexes(layout, state.versions)
         method, layout = layout.method(request.method, version), layout.at(version)
         service = _instance(service, layout)
     if request.version != version and request.version:
@@ -247,7 +255,7 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
         time_ms = None
     elif not is_logged:
         raise TypeError(f"{method.name} is a command, and cannot run as a query")
-    token = running.set(frame := Frame(layout, state, version, time_ms))
+    token = running.set(frame := Frame(layout, state, version, time_ms, upcoming))
     try:
         reply = method.run(service, request.arguments)
         if frame.loans:

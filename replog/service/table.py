@@ -19,7 +19,7 @@ from . import keys
 from .annotations import Resolver
 from .context import Frame, current_frame, running
 from .index import Duplicate as Duplicate  # release 0.2 defined it here
-from .index import Index
+from .index import Index, write_entries
 from .record_codecs import Keyed, Record
 from .row_loans import check_overwrite
 from .value_codecs import ANY, Mismatch, Shape, pack, unpack
@@ -247,7 +247,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             check_overwrite(frame, stored_key, row)
             self._write(frame, stored_key, data)
             frame.loans[stored_key] = [(self, row, data)]
-        elif frame.time_ms is not None and self.name in frame.layout.unindexed:
+        elif frame.time_ms is not None and frame.upcoming is None and self.name in frame.layout.unindexed:
             frame.state.put(stored_key, data)
         else:
             self._write(frame, stored_key, data)
@@ -262,15 +262,15 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         if frame.time_ms is None:
             raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
         changes = () if self.name in frame.layout.unindexed else self._index_changes(frame, stored_key, data)
+        replaced = None if frame.upcoming is None else frame.state.get(stored_key)
         if data is None:
             frame.state.delete(stored_key)
         else:
             frame.state.put(stored_key, data)
-        for entry, key in changes:
-            if key is None:
-                frame.state.delete(entry)
-            else:
-                frame.state.put(entry, key)
+        if changes:
+            write_entries(frame, changes)
+        if frame.upcoming is not None:
+            frame.upcoming.follow(frame, self.name, stored_key, replaced, data)
         if frame.loans:
             frame.loans.pop(stored_key, None)
 

@@ -24,6 +24,7 @@ import msgspec
 from replog import testing
 from replog.apply.applier import Applier
 from replog.apply.execution.command_loop import Outcome
+from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.sessions.session_table import SessionOptions
 from replog.errors import CommandFailed
 from replog.paxos.ballot import Slot
@@ -31,7 +32,7 @@ from replog.service.methods import Method, decode_request
 from replog.service.record_codecs import Keyed, Record
 from replog.service.service import Service
 from replog.service.value_codecs import pack
-from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
+from replog.state_machine import Command
 from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers.violations import Violation
@@ -187,7 +188,7 @@ class _StepSandbox(testing.Sandbox):
             self.timers_fired += self._applier.timers_fired - fired_before
 
 
-class _Replay(StateMachine):
+class _Replay(MachineWrapper):
     """Replays a simulation's log on a service. It records the commands, and checks the invariants after each.
 
     Attributes:
@@ -197,8 +198,7 @@ class _Replay(StateMachine):
     """
 
     def __init__(self, service: Service, options: SessionOptions, log: Sequence[bytes]) -> None:
-        self._service = service
-        self._replog_versions = version_range(self._service)
+        super().__init__(service)
         self.violation = ""
         self.steps: list[Step] = []
         self.start_ms = self._time_ms = 0
@@ -218,15 +218,9 @@ class _Replay(StateMachine):
                 self.steps.append(timedelta(milliseconds=command.time_ms - self._time_ms))
             self.start_ms, self._time_ms = self.start_ms or command.time_ms, command.time_ms
             self.steps += [command.payload] if command.session else []
-        reply = self._service.apply(state, command)
-        self.violation = self.violation or "; ".join(self._service.violations(state))
+        reply = self.machine.apply(state, command)
+        self.violation = self.violation or "; ".join(self.machine.violations(state))
         return reply
-
-    def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
-        return self._service.migrate_step(state, migration)
-
-    def query(self, view: StateView, request: bytes) -> bytes:
-        return self._service.query(view, request)
 
 
 def _class_name(value: object) -> str:

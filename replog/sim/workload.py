@@ -20,9 +20,10 @@ import msgspec
 
 from replog.apply.execution.fixed_stack import FRAMES
 from replog.apply.loader import call_user_code, load_state_machine
+from replog.apply.machine_wrapper import MachineWrapper
 from replog.errors import ConfigError
 from replog.service.service import Service
-from replog.state_machine import Command, Migration, State, StateMachine, StateView, TimerState, version_range
+from replog.state_machine import Command, Migration, State, StateMachine, StateView, TimerState
 
 from .service_workload import ServiceWorkload
 
@@ -198,7 +199,7 @@ def joined(all_found: Iterable[Findings]) -> Findings:
     return together
 
 
-class FlakyMemoryMachine(StateMachine):
+class FlakyMemoryMachine(MachineWrapper):
     """A state machine wrapper that injects transient ``MemoryError``s, which must not affect the results.
 
     The simulator also uses this wrapper in the replay subprocesses, so that ``apply`` has the same stack depth there.
@@ -214,8 +215,7 @@ class FlakyMemoryMachine(StateMachine):
         self._findings = findings or Findings()
         self.misuse = ""
         """A description of the mistake if ``apply`` has returned something other than bytes, otherwise ""."""
-        self.machine = machine
-        self._replog_versions = version_range(machine)
+        super().__init__(machine)
         self._random = random
         self._rate = rate
         self._is_again = False
@@ -237,9 +237,6 @@ class FlakyMemoryMachine(StateMachine):
             self.misuse = f"returns a {type(reply).__name__}, not bytes"
         return reply
 
-    def migrate_step(self, state: State, migration: Migration) -> bytes | None:
-        return self.machine.migrate_step(state, migration)
-
     def query(self, view: StateView, request: bytes) -> bytes:
         try:
             return self.machine.query(view, request)
@@ -247,9 +244,6 @@ class FlakyMemoryMachine(StateMachine):
             self._findings.queries_failed += 1
             self._findings.query_failure = self._findings.query_failure or f"{type(error).__name__}: {error}"
             raise
-
-    def violations(self, view: StateView) -> Iterable[str]:
-        return self.machine.violations(view)
 
 
 class BytesWorkload:

@@ -147,6 +147,7 @@ class NodeVersions:
         is_refuted: Whether the node answers nothing until a snapshot has replaced its state.
         needed_code: The fingerprint of the code whose revealed results this node's code does not reproduce, if known.
         awaited_members: The absent members that this leader waits for, because they may have revealed results.
+        activating_version: The version that takes effect once the migration has built its indexes, or None.
     """
 
     python: str = ""
@@ -171,6 +172,7 @@ class NodeVersions:
     is_refuted: bool = False
     needed_code: str = ""
     awaited_members: tuple[str, ...] = ()
+    activating_version: int | None = None
 
 
 @attrs.frozen(kw_only=True)

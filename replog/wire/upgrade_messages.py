@@ -46,7 +46,7 @@ class UpgradeState(enum.StrEnum):
     MIGRATING = "migrating"
     """The version is in force, and its rows are being migrated."""
     PAUSED = "paused"
-    """The version is in force, and a step of its migration has failed."""
+    """A step of the version's migration has failed."""
     DONE = "done"
     UNREACHED = "unreached"
     """The request is refused because a member is not connected to the leader."""

@@ -7,6 +7,8 @@
     ActivateMachine    raises the machine version and starts a migration, or resumes one     yes
     MigrateStep        runs the next step of the migration                                   yes
 
+If the migration begins with a preparation, the last step of that raises the machine version.
+
 ``PrepareCluster`` may reach a node of an older release, which skips it. It therefore changes no replicated state. A
 leader proposes ``ActivateCluster`` only after every member has reported a durable mark (``node.deploys.upgrades``).
 
@@ -41,6 +43,7 @@ from replog.storage.state.interface import StateStore
 from .versions import (
     BASE_CLUSTER_VERSION,
     CLUSTER_VERSION_10,
+    CLUSTER_VERSION_11,
     NEWEST_CLUSTER_VERSION,
     VERSIONS_KEY,
     LocalVersions,
@@ -81,7 +84,7 @@ class VersionGate:
     def check(self, slot: Slot, versions: Versions) -> None:
         """Raise ``UnsupportedVersion`` if ``versions``, in force at ``slot``, are newer than this node's code."""
         _check_cluster_version(slot, versions.cluster)
-        if versions.machine > self.local.machine_max:
+        if versions.newest_machine > self.local.machine_max:
             raise unsupported_machine(self.local, versions, slot)
 
     @property
@@ -120,17 +123,19 @@ class VersionGate:
                 after = self._activated(entry.version) if entry.membership_version == membership_version else before
             case MigrateStep(version, step):
                 progress = before.migration
-                if progress is None or progress.error or (version, step) != (before.machine, progress.steps):
+                if progress is None or progress.error or (version, step) != (before.newest_machine, progress.steps):
                     return
                 reply, has_failed = yield from self._loop.run_without_session(self._run_step, b"", run, time_ms)
-                after = replace(before, migration=_after_step(progress, reply, has_failed=has_failed))
+                after = _after_step(before, progress, reply, has_failed=has_failed)
             case _:
                 assert_never(entry)
         self.check(run.slot, after)
         if after != before:
             self._set(after)
             progress = after.migration
+            position: tuple[int | bytes, ...]
             position = () if progress is None else (progress.steps, progress.cursor, bool(progress.error))
+            position += (after.newest_machine,) if after.is_preparing else ()
             run.digest.note(FoundCluster.__struct_config__.tag, after.cluster, after.machine, *position)
 
     def apply_as_witness(self, slot: Slot, submissions: list[bytes]) -> None:
@@ -160,17 +165,25 @@ class VersionGate:
         """
         versions, progress = self.versions, self.versions.migration
         if progress is not None:
-            return replace(versions, migration=replace(progress, error="")) if version == versions.machine else versions
+            if version != versions.newest_machine or not progress.error:
+                return versions
+            # Corrected code may prepare other data, so a preparation starts again.
+            cursor = b"" if versions.is_preparing else progress.cursor
+            return replace(versions, migration=replace(progress, error="", cursor=cursor))
         if versions.cluster < CLUSTER_VERSION_10 or version <= versions.machine:
             return versions
+        if versions.cluster >= CLUSTER_VERSION_11 and self._machine._replog_needs_preparation(
+            versions.machine, version
+        ):
+            return replace(versions, migration=MigrationProgress(versions.machine, prepared_for=version))
         return replace(versions, machine=version, migration=MigrationProgress(versions.machine))
 
     def _run_step(self, state: State, command: Command) -> bytes:
         """Call the state machine's ``migrate_step``, and encode its result as a command's reply."""
-        progress = self.versions.migration
+        progress, version = self.versions.migration, self.versions.newest_machine
         assert progress is not None
         migration = Migration(
-            progress.from_version, command.version, progress.cursor, command.slot, command.time_ms, command.offset
+            progress.from_version, version, progress.cursor, command.slot, command.time_ms, command.offset
         )
         cursor = self._machine.migrate_step(state, migration)
         if cursor is None:
@@ -197,12 +210,14 @@ class VersionGate:
             self.local = replace(self.local, durable=self._flushing_version)
 
 
-def _after_step(progress: MigrationProgress, reply: bytes, *, has_failed: bool) -> MigrationProgress | None:
+def _after_step(versions: Versions, progress: MigrationProgress, reply: bytes, *, has_failed: bool) -> Versions:
     if has_failed:
-        return replace(
-            progress, error=reply.decode(errors="replace") or "the step failed", failures=progress.failures + 1
-        )
-    return None if reply == _DONE else replace(progress, steps=progress.steps + 1, cursor=reply[len(_MORE) :])
+        error = reply.decode(errors="replace") or "the step failed"
+        return replace(versions, migration=replace(progress, error=error, failures=progress.failures + 1))
+    if reply != _DONE:
+        return replace(versions, migration=replace(progress, steps=progress.steps + 1, cursor=reply[len(_MORE) :]))
+    rest = replace(progress, steps=progress.steps + 1, cursor=b"") if versions.is_preparing else None
+    return replace(versions, machine=versions.newest_machine, migration=rest)
 
 
 def _check_cluster_version(slot: Slot, version: int) -> None:

@@ -34,7 +34,10 @@ class Records(Protocol):
 
 
 class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
-    """An unfinished migration of rows to the machine version in force.
+    """An unfinished migration of rows to a new machine version.
+
+    The new version normally takes effect at once, and the steps follow. From cluster version 11, a state machine can
+    ask for a *preparation*: steps that run while the old version is still in force. A service builds its indexes then.
 
     Attributes:
         from_version: The machine version before the activation.
@@ -42,6 +45,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
         cursor: What the last step returned. Empty before the first step.
         error: Why the last step failed, which pauses the migration. The text may differ between replicas.
         failures: The number of steps that have failed.
+        prepared_for: The new version if the migration begins with a preparation, otherwise 0.
     """
 
     from_version: int
@@ -49,6 +53,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
     cursor: bytes = b""
     error: str = ""
     failures: int = 0
+    prepared_for: int = 0
 
 
 class Versions(msgspec.Struct, array_like=True, frozen=True):
@@ -62,6 +67,16 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     def oldest_machine(self) -> int:
         """The oldest machine version whose rows the state may still contain."""
         return self.machine if self.migration is None else self.migration.from_version
+
+    @property
+    def newest_machine(self) -> int:
+        """The newest machine version that was activated. It is above ``machine`` during a preparation."""
+        return self.machine if self.migration is None else self.migration.prepared_for or self.machine
+
+    @property
+    def is_preparing(self) -> bool:
+        """Whether a version was activated, and takes effect when its preparation ends."""
+        return self.newest_machine > self.machine
 
 
 class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
@@ -98,15 +113,16 @@ def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> 
     """Return the error that stops a node whose state machine lacks a version that ``slot`` needs."""
     has = f"the state machine {local.machine} has {describe_range(local.machine_min, local.machine_max)}"
     stop = "The node stops before that slot and loses nothing."
-    if versions.machine > local.machine_max:
+    if (newest := versions.newest_machine) > local.machine_max:
+        phase = "being activated" if versions.is_preparing else "in force"
         return UnsupportedVersion(
-            f"this node's code is too old: {has}, but version {versions.machine} is in force at slot {slot:,}. {stop} "
-            f"Start it with code that has version {versions.machine}."
+            f"this node's code is too old: {has}, but version {newest} is {phase} at slot {slot:,}. {stop} "
+            f"Start it with code that has version {newest}."
         )
     needed = versions.oldest_machine
     fact = f"version {needed} is in force"
     if versions.migration is not None:
-        fact = f"the migration from version {needed} to {versions.machine} is unfinished"
+        fact = f"the migration from version {needed} to {newest} is unfinished"
     return UnsupportedVersion(
         f"this node's code is too new: {has}, but {fact} at slot {slot:,}. {stop} Start it with code whose min_version "
         f"is at most {needed}, or while a member that has finished `replog upgrade activate {local.machine_min}` can "

@@ -35,6 +35,8 @@ def status(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 2.0, json
 
 def _print_status(found: UpgradeStatus) -> None:
     print_text(f"in force: cluster version {found.cluster_version}, state machine version {found.machine_version}")
+    if found.activating_version:
+        print_text(f"activating: version {found.activating_version} takes effect when its indexes are built")
     if found.migration_error:
         print_text(f"migration: paused after {found.migration_steps:,} steps: {shown(found.migration_error)}")
     elif found.is_migrating:
@@ -100,6 +102,7 @@ def activate(
 
     Every member except witnesses must be running code that has the version. If the version is already in force, nothing
     happens, except that a paused migration is resumed. A migration that outlasts the timeout continues by itself.
+    A service builds its indexes before the version takes effect, and the command waits as long as that makes progress.
 
     Example: `replog upgrade activate 2 --endpoints 10.0.0.1:7101`
 

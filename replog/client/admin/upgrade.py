@@ -55,13 +55,14 @@ class UpgradeStatus:
         machine_version: The state machine version in force.
         cluster_version_available: The newest cluster version that every member has; None if one did not answer.
         machine_version_available: The same for the state machine. Witnesses do not count.
-        is_migrating: Whether rows are still being converted to ``machine_version``.
+        is_migrating: Whether a migration is unfinished.
         migration_steps: The number of steps of that migration that have succeeded.
         migration_error: Why that migration is paused; empty if it is not.
         members: One entry for each member.
         code_in_force: The code fingerprint in force. Empty before cluster version 10.
         is_guarded: Whether replies wait until a quorum has computed the same result.
         next_steps: Advice for the operator; empty if no action is needed.
+        activating_version: The version that takes effect once the migration has built its indexes, or None.
     """
 
     cluster_version: int
@@ -75,6 +76,7 @@ class UpgradeStatus:
     next_steps: tuple[str, ...] = ()
     code_in_force: str = ""
     is_guarded: bool = False
+    activating_version: int | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -131,6 +133,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         members=members,
         code_in_force=newest.code_in_force,
         is_guarded=newest.is_guarded,
+        activating_version=newest.activating_version,
     )
     return attrs.evolve(status, next_steps=tuple(code_advice(rows) or _next_steps(status, full)))
 
@@ -152,7 +155,8 @@ def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterat
         else:
             yield "when you no longer need to roll replog back, run `replog upgrade finalize`."
     if status.migration_error:
-        yield f"deploy a corrected migrate_step, then run `replog upgrade activate {status.machine_version}` again."
+        version = status.activating_version or status.machine_version
+        yield f"deploy a corrected migrate_step, then run `replog upgrade activate {version}` again."
     elif newest_machine > status.machine_version and not status.is_migrating:
         activate = f"run `replog upgrade activate {newest_machine}`"
         if lacking := [node for node, version in machines.items() if version < newest_machine]:
@@ -214,6 +218,9 @@ async def request_upgrade(
 ) -> UpgradeResult:
     """Repeat an ``UpgradeRequest`` at the current leader until the version is in force and its rows are migrated.
 
+    A service builds its indexes before the version takes effect. Each step of that starts the timeout again, so that a
+    caller who waits for the version does not need to know the size of the tables.
+
     Args:
         machine_version: The state machine version to activate, or 0 to finalize the cluster version.
         cluster: The expected cluster id. Empty accepts the cluster of the first node that answers.
@@ -232,6 +239,8 @@ async def request_upgrade(
     while True:
         answer = await leader.ask(UpgradeRequest(1, machine_version, resume_after), deadline_s)
         state, now_s = answer and answer.state, anyio.current_time()
+        if machine_version and answer and last and state is last.state is UpgradeState.PROPOSED and answer != last:
+            deadline_s = now_s + timeout_s
         last, has_changed = answer or last, has_changed or state is UpgradeState.PROPOSED
         if answer is not None and state is UpgradeState.DONE:
             if not (machine_version or has_changed) and answer.cluster_version < NEWEST_CLUSTER_VERSION:

@@ -85,6 +85,10 @@ def _is_outdated(applier: ApplierPort) -> bool:
     return applier.refutation is not None and applier.refutation.is_outdated
 
 
+def _machine_versions(versions: Versions) -> tuple[int, int, int]:
+    return versions.oldest_machine, versions.machine, versions.newest_machine
+
+
 def _too_new(applier: ApplierPort) -> UnsupportedVersion:
     return unsupported_machine(applier.local_versions, applier.versions, applier.applied_through + 1)
 
@@ -162,7 +166,7 @@ class Upgrades:
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
         if progress is not None and not (progress.error or self._is_paused()):
-            return self._propose(MigrateStep(applier.versions.machine, progress.steps), now_s)
+            return self._propose(MigrateStep(applier.versions.newest_machine, progress.steps), now_s)
         return False
 
     def is_newer_state_known(self) -> bool:
@@ -185,7 +189,7 @@ class Upgrades:
     def _follow(self, applier: ApplierPort) -> None:
         """React to a change of the applier's versions: log it, schedule a flush and update the advertised versions."""
         before, versions, local = self._versions, applier.versions, applier.local_versions
-        is_switched = (before.machine, before.oldest_machine) != (versions.machine, versions.oldest_machine)
+        is_switched = _machine_versions(before) != _machine_versions(versions)
         if is_switched or local.prepared > self._local.prepared:
             self._flush_soon()
         if versions != before:
@@ -200,7 +204,7 @@ class Upgrades:
         if (after.cluster, after.machine) != (before.cluster, before.machine):
             self._log.info("versions_activated", cluster_version=after.cluster, machine_version=after.machine)
         if after.migration is not None and after.migration.error:
-            self._log.warning("migration_paused", machine_version=after.machine, reason=after.migration.error)
+            self._log.warning("migration_paused", machine_version=after.newest_machine, reason=after.migration.error)
         elif after.migration is None and before.migration is not None:
             self._log.info("migration_finished", machine_version=after.machine)
 
@@ -252,14 +256,16 @@ class Upgrades:
 
     def _plan_activation(self, request: UpgradeRequest, versions: Versions) -> _Plan:
         target, progress = request.machine_version, versions.migration
-        if target == versions.machine:
+        if target == versions.newest_machine:
             if progress is None:
                 return UpgradeState.DONE, "", None
             if not progress.error:
-                return UpgradeState.MIGRATING, f"{progress.steps:,} steps of the migration are done", None
+                state = UpgradeState.PROPOSED if versions.is_preparing else UpgradeState.MIGRATING
+                return state, f"{progress.steps:,} steps of the migration are done", None
             if request.resume_after != progress.failures:
+                phase = "is not in force yet, and" if versions.is_preparing else "is in force, but"
                 reason = (
-                    f"state machine version {target} is in force, but its migration is paused because step "
+                    f"state machine version {target} {phase} its migration is paused because step "
                     f"{progress.steps + 1:,} failed: {progress.error}. The step's writes were undone. Deploy a "
                     "corrected migrate_step, then activate the version again."
                 )
@@ -314,7 +320,7 @@ def _why_impossible(target: int, versions: Versions) -> str:
     if versions.cluster < CLUSTER_VERSION_10:
         return f"cluster version {versions.cluster} has no state machine versions; run `replog upgrade finalize` first"
     if versions.migration is not None:
-        return f"the migration to version {versions.machine} is unfinished; see `replog upgrade status`"
+        return f"the migration to version {versions.newest_machine} is unfinished; see `replog upgrade status`"
     return ""
 
 

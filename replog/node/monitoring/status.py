@@ -157,6 +157,7 @@ def _versions(driver: Driver) -> NodeVersions:
         is_refuted=driver.applier.is_refuted,
         needed_code=driver.verifier.needed_code,
         awaited_members=() if halt is None else tuple(map(node_name, halt.awaited)),
+        activating_version=versions.newest_machine if versions.is_preparing else None,
     )
 
 

@@ -15,6 +15,7 @@ from replog.apply.applier import Applier
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.state_access import StagedState
 from replog.apply.limits import REPLY_BYTES_MAX
+from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.outcomes import Replies
 from replog.apply.sessions.session_table import SessionOptions
 from replog.client.core.reads import Read
@@ -34,7 +35,7 @@ from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
 from replog.service.methods import is_rejection
 from replog.sim.code_versions import Behaviour
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
-from replog.state_machine import Command, Migration, State, StateMachine, StateView, version_range
+from replog.state_machine import Command, Migration, State, StateMachine
 
 from .deploys import DeployChecker
 from .protocol import ProtocolChecker, Violation, ViolationFound
@@ -204,12 +205,11 @@ class History:
         self.answered.append(read)
 
 
-class _Counting(StateMachine):
+class _Counting(MachineWrapper):
     """A state machine wrapper that records each command, its log position and its result."""
 
     def __init__(self, machine: StateMachine) -> None:
-        self.machine = machine
-        self._replog_versions = version_range(machine)
+        super().__init__(machine)
         self.ran: dict[Place, Ran] = {}
         self.seen: dict[bytes, Place] = {}
         self.rejected: set[Place] = set()
@@ -239,12 +239,6 @@ class _Counting(StateMachine):
         cursor = self.machine.migrate_step(state, migration)
         self.timers.on_succeeded(state.timer_writes)
         return cursor
-
-    def query(self, view: StateView, request: bytes) -> bytes:
-        return self.machine.query(view, request)
-
-    def violations(self, view: StateView) -> Iterable[str]:
-        return self.machine.violations(view)
 
 
 def judge(

@@ -144,7 +144,7 @@ class WatchedApplier(Applier):
         """Check that the node's code may apply ``slot``: it has the versions in force, and knows every activation."""
         release, versions, name = self._host.release, self.versions, node_name(self._host.node)
         oldest, newest = release.machine_range
-        is_in_range = oldest <= versions.oldest_machine and versions.machine <= newest
+        is_in_range = oldest <= versions.oldest_machine and versions.newest_machine <= newest
         if self.log_time_ms and not self.is_stateless and not is_in_range:
             raise violation(
                 "versions",

@@ -1,0 +1,195 @@
+"""Indexes during a migration: every lookup is right, and from cluster version 11 none reads its whole table."""
+
+import contextlib
+import random
+
+import pytest
+
+import replog
+from replog import testing
+from replog.apply.submission_format import ActivateCluster, ActivateMachine, MigrateStep
+from replog.service import migration
+from replog.service.index import Index
+from replog.testing import Sandbox
+
+from .migrating import First, Second
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
+
+
+def started(monkeypatch, machine, cluster_version=11):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", cluster_version)
+    return Sandbox(machine)
+
+
+def steps(sandbox, version=2):
+    """Activate a version, and yield the versions in force before each step of its migration."""
+    sandbox._apply(ActivateMachine(version, 1))
+    while (versions := sandbox._applier.versions).migration and not versions.migration.error:
+        yield versions
+        sandbox._apply(MigrateStep(version, versions.migration.steps))
+
+
+def stored(sandbox):
+    return dict(sandbox._store.scan(b"", None))
+
+
+def write_at_random(sandbox, people, draw):
+    number, name, age = draw.randrange(10), draw.choice("abcdefghijkl"), draw.randrange(6)
+    if draw.random() < 0.25:
+        sandbox.call(First.remove, number)
+        people.pop(number, None)
+        return
+    is_taken = any(row[0] == name for other, row in people.items() if other != number)
+    with pytest.raises(replog.Duplicate) if is_taken else contextlib.nullcontext():
+        sandbox.call(First.save, number, name, age)
+        people[number] = name, age
+
+
+@pytest.mark.parametrize(("cluster_version", "seed"), [(10, 0), (10, 1), *((11, seed) for seed in range(8))])
+def test_writes_between_the_steps_leave_every_index_right(monkeypatch, cluster_version, seed):
+    sandbox, people, draw = started(monkeypatch, First(), cluster_version), {}, random.Random(seed)
+    for _ in range(12):
+        write_at_random(sandbox, people, draw)
+    sandbox.restart(Second())
+    for _ in steps(sandbox):
+        sandbox._check_invariants()
+        write_at_random(sandbox, people, draw)
+        if draw.random() < 0.1:
+            sandbox.restart()
+    fresh = Sandbox(Second())
+    for number, row in people.items():
+        fresh.call(Second.save, number, *row)
+    assert stored(sandbox) == stored(fresh)
+
+
+def filled(monkeypatch, cluster_version=11):
+    sandbox = started(monkeypatch, First(), cluster_version)
+    for number in range(12):
+        sandbox.call(First.save, number, f"name {number}", number)
+    sandbox.restart(Second())
+    return sandbox
+
+
+@pytest.mark.parametrize(("cluster_version", "is_bounded"), [(10, False), (11, True)])
+def test_no_lookup_computes_the_entries_of_other_rows(monkeypatch, cluster_version, is_bounded):
+    sandbox, entries, most = filled(monkeypatch, cluster_version), [], 0
+    entry = Index._entry
+    monkeypatch.setattr(Index, "_entry", lambda *arguments: entries.append(1) or entry(*arguments))
+    for _ in steps(sandbox):
+        entries.clear()
+        assert sandbox.call(First.named, "name 7") == [7]
+        sandbox._applier.violations()  # scans every index
+        most = max(most, len(entries))
+    assert (most == 0) == is_bounded
+
+
+def test_the_version_takes_effect_after_the_indexes_are_built(monkeypatch):
+    sandbox = filled(monkeypatch)
+    phases = {
+        (versions.machine, any(key.startswith(b"people#added/") for key in stored(sandbox)))
+        for versions in steps(sandbox)
+    }
+    assert phases == {(1, False), (1, True), (2, True)}
+
+
+def test_a_kept_index_is_never_rewritten(monkeypatch):
+    sandbox = filled(monkeypatch)
+
+    def kept():
+        return [key for key in stored(sandbox) if b"#kept/" in key or b"#rarely_changed/" in key]
+
+    before = kept()
+    assert all(kept() == before for _ in steps(sandbox))
+
+
+def test_a_write_behind_the_cursor_can_show_that_an_index_has_changed(monkeypatch):
+    sandbox = filled(monkeypatch)
+    last = max(versions.migration.steps for versions in steps(filled(monkeypatch)) if versions.is_preparing)
+    for versions in steps(sandbox):
+        if versions.migration.steps == last:
+            sandbox.call(First.save, 0, "c", 0)
+        sandbox._check_invariants()
+    sandbox._check_invariants()
+
+
+def test_a_migration_that_began_below_cluster_version_11_keeps_its_rules(monkeypatch):
+    sandbox = filled(monkeypatch, cluster_version=10)
+    for versions in steps(sandbox):
+        assert versions.machine == 2
+        sandbox._apply(ActivateCluster(11))
+        sandbox._check_invariants()
+    assert not any(key.startswith((b"+", b"!")) for key in stored(sandbox))
+
+
+def test_code_without_the_new_version_stops_during_the_preparation(monkeypatch):
+    sandbox = filled(monkeypatch)
+    assert next(steps(sandbox)).machine == 1
+    with pytest.raises(replog.UnsupportedVersion, match="version 2 is being activated"):
+        sandbox.restart(First())
+
+
+class Numbers(replog.Service):
+    numbers = replog.Table[int, int]()
+
+    @replog.command
+    def put(self, key: int, number: int) -> None:
+        self.numbers[key] = number
+
+
+def indexed(value_of):
+    class Indexed(Numbers, version=2):
+        by_value = Numbers.numbers.index(value_of, since=2)
+
+        @replog.query(since=2)
+        def ordered(self) -> list[int]:
+            return [key for key, _ in self.by_value.scan()]
+
+    return Indexed
+
+
+def with_numbers(*numbers):
+    sandbox = Sandbox(Numbers())
+    for key, number in enumerate(numbers):
+        sandbox.call(Numbers.put, key, number)
+    return sandbox
+
+
+def test_a_row_that_the_new_index_refuses_is_written_and_pauses_the_preparation():
+    sandbox, new = with_numbers(1, 2, 3, 4, 5), indexed(lambda number: 60 // number)
+    sandbox.restart(new())
+    for versions in steps(sandbox):
+        if versions.migration.steps == 3:  # behind the cursor, in a table that has no index yet
+            sandbox.call(Numbers.put, 0, 0)
+    versions = sandbox._applier.versions
+    assert (versions.machine, "ZeroDivisionError" in versions.migration.error) == (1, True)
+    sandbox.call(Numbers.put, 0, 6)
+    sandbox.upgrade()
+    assert sandbox.call(new.ordered) == [0, 4, 3, 2, 1]
+
+
+def test_corrected_code_builds_the_index_anew():
+    sandbox = with_numbers(1, 2, 3, 4, 0)
+    with pytest.raises(replog.CommandFailed):
+        sandbox.upgrade(indexed(lambda number: 60 // number)())
+    corrected = indexed(lambda number: number)
+    sandbox.upgrade(corrected())
+    assert sandbox.call(corrected.ordered) == [4, 0, 1, 2, 3]
+
+
+def test_an_entry_moves_if_a_converted_row_reads_back_with_another_value():
+    class Floats(replog.Service, version=2, previous=Numbers):
+        numbers = replog.Table[int, float]()
+        numbers.migrate(to=2, old=int, up=lambda number: number)
+        by_text = numbers.index(repr)
+
+        @replog.query
+        def find(self, text: str) -> list[int]:
+            return [key for key, _ in self.by_text.find(text)]
+
+    sandbox = with_numbers(1)
+    sandbox.upgrade(Floats())
+    assert (sandbox.call(Floats.find, "1.0"), sandbox.call(Floats.find, "1")) == ([0], [])

@@ -11,10 +11,11 @@ from .leases import LeaseLost
 from .locks import Holder, Locks
 from .locks_client import Lease
 from .queue import Job, Queue
-from .queue_client import Delivery
+from .queue_client import Deliveries, Delivery
 
 __all__ = [
     "KV",
+    "Deliveries",
     "Delivery",
     "Entry",
     "Holder",

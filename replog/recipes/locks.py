@@ -24,7 +24,8 @@ from replog.service.methods import command, query
 from replog.service.service import Part
 from replog.service.table import Table
 
-from .leases import LeaseLost, Link, duration_checked
+from .lease_link import Link
+from .leases import LeaseLost, duration_checked
 from .locks_client import Campaign, Lease
 
 DEFAULT_TTL: Final = timedelta(seconds=10)

@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-import math
 import secrets
-from collections.abc import AsyncIterator, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-    suppress,
-)
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -19,9 +12,14 @@ from typing import Any, Self
 
 import anyio
 
-from replog.errors import ReplogError
+from replog.process.logger import Logger
 
-from .leases import RENEW_AFTER, LeaseLost, Link, Renewal, RoundTrips, seconds_of
+from .lease_link import Link
+from .lease_machine import LeaseMachine, Outcome
+from .lease_requests import LockRequests
+from .leases import LeaseLost, seconds_of
+
+log = Logger(__name__)
 
 
 class Lease:
@@ -36,103 +34,76 @@ class Lease:
     ) -> None:
         if not timeout >= 0:
             raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
-        self._locks, self._link, self._name, self._ttl, self._label = locks, link, name, ttl, label
-        self._ttl_s, self._timeout_s, self._is_quiet = seconds_of("ttl", ttl), timeout, is_quiet
+        seconds_of("ttl", ttl)
+        self._link, self._name, self._timeout_s, self._is_quiet = link, name, timeout, is_quiet
         self._owner = secrets.token_hex(8)
-        self._renewal: Renewal | None = None
+        self._requests = LockRequests(locks, name, self._owner, ttl, label, may_wait=timeout > 0)
+        self._machine = LeaseMachine(self._requests, link.now_s, log, has_result=False)
         self._is_used = False
-        self._async_block: AbstractAsyncContextManager[None]
         self._block: AbstractContextManager[None]
         self.token = 0
 
     @property
     def is_lost(self) -> bool:
         """Whether the lease has ended, or could not be renewed in time."""
-        return self._renewal is not None and self._renewal.is_lost
+        return self._machine.is_lost
 
     async def __aenter__(self) -> Self:
-        self._begin(is_blocking=False)
-        self._async_block = self._held_async()
-        await self._async_block.__aenter__()
-        return self
+        driver = self._link.tasks()
+        self._begin()
+        return self._enter(await driver.acquire(self._machine, self._timeout_s), driver.renewing(self._machine))
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        return await self._async_block.__aexit__(kind, error, traceback)
+        try:
+            is_absorbed = self._block.__exit__(kind, error, traceback)
+        finally:
+            await self._link.tasks().give_back(self._machine)
+        if error is None or is_absorbed:
+            self._report_loss()
+        return is_absorbed
 
     def __enter__(self) -> Self:
-        self._begin(is_blocking=True)
-        self._block = self._held()
-        self._block.__enter__()
-        return self
+        driver = self._link.threads()
+        self._begin()
+        return self._enter(driver.acquire(self._machine, self._timeout_s), driver.renewing(self._machine))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> bool | None:
-        return self._block.__exit__(kind, error, traceback)
+    ) -> None:
+        try:
+            self._block.__exit__(kind, error, traceback)
+        finally:
+            self._link.threads().give_back(self._machine)
+        if error is None:
+            self._report_loss()
 
-    def _begin(self, *, is_blocking: bool) -> None:
-        self._link.expect(is_blocking=is_blocking)
+    def _begin(self) -> None:
         if self._is_used:
             raise RuntimeError("a lease can be entered only once; call hold() again")
         self._is_used = True
 
-    @asynccontextmanager
-    async def _held_async(self) -> AsyncIterator[None]:
-        try:
-            async with (await self._acquire()).cancelling():
-                yield
-        finally:
-            await self._release()
-        self._report_loss()
+    def _enter(self, is_granted: bool, renewing: AbstractContextManager[None]) -> Self:
+        if not is_granted:
+            raise TimeoutError(f"the lock {self._name!r} was not acquired within {self._timeout_s:g} seconds")
+        self.token, self._block = self._requests.token, self._held(renewing)
+        self._block.__enter__()
+        return self
 
     @contextmanager
-    def _held(self) -> Iterator[None]:
+    def _held(self, renewing: AbstractContextManager[None]) -> Iterator[None]:
         try:
-            with self._link.block_on(self._acquire()).in_background():
+            with renewing:
                 yield
         finally:
-            with suppress(ReplogError):
-                self._link.block_on(self._release())
-        self._report_loss()
-
-    async def _acquire(self) -> Renewal:
-        link, locks, name, wait = self._link, self._locks, self._name, self._timeout_s > 0
-        round_trips = RoundTrips("ttl", self._ttl_s)
-
-        async def claim() -> tuple[float, int | None]:
-            sent_s = anyio.current_time()
-            return sent_s, await link.client.call(locks.acquire, name, self._owner, self._ttl, wait, self._label)
-
-        with anyio.move_on_after(self._timeout_s or math.inf):
-            while True:
-                sent_s, token = await (link.retry(claim) if wait else claim())
-                is_in_time = round_trips.check(sent_s)
-                if token is not None and is_in_time:
-                    renew = partial(link.client.call, locks.renew, name, token, self._ttl)
-                    self.token, self._renewal = token, Renewal(link, renew, self._ttl_s, sent_s)
-                    return self._renewal
-                if not wait:
-                    if token is None:
-                        break
-                    raise TimeoutError(
-                        f"the lock {name!r} was granted too late to use its ttl of {self._ttl_s:g} seconds; "
-                        "try again, or choose a longer ttl"
-                    )
-                if token is None:
-                    with anyio.CancelScope(deadline=sent_s + self._ttl_s * RENEW_AFTER):
-                        await link.wait_for(
-                            locks.holders.only(name), lambda one: one is None or one.owner == self._owner
-                        )
-        raise TimeoutError(f"the lock {name!r} was not acquired within {self._timeout_s:g} seconds")
-
-    async def _release(self) -> None:
-        await self._link.give_back(partial(self._link.client.call, self._locks.release, self._name, self._owner))
+            self._machine.end(Outcome.FINISHED)
 
     def _report_loss(self) -> None:
         if self.is_lost and not self._is_quiet:
-            raise LeaseLost(f"the lock {self._name!r} was lost while it was held under the token {self.token}")
+            raise LeaseLost(
+                f"the lock {self._name!r} was lost while it was held under the token {self.token}"
+            ) from None
 
 
 class Campaign:

@@ -38,8 +38,10 @@ from .job import Grant, T, Term
 from .job import Job as Job
 from .job import JobState as JobState
 from .kv import SCAN_ROWS_MAX
-from .leases import DURATION_MAX, Link, seconds_of
-from .queue_client import ERROR_LENGTH_MAX, Deliveries
+from .lease_link import Link
+from .lease_requests import ERROR_LENGTH_MAX
+from .leases import DURATION_MAX, seconds_of
+from .queue_client import Deliveries
 from .queue_client import Delivery as Delivery
 
 FREE_RELEASES: Final = 3
@@ -96,18 +98,20 @@ class Queue(Part, Generic[T]):
         self._backoff, self._backoff_max = backoff, min(backoff_max, DURATION_MAX)
         self._time_limit = None if time_limit is None else min(time_limit, DURATION_MAX)
 
-    def jobs(self, client: Client | blocking.Client) -> Deliveries[T]:
-        """Take jobs one after another, without end: ``async for job in ...: async with job: ...``.
+    def jobs(self, client: Client | blocking.Client, *, name: str | None = None) -> Deliveries[T]:
+        """Take jobs one after another, until ``Deliveries.stop``: ``async for job in ...: async with job: ...``.
 
-        The iterator waits without polling, and continues through failovers. See ``Delivery`` for the block.
+        The iterator waits without polling, and continues through failovers. See ``Delivery`` for the block. A job whose
+        value this program cannot decode is logged and counts as failed.
 
         Args:
             client: A client or an embedded replica. With a blocking client, use ``for`` and ``with``.
+            name: Shown as ``Job.worker``. Defaults to ``HOST:PID``.
 
         Raises:
-            ValueError: From the iterator, if ``lease`` is too short for a round trip to the cluster.
+            ValueError: From the iterator, if ``lease`` or ``time_limit`` is too short for a round trip to the cluster.
         """
-        return Deliveries(self, Link(client))
+        return Deliveries(self, Link(client), name)
 
     @command
     @added_in(CLUSTER_VERSION_11, "key")

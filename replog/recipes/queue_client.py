@@ -2,98 +2,66 @@
 
 from __future__ import annotations
 
+import os
 import secrets
-import traceback
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-    suppress,
-)
-from functools import partial
+import socket
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
-from typing import Any, Final, Generic, NoReturn, Self
+from typing import Any, Generic, Self
 
-import anyio
-from typing_extensions import TypeVar
-
-from replog.errors import ReplogError
 from replog.process.logger import Logger
 
-from .leases import LeaseLost, Link, Renewal, RoundTrips
-
-T = TypeVar("T", default=Any)
+from .job import T
+from .lease_link import Link
+from .lease_machine import LeaseMachine, Outcome
+from .lease_requests import JobRequests, Worker
+from .lease_stop import Stop
+from .leases import LeaseLost
 
 log = Logger(__name__)
 
-ERROR_LENGTH_MAX: Final = 1000
-
 
 class Deliveries(Generic[T]):
-    """An endless iterator, async or blocking, over the jobs that one worker takes."""
+    """An iterator, async or blocking, over the jobs that one worker takes. ``Queue.jobs`` creates it."""
 
-    def __init__(self, queue: Any, link: Link) -> None:
+    def __init__(self, queue: Any, link: Link, name: str | None) -> None:
+        if not isinstance(name, str | None):
+            raise TypeError(f"name must be a str, not {type(name).__name__}")
+        name = f"{socket.gethostname()}:{os.getpid()}" if name is None else name
         self._queue, self._link = queue, link
+        self._worker, self._stop = Worker(name.encode(errors="replace").decode()), Stop()
+
+    def stop(self) -> None:
+        """Take no more jobs. A running job is not disturbed, and the iteration ends after it.
+
+        This returns at once. A signal handler, another task or another thread may call it, any number of times.
+        """
+        self._stop.set()
 
     def __aiter__(self) -> Self:
-        self._link.expect(is_blocking=False)
+        self._link.tasks()
         return self
 
     def __iter__(self) -> Self:
-        self._link.expect(is_blocking=True)
+        self._link.threads()
         return self
 
     def __next__(self) -> Delivery[T]:
-        request = _JobRequest(self._queue, self._link)
-        try:
-            return self._link.block_on(request.wait())
-        except BaseException:
-            # This thread waits for the withdrawal, because Ctrl-C closes the client next.
-            with suppress(ReplogError):
-                self._link.block_on(request.withdraw())
-            raise
+        requests, machine = self._new_lease()
+        if self._stop.is_set or not self._link.threads().acquire(machine, stop=self._stop):
+            raise StopIteration
+        return Delivery(self._link, requests, machine)
 
     async def __anext__(self) -> Delivery[T]:
-        request = _JobRequest(self._queue, self._link)
-        try:
-            return await request.wait()
-        except BaseException:
-            await request.withdraw()
-            raise
+        requests, machine = self._new_lease()
+        if self._stop.is_set or not await self._link.tasks().acquire(machine, stop=self._stop):
+            raise StopAsyncIteration
+        return Delivery(self._link, requests, machine)
 
-
-class _JobRequest(Generic[T]):
-    """A worker's request for one job. Its id lets the worker give back a job whose id it never received."""
-
-    def __init__(self, queue: Any, link: Link) -> None:
-        self._queue, self._link, self._taker = queue, link, secrets.token_hex(8)
-        self._may_have_job = False
-
-    async def wait(self) -> Delivery[T]:
-        """Take a job, as soon as one is ready."""
-        queue, link, lease_s = self._queue, self._link, self._queue._lease.total_seconds()
-        round_trips = RoundTrips("lease", lease_s)
-
-        async def take() -> tuple[float, Any]:
-            return anyio.current_time(), await link.client.call(queue.take, self._taker)
-
-        while True:
-            self._may_have_job = True
-            sent_s, job = await link.retry(take)
-            if job is None:
-                self._may_have_job = False
-                await link.wait_for(queue._counts.only("ready"), bool)
-                continue
-            if round_trips.check(sent_s):
-                extend = partial(link.client.call, queue.extend, job.id, job.attempt)
-                return Delivery(queue, link, job, Renewal(link, extend, lease_s, sent_s), self.withdraw)
-
-    async def withdraw(self) -> None:
-        """Give back the job, if any. A client's commands run in order, so this follows a ``take`` in flight."""
-        if self._may_have_job:
-            await self._link.give_back(partial(self._link.client.call, self._queue.withdraw, self._taker))
+    def _new_lease(self) -> tuple[JobRequests, LeaseMachine]:
+        requests = JobRequests(self._queue, self._worker, secrets.token_hex(8), log)
+        return requests, LeaseMachine(requests, self._link.now_s, log, has_result=True)
 
 
 class Delivery(Generic[T]):
@@ -101,8 +69,9 @@ class Delivery(Generic[T]):
 
     - If the block finishes, the job is acknowledged.
     - If it raises an ``Exception``, the exception is logged and suppressed, and the job is retried after its backoff.
-    - If it is cancelled or interrupted, the job becomes ready again at once.
-    - If the lease is lost, an async block is cancelled; a blocking block runs on and can test ``is_lost``.
+    - If it is cancelled or interrupted, the job is released, as by ``Queue.release``.
+    - If the lease is lost or the time limit is near, an async block is cancelled. A blocking block runs on and can test
+      ``is_lost``. A block that has seen ``is_lost`` true counts as interrupted, even if it then finishes.
 
     The lease is renewed only inside the block. If it has ended before, entering raises ``LeaseLost``.
 
@@ -112,102 +81,84 @@ class Delivery(Generic[T]):
         attempt: The number of this attempt, from 1.
     """
 
-    def __init__(
-        self,
-        queue: Any,
-        link: Link,
-        job: Any,
-        renewal: Renewal,
-        withdraw: Callable[[], Coroutine[Any, Any, None]],
-    ) -> None:
-        self.id: int = job.id
-        self.value: T = job.value
-        self.attempt: int = job.attempt
-        self._queue, self._link, self._renewal = queue, link, renewal
-        self._withdraw, self._is_used = withdraw, False
-        self._async_block: AbstractAsyncContextManager[None]
+    def __init__(self, link: Link, requests: JobRequests, machine: LeaseMachine) -> None:
+        self.id, self.attempt = requests.grant.id, requests.grant.attempt
+        self.value: T = requests.value
+        self._link, self._machine = link, machine
+        self._is_used = False
         self._block: AbstractContextManager[None]
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has ended, so that another worker may have the job."""
-        return self._renewal.is_lost
+        """Whether the lease has ended, so that another worker may have the job.
+
+        After a block that has finished, it is also true if the cluster has not confirmed the acknowledgement.
+        """
+        return self._machine.is_lost
 
     async def __aenter__(self) -> Self:
-        self._begin(is_blocking=False)
-        if self.is_lost:
-            await self._refuse()
-        self._async_block = self._worked_on_async()
-        await self._async_block.__aenter__()
+        driver = self._link.tasks()
+        if not self._enter(driver.renewing(self._machine)):
+            await driver.give_back(self._machine)
+            raise self._too_late()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        return bool(await self._async_block.__aexit__(kind, error, traceback))
+        try:
+            return bool(self._block.__exit__(kind, error, traceback))
+        finally:
+            await self._link.tasks().give_back(self._machine)
+            self._check_result()
 
     def __enter__(self) -> Self:
-        self._begin(is_blocking=True)
-        if self.is_lost:
-            self._link.block_on(self._refuse())
-        self._block = self._worked_on()
-        self._block.__enter__()
+        driver = self._link.threads()
+        if not self._enter(driver.renewing(self._machine)):
+            driver.give_back(self._machine)
+            raise self._too_late()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        return bool(self._block.__exit__(kind, error, traceback))
+        try:
+            return bool(self._block.__exit__(kind, error, traceback))
+        finally:
+            self._link.threads().give_back(self._machine)
+            self._check_result()
 
-    def _begin(self, *, is_blocking: bool) -> None:
-        self._link.expect(is_blocking=is_blocking)
+    def _enter(self, renewing: AbstractContextManager[None]) -> bool:
+        """Begin the block. Return False, and end the lease, if it is too late for that."""
         if self._is_used:
             raise RuntimeError("a job can be entered only once; take the next one from jobs()")
         self._is_used = True
+        if self.is_lost:
+            self._machine.end(Outcome.UNUSED)
+            return False
+        self._block = self._worked_on(renewing)
+        self._block.__enter__()
+        return True
 
-    async def _refuse(self) -> NoReturn:
-        """Give back a job that was never started, and raise ``LeaseLost``."""
-        await self._withdraw()
-        raise LeaseLost(
+    def _too_late(self) -> LeaseLost:
+        return LeaseLost(
             f"the lease on job {self.id} ended before its block was entered; take a job only when it can start"
         )
 
-    @asynccontextmanager
-    async def _worked_on_async(self) -> AsyncIterator[None]:
-        is_finished, failure = False, None
-        try:
-            async with self._renewal.cancelling():
-                yield
-                is_finished = True
-        except Exception as error:
-            failure = error
-        finally:
-            await self._report(is_finished, failure)
-
     @contextmanager
-    def _worked_on(self) -> Iterator[None]:
-        is_finished, failure = False, None
+    def _worked_on(self, renewing: AbstractContextManager[None]) -> Iterator[None]:
+        outcome: Outcome | Exception = Outcome.INTERRUPTED
         try:
-            with self._renewal.in_background():
+            with renewing:
                 yield
-                is_finished = True
+                outcome = Outcome.FINISHED
         except Exception as error:
-            failure = error
+            outcome = error
+            log.warning("job_failed", job=self.id, attempt=self.attempt, exc_info=error)
         finally:
-            with suppress(ReplogError):
-                self._link.block_on(self._report(is_finished, failure))
+            self._machine.end(outcome)
 
-    async def _report(self, is_finished: bool, failure: Exception | None) -> None:
-        """Tell the queue how the attempt ended. If that fails, the lease expires and the job runs again."""
-        queue, link = self._queue, self._link
-        if failure is not None:
-            log.warning("job_failed", job=self.id, attempt=self.attempt, exc_info=failure)
-            text = traceback.format_exception_only(failure)[0].strip()[:ERROR_LENGTH_MAX]
-            report = partial(
-                link.client.call, queue.fail, self.id, self.attempt, text.encode(errors="replace").decode()
-            )
-        else:
-            report = partial(link.client.call, queue.ack if is_finished else queue.release, self.id, self.attempt)
-        if not await link.give_back(report) and is_finished:
-            with anyio.CancelScope(deadline=self._renewal.deadline_s), suppress(ReplogError):
-                await link.retry(report)
+    def _check_result(self) -> None:
+        self._machine.check_result()
+        if self._machine.is_lost:
+            log.warning("job_lease_lost", job=self.id, attempt=self.attempt)

@@ -183,7 +183,9 @@ def test_a_blocking_lock_renews_its_lease_and_reports_its_loss(client: replog.bl
 
     with pytest.raises(LeaseLost):
         hold_until_lost()
-    assert "replog lease" not in [thread.name for thread in threading.enumerate()]
+    for thread in threading.enumerate():
+        if thread.name == "replog lease step":
+            thread.join()
     with pytest.raises(TypeError, match="use `with` or `for`"):
         anyio.run(App.locks.hold(client, "blocking").__aenter__)
 

@@ -1,107 +1,39 @@
-"""The client's side of locks and jobs, against a sandbox and in virtual time."""
+"""The async client's side of locks and jobs, against a sandbox and in virtual time."""
 
 from __future__ import annotations
 
 import asyncio
-import selectors
+import os
+import socket
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
 from datetime import timedelta
-from typing import Any
+from typing import Literal
 
 import anyio
 import pytest
-import trio.testing
+import structlog.testing
 
 import replog
-from replog import blocking
-from replog.client.waiters import current_loop
 from replog.recipes import LeaseLost, Locks, Queue
+from replog.recipes.lease_requests import WAITING_TTL_MAX
 from replog.testing import Sandbox
 
-LEASE_S = 1000
-LEASE = timedelta(seconds=LEASE_S)
+from .sandbox_clients import LEASE, LEASE_S, App, SandboxClient, rows, run
+from .sandboxes import finalize, unfinalized
+
 both_libraries = pytest.mark.parametrize("library", ["trio", "asyncio"])
+both_cluster_versions = pytest.mark.parametrize("new_sandbox", [Sandbox, unfinalized])
+NewSandbox = Callable[[replog.Service], Sandbox]
 
 
-class App(replog.Service):
+class Outdated(replog.Service):
+    """Another version of ``App``, as a worker that was not upgraded has it."""
+
     locks = Locks()
-    mail = Queue[str](lease=LEASE, attempts_max=1)
-
-
-class SandboxClient(replog.Client):
-    """A client whose commands run in a sandbox at once, and are answered after ``latency_s``."""
-
-    def __init__(self) -> None:
-        self._loop, self._refusal = current_loop(), None
-        self._started_s = self._loop.now_s()
-        self.app = Sandbox(App())
-        self._started = self.app.now
-        self.latency_s = 1.0
-        self.is_down = False
-        self.replies_to_lose = self.submitted = 0
-        self.has_applied = threading.Event()
-
-    async def submit(self, payload: bytes, *, timeout: float | None = None) -> replog.Receipt:  # noqa: ASYNC109
-        self.submitted += 1
-        assert self.submitted < 100, "the caller is in an endless loop"
-        if self.is_down:
-            await anyio.sleep_forever()
-        now = self._started + timedelta(seconds=int(self._loop.now_s() - self._started_s))
-        self.app.advance(max(now - self.app.now, timedelta(0)))
-        receipt, latency_s = self.app.submit(payload), self.latency_s
-        self.has_applied.set()
-        await anyio.sleep(latency_s)
-        if self.replies_to_lose:
-            self.replies_to_lose -= 1
-            raise replog.OutcomeUnknown("the reply was lost")
-        return receipt
-
-    @asynccontextmanager
-    async def watch(self, *_: object) -> AsyncIterator[None]:  # type: ignore[override]
-        await anyio.sleep_forever()
-        yield
-
-    def job(self) -> tuple[str, int] | None:
-        """Return the state and the failures of the first job."""
-        job = self.app.call(App.mail.get, 1)
-        return job and (job.state, job.failures)
-
-
-class JumpingSelector(selectors.DefaultSelector):
-    """Moves a virtual clock forward instead of waiting."""
-
-    now_s = 0.0
-
-    def select(self, timeout: float | None = None) -> Any:
-        assert timeout is not None, "every task waits forever"
-        self.now_s += timeout
-        return super().select(0)
-
-
-def run(library: str, body: Callable[[SandboxClient, Callable[[float], None]], Awaitable[None]]) -> None:
-    """Run ``body`` with a client, and with a function that passes time as synchronous work does."""
-    clock = trio.testing.MockClock(autojump_threshold=0)
-    selector = JumpingSelector()
-
-    def new_loop() -> asyncio.AbstractEventLoop:
-        loop = asyncio.SelectorEventLoop(selector)
-        loop.time = lambda: selector.now_s  # type: ignore[method-assign]
-        return loop
-
-    def stall(seconds: float) -> None:
-        clock.jump(seconds)
-        selector.now_s += seconds
-
-    async def main() -> None:
-        client = SandboxClient()
-        client.app.call(App.mail.push, "hello")
-        await body(client, stall)
-
-    with selector:
-        options = {"clock": clock} if library == "trio" else {"loop_factory": new_loop}
-        anyio.run(main, backend=library, backend_options=options)
+    mail = Queue[str](lease=10 * LEASE)
+    reports = Queue[Literal["known"]]()
 
 
 @both_libraries
@@ -129,38 +61,13 @@ def test_asyncio_cancels_a_take_even_if_the_cluster_is_down(is_down: bool, state
     run("asyncio", body)
 
 
-def test_an_interrupted_blocking_take_makes_its_job_ready_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    @asynccontextmanager
-    async def connected() -> AsyncIterator[SandboxClient]:
-        yield SandboxClient()
-
-    def interrupt(_: object) -> None:
-        monkeypatch.undo()
-        client.has_applied.wait()
-        client.latency_s = 0
-        raise KeyboardInterrupt
-
-    runner = blocking._Runner(connected())
-    runner.start()
-    try:
-        client = runner.client
-        assert isinstance(client, SandboxClient)
-        client.app.call(App.mail.push, "hello")
-        client.latency_s = LEASE_S
-        monkeypatch.setattr(blocking._Call, "wait", interrupt)
-        with pytest.raises(KeyboardInterrupt):
-            next(App.mail.jobs(blocking.Client(runner)))
-        assert client.job() == ("ready", 0)
-    finally:
-        runner.leave()
-
-
-def test_a_cancelled_idle_worker_sends_nothing() -> None:
+def test_a_cancelled_idle_worker_leaves_the_idle_ones() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         client.app.call(App.mail.discard, 1)
         with anyio.move_on_after(10):
             await anext(App.mail.jobs(client))
-        assert client.submitted == 1
+        assert client.sent == ["mail._next", "mail.withdraw"]
+        assert not rows(client.app, App.mail._idle._since)
 
     run("trio", body)
 
@@ -224,7 +131,7 @@ def test_hold_without_waiting_asks_once_even_if_the_reply_is_late() -> None:
         with pytest.raises(TimeoutError):
             async with App.locks.hold(client, "printer", ttl=timedelta(seconds=client.latency_s / 2), timeout=0):
                 pytest.fail("the block ran")
-        assert client.submitted == 2  # acquire and release
+        assert client.sent == ["locks.acquire", "locks.release"]
 
     run("trio", body)
 
@@ -287,3 +194,314 @@ def test_a_lost_lease_cancels_every_await_of_its_block_except_shielded_ones(libr
         assert steps == ["cleaned up"]
 
     run(library, body)
+
+
+def test_a_shield_around_a_block_does_not_keep_it_running_without_its_lock() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def hold() -> None:
+            async with App.locks.hold(client, "printer", ttl=LEASE) as lease:
+                client.app.call(App.locks.release, "printer", lease._owner)
+                await anyio.sleep_forever()
+
+        with anyio.CancelScope(shield=True), pytest.raises(LeaseLost):
+            await hold()
+        task = asyncio.current_task()
+        assert task is not None
+        assert not task.cancelling()
+
+    run("asyncio", body)
+
+
+def test_a_lost_lease_does_not_absorb_another_cancellation() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def work() -> None:
+            async with await anext(App.mail.jobs(client)):
+                client.app.call(App.mail.discard, 1)
+                try:
+                    await anyio.sleep_forever()
+                finally:
+                    worker.cancel()
+
+        worker = asyncio.ensure_future(work())
+        await asyncio.wait([worker])
+        assert worker.cancelled()
+
+    run("asyncio", body)
+
+
+def test_asyncio_releases_locks_out_of_order() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        first, second = AsyncExitStack(), AsyncExitStack()
+        await first.enter_async_context(App.locks.hold(client, "a"))
+        with anyio.fail_after(10):
+            lease = await second.enter_async_context(App.locks.hold(client, "b"))
+        await first.aclose()
+        await anyio.sleep(30)
+        assert (client.app.call(App.locks.holder, "a"), lease.is_lost) == (None, False)
+        await second.aclose()
+        assert not rows(client.app, App.locks._claims)
+
+    run("asyncio", body)
+
+
+@pytest.mark.parametrize("is_entered_here", [False, True])
+def test_asyncio_releases_a_lock_in_another_task(is_entered_here: bool) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        stack = AsyncExitStack()
+        entering = stack.enter_async_context(App.locks.hold(client, "a"))
+        lease = await (entering if is_entered_here else asyncio.ensure_future(entering))
+        await anyio.sleep(30)
+        await (asyncio.ensure_future(stack.aclose()) if is_entered_here else stack.aclose())
+        await anyio.sleep(30)
+        assert (lease.is_lost, client.app.call(App.locks.holder, "a")) == (False, None)
+
+    run("asyncio", body)
+
+
+@both_libraries
+def test_a_lock_is_released_after_an_outage_that_outlasts_its_block(library: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async with App.locks.hold(client, "printer", ttl=LEASE):
+            client.error = replog.Unavailable
+        await anyio.sleep(5)
+        assert client.app.call(App.locks.holder, "printer")
+        client.error = None
+        await anyio.sleep(5)
+        assert client.app.call(App.locks.holder, "printer") is None
+
+    run(library, body)
+
+
+@both_libraries
+def test_a_failed_attempt_to_acquire_leaves_no_holder_behind(library: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def begin_outage() -> None:
+            await anyio.sleep(client.latency_s / 2)
+            client.error = replog.Unavailable
+
+        client.replies_to_lose = 1
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(begin_outage)
+            with pytest.raises(replog.OutcomeUnknown):
+                await App.locks.hold(client, "printer", ttl=LEASE, timeout=0).__aenter__()
+        client.error = None
+        await anyio.sleep(5)
+        assert client.app.call(App.locks.holder, "printer") is None
+
+    run(library, body)
+
+
+def test_a_renewal_counts_from_when_it_was_sent() -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        async with await anext(App.mail.jobs(client)) as job:
+            client.latency_s = LEASE_S / 5
+            await anyio.sleep(LEASE_S / 3 + client.latency_s)
+            assert not job.is_lost
+            stall(LEASE_S * 0.75)
+            assert job.is_lost
+
+    run("trio", body)
+
+
+@both_cluster_versions
+def test_the_winner_of_a_handover_sends_no_second_command(new_sandbox: NewSandbox) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.app.call(App.locks.acquire, "printer", "other", timedelta(seconds=2))
+        async with App.locks.hold(client, "printer") as lease:
+            assert (client.sent, lease.token) == (["locks.acquire"], 2)
+
+    run("trio", body, new_sandbox)
+
+
+def test_a_waiter_has_a_short_lease_until_it_gets_the_lock() -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        async def look() -> None:
+            await anyio.sleep(15)
+            waiter = next(claim for claim in rows(client.app, App.locks._claims) if claim.turn == "waiting")
+            assert waiter.expires <= client.app.now + WAITING_TTL_MAX
+
+        client.app.call(App.locks.acquire, "printer", "other", timedelta(seconds=30))
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(look)
+            async with App.locks.hold(client, "printer", ttl=LEASE) as lease:
+                stall(LEASE_S / 2)
+                client.catch_up()
+                assert (lease.is_lost, client.app.call(App.locks.holder, "printer").token) == (False, 2)
+
+    run("trio", body)
+
+
+@both_cluster_versions
+def test_a_job_that_cannot_be_decoded_fails_and_the_worker_goes_on(new_sandbox: NewSandbox) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        for value in ("new", "known"):
+            client.app.call(App.reports.push, value)
+        assert (await anext(Outdated.reports.jobs(client))).value == "known"
+        [dead] = client.app.call(App.reports.dead)
+        assert (dead.value, "cannot decode" in dead.error) == ("new", True)
+
+    run("trio", body, new_sandbox)
+
+
+def test_a_job_that_an_outer_timeout_keeps_ending_becomes_dead() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.app.call(App.mail.push, "quick")
+        values = []
+        async for job in App.mail.jobs(client):
+            values.append(job.value)
+            with anyio.move_on_after(5):
+                async with job:
+                    await anyio.sleep(0 if job.value == "quick" else LEASE_S)
+            if client.job() == ("dead", 1):
+                break
+        assert values == ["hello", "quick", "hello", "hello", "hello"]
+
+    run("asyncio", body)
+
+
+def test_a_worker_uses_the_lease_length_of_the_cluster() -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        async with await anext(Outdated.mail.jobs(client)) as job:
+            await anyio.sleep(2 * LEASE_S)
+            client.catch_up()
+            assert (job.is_lost, client.job()) == (False, ("taken", 0))
+            stall(LEASE_S)
+            assert job.is_lost
+
+    run("trio", body)
+
+
+def test_a_worker_learns_that_its_result_did_not_count() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        with structlog.testing.capture_logs() as events:
+            async with await anext(App.mail.jobs(client)) as job:
+                client.app.call(App.mail.release, job.id, job.attempt)
+        assert job.is_lost
+        assert [event["event"] for event in events] == ["job_lease_lost"]
+
+    run("trio", body)
+
+
+def test_an_acknowledgement_whose_reply_was_lost_counts() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async with await anext(App.mail.jobs(client)) as job:
+            client.replies_to_lose = 1
+        assert (job.is_lost, client.job()) == (False, None)
+
+    run("trio", body)
+
+
+@both_libraries
+def test_the_time_limit_cancels_a_block_and_counts_a_failure(library: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.app.call(App.reports.push, "hangs")
+        async with await anext(App.reports.jobs(client)):
+            await anyio.sleep_forever()
+        [dead] = client.app.call(App.reports.dead)
+        assert "time limit" in dead.error
+        assert 1.8 * LEASE < client.app.now - dead.started < 2 * LEASE
+
+    run(library, body)
+
+
+def test_a_block_that_returns_because_its_lease_is_lost_is_not_acknowledged() -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        async with await anext(App.mail.jobs(client)) as job:
+            while not job.is_lost:
+                stall(10)
+        assert client.job() == ("ready", 0)
+
+    run("trio", body)
+
+
+def test_a_worker_on_an_old_cluster_tries_the_new_commands_only_once() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.app.call(App.mail.push, "second")
+        jobs = App.mail.jobs(client)
+        for _ in range(2):
+            async with await anext(jobs):
+                pass
+        assert client.sent == ["mail._next", *["mail.take", "mail.ack"] * 2]
+
+    run("trio", body, unfinalized)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_worker_learns_the_time_limit_when_the_cluster_is_finalized(is_running: bool) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        jobs = App.reports.jobs(client)
+        for value in ("first", "second"):
+            client.app.call(App.reports.push, value)
+        async with await anext(jobs):
+            await anyio.sleep(3 * LEASE_S)
+        if not is_running:
+            finalize(client.app)
+        async with await anext(jobs) as job:
+            if is_running:
+                finalize(client.app)
+            while client.app.call(App.reports.get, job.id).state == "taken":
+                await anyio.sleep(10)
+                client.catch_up()
+            pytest.fail("the cluster has ended the lease first")
+        assert "time limit" in client.app.call(App.reports.get, job.id).error
+
+    run("trio", body, unfinalized)
+
+
+@both_libraries
+@pytest.mark.parametrize("is_down", [False, True])
+def test_another_thread_stops_a_waiting_worker(library: str, is_down: bool) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def stop() -> None:
+            await anyio.sleep(10)
+            thread = threading.Thread(target=jobs.stop)
+            thread.start()
+            thread.join()
+
+        client.is_down, jobs = is_down, App.reports.jobs(client)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(stop)
+            assert [job async for job in jobs] == []
+        assert not rows(client.app, App.reports._idle._since)
+
+    run(library, body)
+
+
+def test_a_stopped_worker_finishes_its_job_and_takes_no_other() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.app.call(App.mail.push, "second")
+        async for job in (jobs := App.mail.jobs(client)):
+            async with job:
+                jobs.stop()
+                await anyio.sleep(2 * LEASE_S)
+        assert [(job.value, job.attempt) for job in client.app.call(App.mail.scan)] == [("second", 0)]
+
+    run("trio", body)
+
+
+@pytest.mark.parametrize("name", [None, "mailer"])
+def test_a_job_shows_the_name_of_its_worker(name: str | None) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        await anext(App.mail.jobs(client, name=name))
+        assert client.app.call(App.mail.get, 1).worker == (name or f"{socket.gethostname()}:{os.getpid()}")
+
+    run("trio", body)
+
+
+def test_a_worker_that_cannot_watch_asks_again() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.watch_error = replog.Overloaded
+        client.app.call(App.reports.push, "later", timedelta(seconds=20))
+        assert (await anext(App.reports.jobs(client))).value == "later"
+
+    run("trio", body)
+
+
+def test_a_full_disk_is_logged_once_a_minute() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        client.error = replog.StorageFull
+        with structlog.testing.capture_logs() as events, anyio.move_on_after(70):
+            await anext(App.mail.jobs(client))
+        assert [(event["event"], event["error"]) for event in events] == [("lease_call_refused", "StorageFull")] * 2
+
+    run("trio", body)

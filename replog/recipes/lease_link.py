@@ -1,0 +1,31 @@
+"""``Link``: the choice of a lease's driver by the kind of its client."""
+
+from __future__ import annotations
+
+from replog import blocking
+from replog.client import Client
+
+from .lease_tasks import TaskDriver
+from .lease_threads import ThreadDriver
+
+
+class Link:
+    """An async or a blocking client, with its driver. Asking for the other kind of driver raises ``TypeError``."""
+
+    def __init__(self, client: Client | blocking.Client) -> None:
+        if not isinstance(client, (Client, blocking.Client)):
+            raise TypeError(f"client must be a replog client or an embedded replica, not {type(client).__name__}")
+        self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
+        self.now_s = self._driver.now_s
+
+    def tasks(self) -> TaskDriver:
+        """Return the driver for ``async with`` and ``async for``."""
+        if not isinstance(self._driver, TaskDriver):
+            raise TypeError("this lock or queue was given a blocking client; use `with` or `for`")
+        return self._driver
+
+    def threads(self) -> ThreadDriver:
+        """Return the driver for ``with`` and ``for``."""
+        if not isinstance(self._driver, ThreadDriver):
+            raise TypeError("this lock or queue was given an async client; use `async with` or `async for`")
+        return self._driver

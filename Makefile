@@ -129,7 +129,7 @@ lowest: env  ## test the built wheel at the lowest allowed dependency versions; 
 	$(BIN)/python -m tests.repository.lowest
 
 compat: env  ## compare interfaces, open real data of every released commit, and roll releases and Pythons; needs the git history
-	$(BIN)/python -m pytest -n 2 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py --dist loadgroup
+	$(BIN)/python -m pytest -n 2 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py --dist loadgroup
 
 clean:  ## remove the environment, the site and the tools' caches
 	rm -rf .venv build .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

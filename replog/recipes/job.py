@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Any, Generic, Literal
+from typing import Any, ClassVar, Generic, Literal
 
 import attrs
 from typing_extensions import TypeVar
@@ -31,6 +31,8 @@ class Job(Generic[T]):
         started: When the latest attempt began, in log time.
         releases: How many attempts ended with ``release`` since the job was pushed or requeued.
     """
+
+    _replog_added_fields: ClassVar = ("key", "worker", "started", "releases", "_place")
 
     id: int
     value: T

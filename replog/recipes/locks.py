@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Final, Literal
+from typing import ClassVar, Final, Literal
 
 import attrs
 
@@ -54,6 +54,8 @@ class Claim:
         turn: Whether the client holds the lock. It is empty in a claim that was written below cluster version 11, and a
             handover does not change such a claim.
     """
+
+    _replog_added_fields: ClassVar = ("turn",)
 
     holder: Holder
     expires: datetime

@@ -27,6 +27,9 @@ _ROW_VERSION: Final = "the row version"
 _POSITION: Final = "'s position"
 _FLAGS: Final = "a set of flags"
 _REMOVED: Final = "was removed"
+_ADDED_FIELDS: Final = "_replog_added_fields"
+"""The attribute in which a row class of replog lists the fields that an earlier release lacks. They always count as
+additions, so that a node can go back to that release even if it has never run it."""
 SAMPLED_ROWS: Final = 16
 """How many rows of a table are looked up in its indexes, to notice a changed index function."""
 
@@ -100,8 +103,9 @@ def _facts(shape: Shape, path: str, outer: tuple[Shape, ...]) -> Iterator[tuple[
         for field in shape.fields:
             (at, own), *rest = _facts(field.shape, f"{path}.{field.name}", inner)
             default = f" with the default {_unpack_default(field.default)!a}" if field.default else ""
-            yield at, Fact(own.text + default, path if field.is_required else "")
-            yield from rest
+            is_addition = field.name in getattr(shape.classes[0], _ADDED_FIELDS, ())
+            yield at, Fact(own.text + default, path if field.is_required else "", is_addition)
+            yield from ((below, fact._replace(is_addition=True) if is_addition else fact) for below, fact in rest)
     elif isinstance(shape, value_codecs.Choice):
         yield path, Fact(_FLAGS if isinstance(shape, value_codecs.Bits) else "a choice")
         for value in shape.values:

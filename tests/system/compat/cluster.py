@@ -14,7 +14,7 @@ from replog.ports import free_ports, held
 
 from .releases import PROGRAMS, Tree
 
-MACHINES = {"shop": "shop_sm:Shop", "ledger": "ledger:Ledger", "catalog": "catalog:CatalogV2"}
+MACHINES = {"shop": "shop_sm:Shop", "ledger": "ledger:Ledger", "catalog": "catalog:CatalogV2", "crew": "crew:Crew"}
 WAIT_S_MAX = 120.0
 
 

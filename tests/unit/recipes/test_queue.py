@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
+import attrs
 import pytest
 
 import replog
 from replog.recipes import Job, Queue
 from replog.recipes.idle_workers import IDLE_MAX, ROUND
-from replog.recipes.job import Term
+from replog.recipes.job import JobState, Term
 from replog.recipes.queue import JOB_BYTES_MAX
 from replog.service.method_lookup import method_of
 from replog.testing import Sandbox
@@ -406,6 +407,37 @@ def test_the_old_rules_hold_until_finalized() -> None:
     app.call(mail.fail, *attempt)
     assert not app.call(mail.requeue, 1)
     assert (get(app, 1).failures, get(app, 1).started, get(app, 1).releases) == (1, None, 0)
+
+
+def test_a_node_that_began_with_this_release_can_go_back_to_the_earlier_rows() -> None:
+    @attrs.frozen
+    class EarlierJob:
+        id: int
+        value: str
+        state: JobState
+        attempt: int = 0
+        failures: int = 0
+        error: str = ""
+        until: datetime | None = None
+        taker: str = ""
+
+    class EarlierQueue(replog.Part):
+        jobs = replog.Table[int, EarlierJob]()
+        _by_state = jobs.index(lambda job: job.state)
+        _by_taker = jobs.index(lambda job: job.taker)
+        counts = replog.Table[JobState, int]()
+        last_id = replog.Table[None, int]()
+
+    class Earlier(replog.Service):
+        mail = EarlierQueue()
+
+    before, after = unfinalized(App()), Sandbox(App())
+    for app in (before, after):
+        push(app, 2)
+        take(app)
+    before.restart(Earlier())
+    with pytest.raises(replog.SchemaChanged, match="started"):
+        after.restart(Earlier())
 
 
 def test_a_job_that_was_taken_before_finalizing_goes_on_and_gets_a_time_limit() -> None:

@@ -17,6 +17,7 @@ from . import (
     members,
     rate_limits,
     reads,
+    recipes,
     services,
     timers,
     versions,
@@ -40,6 +41,7 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "bootstrap": bootstrap.MUTANTS,
     "fingerprint": fingerprint.MUTANTS,
     "services": services.MUTANTS,
+    "recipes": recipes.MUTANTS,
     "timers": timers.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

@@ -1,0 +1,73 @@
+"""Mutants of the state machines of ``Queue`` and ``Locks``."""
+
+from __future__ import annotations
+
+from .mutation import Change, Mutant
+
+QUEUE, IDLE, LOCKS = "recipes/queue.py", "recipes/idle_workers.py", "recipes/locks.py"
+TESTS = ("tests/unit/recipes/test_queue.py", "tests/unit/recipes/test_parts.py")
+
+
+def _mutant(name: str, path: str, old: str, new: str) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=TESTS[1:] if path == LOCKS else TESTS)
+
+
+MUTANTS = (
+    _mutant(
+        "a released job stays first in line", QUEUE, "releases=releases, place=self._last_place()", "releases=releases"
+    ),
+    _mutant("a release never counts as a failure", QUEUE, "elif releases <= FREE_RELEASES:", "elif True:"),
+    _mutant("new jobs always pass a released one", QUEUE, " and oldest.id <= last_id", ""),
+    _mutant("a withdrawn job stays first in line", QUEUE, "self._last_place() if moves_back else None", "None"),
+    _mutant(
+        "a late worker reports on the next attempt",
+        QUEUE,
+        '(job.state, job.attempt) == ("taken", attempt)',
+        'job.state == "taken"',
+    ),
+    _mutant(
+        "a renewal shortens a job's lease",
+        QUEUE,
+        "max(job.until, self._lease_end(started))",
+        "self._lease_end(started)",
+    ),
+    _mutant("a renewal starts the time limit again", QUEUE, "started = started or self.now", "started = self.now"),
+    _mutant("a lease outlasts the time limit", QUEUE, "min(end, started + self._time_limit)", "end"),
+    _mutant(
+        "a dead job keeps its key",
+        QUEUE,
+        '(before in (None, "dead")) != (after in (None, "dead"))',
+        "None in (before, after)",
+    ),
+    _mutant("a withdrawal revives a job whose key has passed on", QUEUE, "elif job.key is None:", "elif True:"),
+    _mutant("a scan misses released jobs", QUEUE, ", self._in_state(_MOVED_BACK, start)", ""),
+    _mutant("a job too large for a reply is accepted", QUEUE, "REPLY_BYTES_MAX - 16 * 1024", "REPLY_BYTES_MAX"),
+    _mutant("workers are woken after the last job was taken", QUEUE, "self._idle.end_rounds()", "pass"),
+    _mutant("a worker that leaves takes its wake-up along", QUEUE, "self._idle.on_ready(ready)", "pass"),
+    _mutant(
+        "a job wakes all idle workers", IDLE, "ready == 1 and self._wake(1)", "ready == 1 and self._wake(WOKEN_MAX)"
+    ),
+    _mutant("a second ready job wakes no worker", IDLE, "if not self._wake(1):", "if False:"),
+    _mutant("a crashed idle worker holds up a job", IDLE, "if count and self._wake(count) == count:", "if False:"),
+    _mutant("the row of a crashed idle worker stays", IDLE, "self.after(IDLE_MAX, self.remove, taker)", "pass"),
+    _mutant(
+        "a job gets a start time below cluster version 11",
+        QUEUE,
+        "self.now if has_cluster_version(CLUSTER_VERSION_11) else None",
+        "self.now",
+    ),
+    _mutant(
+        "a new argument with its default passes below cluster version 11",
+        "recipes/cluster_version_gate.py",
+        "keyword in kwargs",
+        "kwargs.get(keyword)",
+    ),
+    _mutant("a new node cannot go back to the earlier release", "recipes/job.py", '"started", ', ""),
+    _mutant(
+        "a handover does not wake the next waiter", LOCKS, 'waiting.expires, "granted"', 'waiting.expires, "waiting"'
+    ),
+    _mutant(
+        "a handover writes a claim below cluster version 11", LOCKS, "successor.owner]).turn:", "successor.owner]):"
+    ),
+    _mutant("a waiter is told that it holds the lock", LOCKS, '"granted" if is_granted else "waiting"', '"granted"'),
+)

@@ -86,8 +86,8 @@ gateway-patroni: .venv/.postgresql  ## fail over PostgreSQL with Patroni on exam
 	.venv/tooz/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r constraints/tooz.txt
 	touch $@
 
-.venv/.etcd .venv/.postgresql: .venv/.%: $(GATEWAY)/unpack.sh | env
-	$(GATEWAY)/unpack.sh $* .venv/$*
+.venv/.etcd .venv/.postgresql: .venv/.%: bench/peers/unpack.sh | env
+	bench/peers/unpack.sh $* .venv/$*
 	touch $@
 
 mutants: env  ## insert known bugs and require that a check catches each

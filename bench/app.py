@@ -38,6 +38,7 @@ COMMANDS = (
     (_MICRO, "calls", "call_counts:calls", "Count calls per slot, client frame and command."),
     (_MICRO, "storage", "storage:storage", "Measure log commits and state flushes on this disk."),
     (_MICRO, "codec", "codec:codec", "Time the encoding, decoding and applying of commands."),
+    (_REPORT, "apps", "apps:apps", "Compare services, jobs and locks with PostgreSQL and etcd."),
     (_REPORT, "compare", "compare_systems:compare", "Compare replog with etcd, ZooKeeper and other systems."),
     (_REPORT, "against", "compare_versions:against", "Compare this version with another checkout of replog."),
     (_REPORT, "hosting", "server_vs_embedded:hosting", "Compare replog serve with embedding and other Pythons."),

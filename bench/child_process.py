@@ -158,6 +158,19 @@ def precise_cpu_s(pid: int) -> float:
         return 0.0
 
 
+def with_children(pid: int) -> list[int]:
+    """Return a process and the children of its main thread, such as the backends of a PostgreSQL server."""
+    try:
+        return [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+    except OSError:
+        return [pid]
+
+
+def family_cpu_s(pid: int) -> float:
+    """Return the precise CPU seconds of a process and its running children."""
+    return sum(map(precise_cpu_s, with_children(pid)))
+
+
 def memory_mib(pid: int) -> tuple[float, float]:
     """Return a process's resident memory in MiB, with and without mapped files. Both are NaN if it no longer exists."""
     try:

@@ -1,4 +1,4 @@
-"""Measure several systems in alternating short bursts of load (slices), for ``bench against`` and ``bench compare``.
+"""Measure several systems in alternating short bursts of load (slices), for the benchmarks that report ratios.
 
 The speed of a shared machine changes within seconds. All clusters therefore keep running and are loaded one at a time.
 A round gives each of them one slice, so the slices of a round see nearly the same machine. After a few rounds all
@@ -23,7 +23,7 @@ import trio
 from replog import ReplogError
 from replog.cli_kit import note
 
-from .child_process import precise_cpu_s
+from .child_process import family_cpu_s
 from .cluster_pool import Setup
 from .errors import ChildFailed
 from .load.burst_runner import SliceRunner, open_slice_runner
@@ -160,12 +160,13 @@ class _Run:
     ) -> None:
         async with AsyncExitStack() as stack:
             runners: dict[Cell, Callable[[], Awaitable[Measurement]]] = {}
+            generators: dict[Cell, SliceRunner] = {}
             for cell in self._rng.sample(group, len(group)):
                 with self._recording_failure(cell, instance):
                     if cell.setup.system.needs_fresh_cluster:
                         runners[cell] = partial(self._slice_on_new_cluster, cell)
                     elif cell.setup in clusters:
-                        runner = await self._start_generator(stack, cell, clusters[cell.setup])
+                        runner = generators[cell] = await self._start_generator(stack, cell, clusters[cell.setup])
                         runners[cell] = partial(runner.run, ramp_s=RAMP_S, seconds=self._options.seconds)
             for number, order in zip(rounds, round_orders(list(runners), len(rounds), self._rng), strict=True):
                 for cell in filter(runners.__contains__, order):
@@ -174,9 +175,21 @@ class _Run:
                         measured = attrs.evolve(await run_slice(), instance=instance, round=number)
                         self.slices.setdefault(cell, []).append(measured)
                         runners[cell] = run_slice
+            for cell in list(filter(generators.__contains__, runners)):
+                if not await self._is_result_right(cell, generators[cell], instance):
+                    del runners[cell]
         for cell in runners:
             if not any(each.operations for each in self.slices[cell] if each.instance == instance):
                 self._record_failure(cell.title, instance, ChildFailed("no operation was answered in any slice"))
+
+    async def _is_result_right(self, cell: Cell, runner: SliceRunner, instance: int) -> bool:
+        """Verify the result of a load. If it is wrong, record a failure and discard the slices of this instance."""
+        with self._recording_failure(cell, instance):
+            await runner.verify()
+            return True
+        if kept := [each for each in self.slices.pop(cell) if each.instance != instance]:
+            self.slices[cell] = kept
+        return False
 
     async def _start_generator(self, stack: AsyncExitStack, cell: Cell, cluster: Cluster) -> SliceRunner:
         command = await cluster.generator(cell.plan)
@@ -197,7 +210,7 @@ class _Run:
         others = {setup.system.name: cluster.servers for setup, cluster in clusters.items() if setup is not loaded}
 
         def cpu_s() -> dict[str, float]:
-            return {name: sum(map(precise_cpu_s, servers.values())) for name, servers in others.items()}
+            return {name: sum(map(family_cpu_s, servers.values())) for name, servers in others.items()}
 
         before, began = cpu_s(), trio.current_time()
         yield

@@ -15,7 +15,7 @@ from .child_process import free_ports, python_command, started
 from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
-from .load.plan import WORKS, LoadPlan
+from .load.plan import APP_WORKS, WORKS, LoadPlan
 from .load.window_results import Measurement
 from .report.system_info import git_commit
 from .systems import LOOPBACK, Cluster, Host, System
@@ -83,8 +83,9 @@ class ReplogCluster(Cluster):
             )
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
+        module = "bench.apps.replog_load" if plan.work in APP_WORKS else "bench.load.generator"
         return GeneratorCommand(
-            words=python_command("bench.load.generator", *generator_args(plan, self.endpoints)),
+            words=python_command(module, *generator_args(plan, self.endpoints)),
             log_path=self.folder / "load.log",
             environment={"REPLOG_TLS": str(Path(self.tls.certificate).parent) if self.tls.certificate else ""},
             is_single_threaded=True,

@@ -48,7 +48,7 @@ def everything(
 ) -> int:
     """Run the standard benchmarks with their default settings and draw the charts. Takes about 2.5 hours.
 
-    fairness, handshakes, backup, calls, hosting and against are not included; run them separately.
+    apps, fairness, handshakes, backup, calls, hosting and against are not included; run them separately.
 
     Example: `python -m bench all --peers none`
 

@@ -5,6 +5,9 @@ then reads lines of the form ``RAMP_S SECONDS`` from stdin. For each line it sta
 measures for ``SECONDS``, printing the events of ``generator_events``. It then pauses the callers, waits for
 the operations in flight, and prints ``{"event": "ready", "operations": N}``. N counts every operation of the slice,
 including the unmeasured ones.
+
+A generator of ``APP_WORKS`` also accepts the line ``verify``. It prints ``{"event": "ready"}`` if the system holds the
+result of all slices so far, and otherwise exits with an error.
 """
 
 from __future__ import annotations
@@ -18,12 +21,12 @@ from typing import Any
 import attrs
 import trio
 
-from bench.child_process import Child, memory_mib, precise_cpu_s, started
+from bench.child_process import Child, family_cpu_s, memory_mib, started, with_children
 from bench.errors import ChildFailed
 
 from .generator_events import STARTING_S_MAX
 from .latencies import Latencies
-from .plan import LoadPlan
+from .plan import APP_WORKS, LoadPlan
 from .window_results import Measurement
 
 _QUIET_CHECK_S = 0.025
@@ -73,7 +76,7 @@ class SliceRunner:
         Raises:
             ChildFailed: The generator ended or did not answer in time.
         """
-        servers_before, client_before = self._server_cpu_s(), precise_cpu_s(self._child.pid)
+        servers_before, client_before = self._server_cpu_s(), family_cpu_s(self._child.pid)
         with suppress(BrokenPipeError):  # Reading reports the exit code and the log.
             self._child.say(f"{ramp_s} {seconds}")
         events = await self.read_until_ready(ramp_s + seconds + self._plan.deadline_s)
@@ -90,12 +93,21 @@ class SliceRunner:
             server_cpu_s={
                 name: share * max(0.0, used - servers_before[name]) for name, used in self._server_cpu_s().items()
             },
-            client_cpu_s=share * max(0.0, precise_cpu_s(self._child.pid) - client_before),
+            client_cpu_s=share * max(0.0, family_cpu_s(self._child.pid) - client_before),
             longest_gap_ms=result["longest_gap_ms"],
             longest_gap_from_s=result["longest_gap_from_s"],
-            server_memory_mib=sum(memory_mib(pid)[1] for pid in self._servers.values()),
+            server_memory_mib=sum(
+                memory_mib(pid)[1] for server in self._servers.values() for pid in with_children(server)
+            ),
             is_client_single_threaded=self._is_single_threaded,
         )
+
+    async def verify(self) -> None:
+        """Let the generator check the result of its load, if it can. Raise ``ChildFailed`` if the result is wrong."""
+        if self._plan.work in APP_WORKS:
+            with suppress(BrokenPipeError):
+                self._child.say("verify")
+            await self.read_until_ready(self._plan.deadline_s)
 
     async def read_until_ready(self, expected_s: float) -> dict[str, dict[str, Any]]:
         """Wait until the load generator reports that it is ready for a burst, and return its JSON events by name.
@@ -109,7 +121,7 @@ class SliceRunner:
         return events
 
     def _server_cpu_s(self) -> dict[str, float]:
-        return {name: precise_cpu_s(pid) for name, pid in self._servers.items()}
+        return {name: family_cpu_s(pid) for name, pid in self._servers.items()}
 
 
 @asynccontextmanager

@@ -9,6 +9,8 @@ from attrs.validators import ge, gt, in_
 
 WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed", "typed_put", "typed_rows")
 """The operation types of replog's load generator. ``System.works`` lists those of other systems."""
+APP_WORKS = ("save", "row", "page", "transfer", "blocking_transfer", "job", "lock")
+"""The operation types of the load generators in ``bench.apps``, which verify their results."""
 
 
 @attrs.frozen(kw_only=True)
@@ -25,7 +27,7 @@ class LoadPlan:
         deadline_s: The timeout after which an operation counts as an error.
         rate_per_s: The arrival rate of an open loop, or 0 for a closed loop. An open loop measures latency from each
             operation's scheduled time, which avoids coordinated omission.
-        work: The operation type, one of ``WORKS``.
+        work: The operation type, one of ``WORKS`` or ``APP_WORKS``.
         batch: The number of commands per ``submit_many`` call.
         has_timeline: Whether to also report the number of replies in each 10 ms.
     """
@@ -38,7 +40,7 @@ class LoadPlan:
     keys: int = attrs.field(default=1000, validator=ge(1))
     deadline_s: float = attrs.field(default=5.0, validator=gt(0))
     rate_per_s: float = attrs.field(default=0.0, validator=ge(0))
-    work: str = attrs.field(default="put", validator=in_(WORKS))
+    work: str = attrs.field(default="put", validator=in_(WORKS + APP_WORKS))
     batch: int = attrs.field(default=1, validator=ge(1))
     has_timeline: bool = False
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import sys
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -25,11 +23,10 @@ from bench.load.window_results import Measurement
 from bench.systems import Cluster, Host, System
 
 from .generators import PUTS_AND_READS, built_path, generator_command, missing_parts, package_version, program_version
+from .local_install import DRIVERS, DRIVERS_ADVICE, drivers_environment, is_installed, unpacked
 
 _GENERATOR = "etcd_load"
 _START_S_MAX = 30.0
-_PYTHON_CLIENT = Path(__file__).parents[2] / "build" / "aetcd"
-"""The directory in which ``install.sh`` puts aetcd and its dependencies."""
 
 
 @attrs.frozen
@@ -106,7 +103,7 @@ class Etcd(System):
     name = "etcd"
     durability = "fsync on a quorum before the answer"
     asked = "the leader only"
-    works = PUTS_AND_READS
+    works: Sequence[str] = PUTS_AND_READS
 
     @property
     def program(self) -> Path:
@@ -161,18 +158,34 @@ class EtcdPython(Etcd35):
     """etcd 3.5 with a Python client, so that both sides of a comparison pay for one."""
 
     name = "etcd-python"
+    _load_module = "bench.peers.etcd_python_load"
 
     def missing(self) -> str | None:
-        return super().missing() if _PYTHON_CLIENT.exists() else "aetcd is not installed; run bench/peers/install.sh"
+        return super().missing() if DRIVERS.exists() else "aetcd is not installed; run bench/peers/install.sh"
 
     def generator(self, plan: LoadPlan, endpoints: Sequence[str], folder: Path) -> GeneratorCommand:
         return GeneratorCommand(
-            words=python_command("bench.peers.etcd_python_load", *plan.words(endpoints), "--work", plan.work),
+            words=python_command(self._load_module, *plan.words(endpoints), "--work", plan.work),
             log_path=folder / "load.log",
-            environment={"PYTHONPATH": os.pathsep.join([str(_PYTHON_CLIENT), *filter(None, sys.path)])},
+            environment=drivers_environment(),
             is_single_threaded=True,
-            advice="If aetcd was installed for another Python, delete build/aetcd and run install.sh.",
+            advice=DRIVERS_ADVICE,
         )
+
+
+class EtcdLocks(EtcdPython):
+    """Debian's etcd as ``bench apps`` unpacks it, with a Python client of its lock API."""
+
+    name = "etcd"
+    works = ("lock",)
+    _load_module = "bench.apps.etcd_load"
+
+    @property
+    def program(self) -> Path:
+        return unpacked(self.name) / "usr" / "bin" / "etcd"
+
+    def missing(self) -> str | None:
+        return None if is_installed(self.name) else "it is not installed; `python -m bench apps` installs it"
 
 
 def _server_options(name: str, client: str, peer: str, data: Path, initial_cluster: str) -> list[str]:

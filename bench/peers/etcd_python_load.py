@@ -14,7 +14,7 @@ from bench.load.plan import LoadPlan
 from bench.load.slices import Call, Slice, read_command_line, serve_slices
 from bench.load.workloads import key_name
 
-_CHANNEL_OPTIONS = {"grpc.use_local_subchannel_pool": 1, "grpc.enable_http_proxy": 0}
+CHANNEL_OPTIONS = {"grpc.use_local_subchannel_pool": 1, "grpc.enable_http_proxy": 0}
 """Give each client a direct connection of its own. By default, all gRPC channels to an address share one."""
 
 
@@ -31,7 +31,7 @@ async def run_load(endpoints: list[str], plan: LoadPlan, is_sliced: bool) -> Non
         clients = []
         for endpoint in itertools.islice(itertools.cycle(endpoints), plan.connections):
             host, _, port = endpoint.rpartition(":")
-            client = aetcd.Client(host, int(port), timeout=plan.deadline_s, options=_CHANNEL_OPTIONS)
+            client = aetcd.Client(host, int(port), timeout=plan.deadline_s, options=CHANNEL_OPTIONS)
             clients.append(await stack.enter_async_context(client))
         names = [key_name(number) for number in range(plan.keys)]
         if plan.work != "put":

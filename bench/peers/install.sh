@@ -20,7 +20,7 @@ set -uo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 build="$here/build"
-python_client="$here/../../build/aetcd" # Kept outside bench/, so that linters and mypy skip it.
+python_client="$here/../../build/drivers" # Kept outside bench/, so that linters and mypy skip it.
 python="${PYTHON:-python3}"
 
 # The Debian packages of each system: its server, and the compiler and client library for its load generator.

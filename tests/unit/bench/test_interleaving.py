@@ -32,6 +32,9 @@ emit(event="ready")
 for count, line in enumerate(sys.stdin, 1):
     if count == int(sys.argv[1]):
         sys.exit("out of order")
+    if line == "verify\\n":
+        emit(event="ready")
+        continue
     emit(event="result", operations=count, errors=0, seconds=float(line.split()[1]), latencies_us=[[100, count]],
          longest_gap_ms=0, longest_gap_from_s=0)
     emit(event="ready", operations=2 * count)
@@ -79,9 +82,9 @@ class Fake(System, Cluster):
         return GeneratorCommand(words=words, log_path=self._folder / "load.log")
 
 
-def run(folder: Path, *systems: Fake) -> Interleaved:
+def run(folder: Path, *systems: Fake, work: str = "put") -> Interleaved:
     """Run six rounds on two instances."""
-    groups = [[Cell(setup=Setup(system), plan=LoadPlan()) for system in systems]]
+    groups = [[Cell(setup=Setup(system), plan=LoadPlan(work=work)) for system in systems]]
     options = RunOptions(rounds=6, seconds=0.3, warmup=1.0)
     return trio.run(lambda: measure_interleaved("test", groups, options=options, instances=2, folder=folder))
 
@@ -126,6 +129,14 @@ def test_a_failed_generator_loses_only_its_remaining_slices(tmp_path: Path) -> N
     assert len(whole.rounds) == 6
     assert [own.round for own, _ in paired(whole.rounds, broken.rounds)] == [0, 3]
     assert ["out of order" in failure for failure in outcome.failures] == [True, True]
+
+
+@pytest.mark.processes
+def test_the_slices_of_a_wrong_result_are_discarded(tmp_path: Path) -> None:
+    """The fifth request is ``verify``, after the warm-up and three slices."""
+    outcome = run(tmp_path, Fake("a"), Fake("b", failing_request=5), work="transfer")
+    assert [(series.system, len(series.rounds)) for series in outcome.series] == [("a", 6)]
+    assert len(outcome.failures) == 2
 
 
 @pytest.mark.processes

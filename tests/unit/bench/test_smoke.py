@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from bench.peers.compared_systems import PEERS
+from bench.peers.local_install import is_installed
 from bench.scenarios.failover import FAULT_KINDS, missing_fault
 
 ROOT = Path(__file__).parents[3]
@@ -90,8 +91,37 @@ def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp
         # The latency benchmark is open-loop, so on a busy machine some scheduled operations cannot start.
         assert command == "latency" or line["errors"] == 0
         assert line["p50_ms"] <= line["p99_ms"] <= line["p999_ms"] <= line["max_ms"] * 1.002
-        assert line["client_cpu_us_per_op"] >= 0
+        assert line["client_cpu_us_per_op"] > 0
         assert len(line["server_cpu_us_per_op"]) in (1, 3)
+
+
+@pytest.mark.parametrize(
+    ("peer", "rows"),
+    [
+        ("none", "hot-transfer"),
+        pytest.param("postgresql", "save-1,save-64,transfer,hot-transfer,read,page,blocking,jobs", marks=whole_only),
+        pytest.param("etcd", "lock-4,lock-16", marks=whole_only),
+    ],
+)
+def test_bench_apps_reports_verified_rates(peer: str, rows: str, tmp_path: Path) -> None:
+    if peer != "none" and not is_installed(peer):
+        pytest.skip(f"{peer} is not in build/: run python -m bench apps once")
+    # The data stays in the default directory, because PostgreSQL's user may be unable to reach ``tmp_path``.
+    done = run_bench("apps", "--peers", peer, "--rows", rows, "--pools", "16", "--results", str(tmp_path), *SHORT)
+    (path,) = tmp_path.glob("*-apps.json")
+    result = json.loads(path.read_text())
+    assert_reproducible(result, "apps")
+    assert [each["row"] for each in result["ratios"]] == rows.split(",")
+    table = [line for line in done.stdout.splitlines() if line.startswith("| ")]
+    for each, line in zip(result["ratios"], table[1:], strict=True):
+        assert each["ops_per_s"].keys() == {"replog", peer} - {"none"}
+        assert all(rate > 0 and f"| {rate:,.0f} |" in line for rate in each["ops_per_s"].values())
+
+
+@whole_only
+def test_bench_apps_counts_the_commands_of_a_job(tmp_path: Path) -> None:
+    (line,), _ = measured(tmp_path, "apps", "--rows", "idle-workers")
+    assert line["commands_per_job"] >= 2  # at least the push and the acknowledgement
 
 
 @whole_only

@@ -1,0 +1,1 @@
+"""The application workloads of ``bench apps``, and their load generators for replog, PostgreSQL and etcd."""

@@ -1,0 +1,56 @@
+"""The operations that a system provides to the workloads. One backend object is one connection."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any, Protocol
+
+from .service import User
+
+Transfer = Callable[[int, int, int], object]
+"""Moves an amount between two accounts and blocks until that is durable. It takes the source, target and amount."""
+ConnectBlocking = Callable[[Sequence[str]], AbstractContextManager[Transfer]]
+"""Connects a blocking client to the given endpoints."""
+
+
+class LockBackend(Protocol):
+    def hold(self, name: str) -> AbstractAsyncContextManager[int]:
+        """Hold a lock during an ``async with`` block, which gets the fencing token."""
+
+
+class DataBackend(Protocol):
+    """Tables and a job queue. Reads return rows in the driver's own form, so that no conversion is measured."""
+
+    async def add_users(self, count: int) -> None:
+        """Store revision 0 of the users with ids below ``count``."""
+
+    def save(self, id: int, user: User) -> Awaitable[object]:
+        """Insert or replace a user."""
+
+    def user(self, id: int) -> Awaitable[Any]:
+        """Read a user's row, or None."""
+
+    def page(self, start: int) -> Awaitable[Sequence[Any]]:
+        """Read the rows of ``PAGE_ROWS`` consecutive users."""
+
+    def as_user(self, row: Any) -> User:
+        """Convert a row that ``user`` or ``page`` returned."""
+
+    async def open_accounts(self, start: int, stop: int) -> None:
+        """Create a range of accounts, each with the opening balance."""
+
+    def transfer(self, source_id: int, target_id: int, amount: int) -> Awaitable[object]:
+        """Move an amount between two accounts atomically."""
+
+    async def balances(self, count: int) -> list[int]:
+        """Return the balances of the accounts with ids below ``count``, in the order of their ids."""
+
+    def push(self, value: bytes) -> Awaitable[object]:
+        """Add a job."""
+
+    async def work(self, on_done: Callable[[bytes], None]) -> None:
+        """Take and acknowledge jobs until cancelled. Call ``on_done`` with the value after each acknowledgement."""
+
+    async def unfinished_jobs(self) -> int:
+        """Return the number of jobs in the queue, in any state."""

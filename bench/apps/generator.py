@@ -1,0 +1,68 @@
+"""The main program of the three load generators. ``bench.load.burst_runner`` describes its protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from typing import Any
+
+import attrs
+
+from bench.load.plan import LoadPlan
+from bench.load.reply_log import emit
+from bench.load.slices import read_command_line
+
+from .backends import ConnectBlocking, DataBackend, LockBackend
+from .blocking_transfers import BlockingTransfers
+from .workloads import Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+
+Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[DataBackend | LockBackend]]
+
+_WORKLOADS: dict[str, Callable[[LoadPlan], Workload[Any]]] = {
+    "save": Saves,
+    "row": RowReads,
+    "page": PageReads,
+    "transfer": Transfers,
+    "job": Jobs,
+    "lock": Handovers,
+}
+
+
+def run_generator(connect: Connect, connect_blocking: ConnectBlocking | None = None) -> None:
+    """Run the workload that the command line names, on the system that the two functions connect to."""
+    endpoints, plan, _ = read_command_line(__doc__)
+    if plan.work == "blocking_transfer":
+        assert connect_blocking is not None
+        workload: Workload[Any] = BlockingTransfers(plan, endpoints, connect_blocking)
+    else:
+        workload = _WORKLOADS[plan.work](plan)
+    asyncio.run(_serve(workload, plan, endpoints, connect))
+
+
+async def _serve(workload: Workload[Any], plan: LoadPlan, endpoints: Sequence[str], connect: Connect) -> None:
+    async with AsyncExitStack() as stack:
+        try:
+            await workload.start(lambda: stack.enter_async_context(connect(endpoints)))
+            await _answer_requests(workload, plan)
+        except Exception:
+            # Exit at once, so that the error is the end of the log and no failure to close a connection follows it.
+            traceback.print_exc()
+            os._exit(1)
+
+
+async def _answer_requests(workload: Workload[Any], plan: LoadPlan) -> None:
+    gc.freeze()
+    emit({"event": "ready"})
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        if line.strip() == "verify":
+            await workload.verify()
+            emit({"event": "ready"})
+        else:
+            ramp_s, seconds = map(float, line.split())
+            operations = await workload.run_slice(attrs.evolve(plan, warmup_s=ramp_s, seconds=seconds))
+            emit({"event": "ready", "operations": operations})

@@ -1,0 +1,159 @@
+"""The load generator of ``bench apps`` for PostgreSQL: asyncpg under asyncio, and psycopg for blocking calls.
+
+Every operation is one prepared statement in autocommit mode, so it takes one round trip. Both drivers read the user
+and the password from ``PGUSER`` and ``PGPASSWORD``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+
+import asyncpg
+import attrs
+import psycopg
+
+from .backends import Transfer
+from .generator import run_generator
+from .service import OPENING_BALANCE, PAGE_ROWS, User, make_user
+
+_SCHEMA = f"load_{secrets.token_hex(4)}"
+"""Several load generators take turns on one cluster, so each has its own tables."""
+# The free space in each page lets an update stay in that page.
+_TABLES = f"""
+CREATE SCHEMA {_SCHEMA};
+CREATE TABLE users (
+    id bigint PRIMARY KEY, name text NOT NULL, email text NOT NULL UNIQUE, city text NOT NULL, age int NOT NULL,
+    score float8 NOT NULL, joined timestamptz NOT NULL, is_active bool NOT NULL, note text NOT NULL
+) WITH (fillfactor = 80);
+CREATE INDEX users_by_city ON users (city);
+CREATE TABLE accounts (
+    id bigint PRIMARY KEY, owner text NOT NULL, balance bigint NOT NULL CHECK (balance >= 0)
+) WITH (fillfactor = 80);
+CREATE TABLE jobs (
+    id bigserial PRIMARY KEY, value bytea NOT NULL, attempt int NOT NULL DEFAULT 0, leased_until timestamptz
+);
+CREATE INDEX ready_jobs ON jobs (id) WHERE leased_until IS NULL;
+"""
+_FIELDS = "name, email, city, age, score, joined, is_active, note"
+_SAVE = f"""
+INSERT INTO users VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+ON CONFLICT (id) DO UPDATE SET ({_FIELDS}) = ($2, $3, $4, $5, $6, $7, $8, $9)
+"""
+_USER = f"SELECT {_FIELDS} FROM users WHERE id = $1"
+_PAGE = f"SELECT {_FIELDS} FROM users WHERE id >= $1 AND id < $1 + {PAGE_ROWS} ORDER BY id"
+_OPEN_ACCOUNTS = (
+    f"INSERT INTO accounts SELECT id, 'owner' || id, {OPENING_BALANCE} FROM generate_series($1::int, $2 - 1) id"
+)
+# An index scan locks the two rows in the order of their ids, so transfers do not deadlock.
+_TRANSFER = """
+UPDATE accounts SET balance = balance + CASE id WHEN $1::bigint THEN -$3::bigint ELSE $3 END WHERE id IN ($1, $2)
+"""
+_TAKE = """
+UPDATE jobs SET attempt = attempt + 1, leased_until = now() + interval '30 seconds'
+WHERE id = (SELECT id FROM jobs WHERE leased_until IS NULL ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)
+RETURNING id, attempt, value
+"""
+_ACKNOWLEDGE = "DELETE FROM jobs WHERE id = $1 AND attempt = $2"
+
+
+class PostgresqlBackend:
+    """A ``DataBackend`` on one connection. Callers that share the connection take turns.
+
+    Args:
+        pushed: Counts the jobs that no worker has claimed. It wakes one idle worker for each job, without the cost of
+            polling or of ``NOTIFY``, which workers in other processes would have.
+    """
+
+    def __init__(self, connection: Any, pushed: asyncio.Semaphore) -> None:
+        self._connection = connection
+        self._pushed = pushed
+        self._turn = asyncio.Lock()
+
+    async def _run(self, statement: str, *arguments: object) -> list[Any]:
+        async with self._turn:
+            rows: list[Any] = await self._connection.fetch(statement, *arguments)  # asyncpg prepares it once
+        return rows
+
+    async def add_users(self, count: int) -> None:
+        rows = [(id, *attrs.astuple(make_user(id, 0))) for id in range(count)]
+        await self._connection.copy_records_to_table("users", records=rows)
+        await self._connection.execute("VACUUM ANALYZE users")
+
+    def save(self, id: int, user: User) -> Awaitable[object]:
+        return self._run(
+            _SAVE, id, user.name, user.email, user.city, user.age, user.score, user.joined, user.is_active, user.note
+        )
+
+    async def user(self, id: int) -> Any:
+        rows = await self._run(_USER, id)
+        return rows[0] if rows else None
+
+    def page(self, start: int) -> Awaitable[list[Any]]:
+        return self._run(_PAGE, start)
+
+    def as_user(self, row: Any) -> User:
+        return User(*row)
+
+    async def open_accounts(self, start: int, stop: int) -> None:
+        await self._run(_OPEN_ACCOUNTS, start, stop)
+        await self._connection.execute("VACUUM ANALYZE accounts")
+
+    def transfer(self, source_id: int, target_id: int, amount: int) -> Awaitable[object]:
+        return self._run(_TRANSFER, source_id, target_id, amount)
+
+    async def balances(self, count: int) -> list[int]:
+        return [row[0] for row in await self._run("SELECT balance FROM accounts WHERE id < $1 ORDER BY id", count)]
+
+    async def push(self, value: bytes) -> None:
+        await self._run("INSERT INTO jobs (value) VALUES ($1)", value)
+        self._pushed.release()
+
+    async def work(self, on_done: Callable[[bytes], None]) -> None:
+        while True:
+            await self._pushed.acquire()
+            while not (taken := await self._run(_TAKE)):
+                pass  # Other workers took the jobs in this statement's snapshot, so a newer job is left.
+            ((id, attempt, value),) = taken
+            await self._run(_ACKNOWLEDGE, id, attempt)
+            on_done(value)
+
+    async def unfinished_jobs(self) -> int:
+        return len(await self._run("SELECT id FROM jobs"))
+
+
+class _Connector:
+    """Opens the connections of one load generator, and creates the tables with the first."""
+
+    def __init__(self) -> None:
+        self._pushed = asyncio.Semaphore(0)
+        self._has_tables = False
+
+    @asynccontextmanager
+    async def connect(self, endpoints: Sequence[str]) -> AsyncIterator[PostgresqlBackend]:
+        connection = await asyncpg.connect(_url(endpoints))
+        try:
+            if not self._has_tables:
+                await connection.execute(_TABLES)
+                self._has_tables = True
+            yield PostgresqlBackend(connection, self._pushed)
+        finally:
+            connection.terminate()
+
+
+@contextmanager
+def _connect_blocking(endpoints: Sequence[str]) -> Iterator[Transfer]:
+    with psycopg.connect(_url(endpoints), autocommit=True) as connection:
+        cursor = psycopg.RawCursor(connection)
+        yield lambda *arguments: cursor.execute(_TRANSFER, arguments, prepare=True)
+
+
+def _url(endpoints: Sequence[str]) -> str:
+    return f"postgresql://{endpoints[0]}/postgres?sslmode=disable&options=-csearch_path%3D{_SCHEMA}"
+
+
+if __name__ == "__main__":
+    run_generator(_Connector().connect, _connect_blocking)

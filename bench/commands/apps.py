@@ -1,0 +1,215 @@
+"""``bench apps``: run application workloads on replog, on PostgreSQL and, for locks, on etcd."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from bench.apps.idle_workers import IDLE_WORKERS, commands_per_job
+from bench.apps.workloads import WORKERS
+from bench.cluster_pool import Setup
+from bench.confidence_intervals import CONFIDENCE, Ratio, estimate_ratio, paired, throughput
+from bench.errors import BenchError
+from bench.interleaving import RAMP_S, measure_interleaved
+from bench.load.plan import LoadPlan
+from bench.load.window_results import Series
+from bench.partial_results import INTERRUPTED, exit_code, keep_partial_results
+from bench.peers.compared_systems import NO_PEERS
+from bench.peers.etcd import EtcdLocks
+from bench.peers.local_install import install
+from bench.peers.postgresql import Postgresql, open_postgresql
+from bench.replog_system import Replog
+from bench.report.result_file import finite, result_file
+from bench.report.tables import Column, number, print_series
+from bench.rounds import Cell
+from bench.run_options import Count, Names, Numbers, RunOptions, with_own_defaults
+from bench.systems import LOOPBACK, System
+from replog.cli_kit import note, print_json
+
+_SERVICE = "bench.apps.service:App"
+_PEERS = {Postgresql.name: "PostgreSQL", EtcdLocks.name: "etcd"}
+_COLUMNS: Sequence[Column] = (
+    ("LOAD", lambda each: each.label),
+    ("SYSTEM", lambda each: each.system),
+    ("CONNECTIONS", lambda each: str(each.plan.connections)),
+)
+
+
+@attrs.frozen
+class _Row:
+    """One workload, as a row of the table.
+
+    Attributes:
+        work: The operation, one of ``APP_WORKS``.
+        callers: The number of operations in flight.
+        keys: The number of rows that the operations choose from.
+    """
+
+    title: str
+    work: str
+    callers: int
+    keys: int = 10_000
+
+    @property
+    def peer(self) -> str:
+        return EtcdLocks.name if self.work == "lock" else Postgresql.name
+
+
+_ROWS = {
+    "save-1": _Row("Save a row with 2 indexes, 1 caller", "save", 1),
+    "save-64": _Row("Save a row with 2 indexes, 64 callers", "save", 64),
+    "transfer": _Row("Transfer, 64 callers", "transfer", 64),
+    "hot-transfer": _Row("Transfer among 10 hot rows, 64 callers", "transfer", 64, keys=10),
+    "read": _Row("Read a row, 64 callers", "row", 64),
+    "page": _Row("Read a page of 100 rows, 4 callers", "page", 4),
+    "blocking": _Row("Transfer, 8 blocking processes", "blocking_transfer", 8),
+    "jobs": _Row(f"Push, take and finish a job, {WORKERS} workers", "job", 2 * WORKERS),
+    **{f"lock-{count}": _Row(f"Lock handover, {count} contenders", "lock", count) for count in (4, 16, 64)},
+}
+_IDLE_ROW = "idle-workers"
+_ALL_ROWS = (*_ROWS, _IDLE_ROW)
+
+
+@with_own_defaults
+def apps(
+    *,
+    rows: Names = _ALL_ROWS,
+    peers: Names = tuple(_PEERS),
+    instances: Count = 5,
+    pools: Numbers = (16, 64),
+    options: RunOptions = RunOptions(rounds=10, seconds=0.5, warmup=0.3),  # noqa: B008 - frozen
+) -> int:
+    """Compare a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about six minutes.
+
+    Every system has three servers and Python clients, and acknowledges a write when two servers have fsynced it. All
+    clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each workload verifies
+    its result. The output ends with a Markdown table.
+
+    The first run downloads Debian's PostgreSQL and etcd, and their Python clients, into build/. That needs apt-get, but
+    not root.
+
+    Example: `python -m bench apps --rows page,jobs`
+
+    Args:
+        rows: The workloads to measure. idle-workers counts replog's commands for a job while 100 workers are idle.
+        peers: Systems to compare with: postgresql, etcd, or none.
+        instances: Number of times all clusters are recreated. The rounds are divided among the instances.
+        pools: Numbers of connections that PostgreSQL's callers share. The Markdown table shows the fastest.
+    """
+    for names, known, kind in ((rows, _ALL_ROWS, "row"), (peers, (*_PEERS, NO_PEERS), "peer")):
+        if unknown := [name for name in names if name not in known]:
+            raise BenchError(f"{', '.join(unknown)}: no such {kind}; choose from {', '.join(known)}.")
+    timed = {name: _ROWS[name] for name in rows if name in _ROWS}
+    with options.data_folder() as folder, ExitStack() as stack:
+        ours = Setup(Replog(_SERVICE))
+        needed = {row.peer for row in timed.values()}
+        theirs = {name: Setup(_open_peer(name, options.data, stack)) for name in peers if name in needed}
+        groups = [
+            [cell for setup in (ours, theirs.get(row.peer)) if setup for cell in _cells(setup, name, row, pools)]
+            for name, row in timed.items()
+        ]
+        series: Sequence[Series] = []
+        failures: list[str] = []
+        if groups:
+            outcome = trio.run(
+                lambda: measure_interleaved("apps", groups, options=options, instances=instances, folder=folder)
+            )
+            series, failures = outcome.series, list(outcome.failures)
+        facts = []
+        if _IDLE_ROW in rows and INTERRUPTED not in failures:
+            with keep_partial_results(series, failures):
+                facts.append({"row": _IDLE_ROW, "commands_per_job": trio.run(_count_commands, ours.system, folder)})
+        results = [_Result.of(name, series) for name in timed]
+        systems = {setup.system.name: setup.system.about() for setup in (ours, *theirs.values())}
+        with result_file(
+            "apps",
+            results=options.results,
+            data=folder,
+            settings=options.settings(instances=instances, pools=pools, ramp_s=RAMP_S, confidence=CONFIDENCE),
+            series=series,
+            facts=facts,
+            systems=systems,
+            ratios=[each.as_json() for each in results],
+            failures=failures,
+        ):
+            if options.as_json:
+                for line in (*(each.as_json() for each in results), *facts):
+                    print_json(finite(line), is_line=True)
+            else:
+                _show(series, results, facts, systems)
+    return exit_code(failures)
+
+
+def _open_peer(name: str, data: Path, stack: ExitStack) -> System:
+    install(name)
+    return stack.enter_context(open_postgresql(data)) if name == Postgresql.name else EtcdLocks()
+
+
+def _cells(setup: Setup, name: str, row: _Row, pools: Sequence[int]) -> list[Cell]:
+    """Return a row's loads on one system. Only replog's client has many calls in flight on one connection."""
+    if row.work in ("lock", "blocking_transfer"):
+        connections = {row.callers}
+    elif isinstance(setup.system, Replog):
+        connections = {1}
+    else:
+        connections = {min(row.callers, pool) for pool in pools}
+    plan = LoadPlan(work=row.work, outstanding=row.callers, keys=row.keys, deadline_s=30.0)
+    return [Cell(setup=setup, plan=attrs.evolve(plan, connections=count), label=name) for count in sorted(connections)]
+
+
+async def _count_commands(system: System, folder: Path) -> float:
+    assert isinstance(system, Replog)
+    note(f"apps: {_IDLE_ROW}")
+    async with system.running(folder, [LOOPBACK] * 3) as cluster:
+        leader = cluster.endpoint(await cluster.leader())
+        return await trio.to_thread.run_sync(asyncio.run, commands_per_job([leader]))
+
+
+@attrs.frozen
+class _Result:
+    """The outcome of one row: each system's operations per second, and replog's rate divided by the peer's."""
+
+    name: str
+    rates: dict[str, float]
+    ratio: Ratio
+
+    @classmethod
+    def of(cls, name: str, series: Sequence[Series]) -> _Result:
+        """Compare replog with the peer's fastest number of connections."""
+        slowest_first = sorted(series, key=lambda each: throughput(each.rounds))
+        slices = {each.system: each.rounds for each in slowest_first if each.label == name}
+        pairs = paired(slices.get(Replog.name, ()), slices.get(_ROWS[name].peer, ()))
+        rates = {system: throughput(each) for system, each in slices.items()}
+        return cls(name, rates, estimate_ratio(pairs, throughput))
+
+    def as_json(self) -> dict[str, Any]:
+        return {"row": self.name, "ops_per_s": self.rates, **self.ratio.as_json("ours_ops_ratio")}
+
+    def cells(self, systems: Sequence[str]) -> list[str]:
+        rates = [number(self.rates[name]) if name in self.rates else "" for name in systems]
+        interval = " ({:.2f}\N{EN DASH}{:.2f})".format(*self.ratio.interval) if self.ratio.interval else ""
+        return [_ROWS[self.name].title, *rates, number(self.ratio.value, 2) + interval]
+
+
+def _show(
+    series: Sequence[Series],
+    results: Sequence[_Result],
+    facts: Sequence[dict[str, Any]],
+    systems: dict[str, dict[str, str]],
+) -> None:
+    """Print latencies and CPU times, and then the Markdown for ``docs/reference/performance.md``."""
+    if series:
+        print_series(series, _COLUMNS, is_json=False)
+        names = [f"{_PEERS[name]} {about['version']}" if name in _PEERS else name for name, about in systems.items()]
+        headings = ["Operations a second", *names, "replog's rate against the other"]
+        print(f"\n| {' | '.join(headings)} |\n{'|---' * len(headings)}|")
+        for each in results:
+            print(f"| {' | '.join(each.cells(list(systems)))} |")
+    for fact in facts:
+        print(f"\nWith {IDLE_WORKERS} idle workers, a job costs {fact['commands_per_job']:.1f} commands.")

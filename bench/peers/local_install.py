@@ -1,0 +1,52 @@
+"""Install Debian's servers and their Python clients into ``build/``, without root and without starting a service."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from bench.errors import BenchError
+from replog.cli_kit import note
+
+_ROOT = Path(__file__).parents[2]
+DRIVERS = _ROOT / "build" / "drivers"
+"""The directory of the Python packages in ``constraints/peers.txt``. ``install.sh`` uses it too."""
+DRIVERS_ADVICE = "If the clients in build/drivers were installed for another Python, delete that directory."
+
+
+def unpacked(program: str) -> Path:
+    """Return the directory that holds the Debian packages of ``etcd`` or ``postgresql``."""
+    return _ROOT / "build" / program
+
+
+def is_installed(program: str) -> bool:
+    """Return whether ``install`` has nothing to do."""
+    return unpacked(program).exists() and DRIVERS.exists()
+
+
+def install(program: str) -> None:
+    """Download ``etcd`` or ``postgresql`` and the Python clients, unless they are there. Raise ``BenchError``."""
+    _create(unpacked(program), lambda target: [str(Path(__file__).with_name("unpack.sh")), program, target])
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--require-hashes"]
+    _create(DRIVERS, lambda target: [*pip, "--target", target, "-r", str(_ROOT / "constraints" / "peers.txt")])
+
+
+def _create(folder: Path, command: Callable[[str], Sequence[str]]) -> None:
+    """Let a command fill a directory, which appears only when it is complete."""
+    if folder.exists():
+        return
+    note(f"installing {folder}")
+    partial = folder.with_suffix(".partial")
+    shutil.rmtree(partial, ignore_errors=True)
+    if subprocess.run(command(str(partial)), stdout=sys.stderr, check=False, umask=0o022).returncode:
+        raise BenchError(f"cannot install {folder}; the reason is above. --peers none measures only replog.")
+    partial.rename(folder)
+
+
+def drivers_environment() -> dict[str, str]:
+    """Return the environment variables that let a load generator import the Python clients."""
+    return {"PYTHONPATH": os.pathsep.join([str(DRIVERS), *filter(None, sys.path)])}

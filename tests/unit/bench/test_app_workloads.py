@@ -1,0 +1,119 @@
+"""Each workload of ``bench apps`` accepts a correct system and rejects one that cheats."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
+from typing import Any
+
+import pytest
+
+from bench.apps.service import OPENING_BALANCE, PAGE_ROWS, User, make_user
+from bench.apps.workloads import Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+from bench.errors import WrongResult
+from bench.load.plan import LoadPlan
+
+PLAN = LoadPlan(outstanding=4, connections=2, keys=2 * PAGE_ROWS, warmup_s=0.0, seconds=0.001)
+OPERATIONS = 20
+
+
+class MemoryBackend:
+    """A system in memory, with the named fault."""
+
+    def __init__(self, fault: str) -> None:
+        self._fault = fault
+        self._users: dict[int, User] = {}
+        self._balances: list[int] = []
+        self._jobs: asyncio.Queue[bytes] = asyncio.Queue()
+        self._lock = asyncio.Lock()
+        self._token = 0
+
+    async def connect(self) -> MemoryBackend:
+        return self
+
+    async def add_users(self, count: int) -> None:
+        self._users = {id: make_user(id, 0) for id in range(count)}
+
+    async def save(self, id: int, user: User) -> None:
+        await asyncio.sleep(0)
+        if self._fault != "lost write":
+            self._users[id] = user
+
+    async def user(self, id: int) -> User | None:
+        await asyncio.sleep(0)
+        return self._users.get(id ^ (self._fault == "other row"))
+
+    async def page(self, start: int) -> list[User]:
+        await asyncio.sleep(0)
+        return [self._users[id] for id in range(start, start + PAGE_ROWS - (self._fault == "short page"))]
+
+    def as_user(self, row: User) -> User:
+        return row
+
+    async def open_accounts(self, start: int, stop: int) -> None:
+        self._balances += [OPENING_BALANCE] * (stop - start)
+
+    async def transfer(self, source_id: int, target_id: int, amount: int) -> None:
+        await asyncio.sleep(0)
+        if self._fault != "lost write":  # This fault keeps the sum of the balances right.
+            self._balances[source_id] -= amount
+            self._balances[target_id] += amount
+
+    async def balances(self, count: int) -> list[int]:
+        return self._balances[:count]
+
+    async def push(self, value: bytes) -> None:
+        for _ in range(2 if self._fault == "runs twice" else 1):
+            self._jobs.put_nowait(value)
+
+    async def work(self, on_done: Callable[[bytes], None]) -> None:
+        while True:
+            value = await self._jobs.get()
+            if self._fault == "worker fails":
+                raise WrongResult("the worker failed")
+            on_done(value)
+
+    async def unfinished_jobs(self) -> int:
+        return self._jobs.qsize() + (self._fault == "job stays")
+
+    @asynccontextmanager
+    async def hold(self, name: str) -> AsyncIterator[int]:
+        async with nullcontext() if self._fault == "no exclusion" else self._lock:
+            self._token += self._fault != "same token"
+            yield self._token
+
+
+def run(kind: type[Workload[Any]], fault: str) -> None:
+    async def load_and_verify() -> None:
+        workload, operations = kind(PLAN), 0
+        await workload.start(MemoryBackend(fault).connect)
+        while operations < OPERATIONS:
+            operations += await workload.run_slice(PLAN)
+        await workload.verify()
+
+    asyncio.run(load_and_verify())
+
+
+@pytest.mark.parametrize(
+    ("kind", "fault"),
+    [
+        (Saves, "lost write"),
+        (RowReads, "other row"),
+        (PageReads, "short page"),
+        (Transfers, "lost write"),
+        (Jobs, "runs twice"),
+        (Jobs, "job stays"),
+        (Handovers, "no exclusion"),
+        (Handovers, "same token"),
+    ],
+)
+def test_a_workload_rejects_only_a_faulty_system(kind: type[Workload[Any]], fault: str) -> None:
+    run(kind, fault="")
+    with pytest.raises(WrongResult):
+        run(kind, fault)
+
+
+def test_a_failing_worker_ends_the_load_instead_of_blocking_it() -> None:
+    with pytest.RaisesGroup(*[WrongResult] * PLAN.outstanding):
+        run(Jobs, "worker fails")

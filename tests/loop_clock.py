@@ -12,11 +12,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 import trio
+import trio.testing
 
 T = TypeVar("T")
 
 STEP_MAX_S = 0.002
 """The most that the clock advances between two readings while tasks run."""
+JUMP_MAX_S = 0.005
+"""The largest step of ``pass_time``."""
 START_S = 100_000.0
 """Far from zero, like trio's own clock, so that code which confuses a time with a duration fails."""
 
@@ -63,6 +66,22 @@ class LoopClock(trio.abc.Clock, trio.abc.Instrument):
         if not self._is_waiting:  # a reading by another thread does not end the wait
             self._step = (now_s, real_now_s, next_limit_s)
         return now_s
+
+
+async def pass_time(seconds: float) -> None:
+    """Let ``seconds`` pass on the ``LoopClock`` without waiting for them, in place of ``trio.sleep``.
+
+    The clock jumps in small steps. Before each step, the other tasks handle their timers and their ready sockets.
+    Other threads and processes get no time, so do not use this while a timeout depends on them.
+    """
+    clock = trio.lowlevel.current_clock()
+    assert isinstance(clock, LoopClock)
+    until_s = clock.current_time() + seconds
+    while True:
+        await trio.testing.wait_all_tasks_blocked()
+        if (left_s := until_s - clock.current_time()) <= 0:
+            return
+        clock.jump(min(left_s, JUMP_MAX_S))
 
 
 def run(

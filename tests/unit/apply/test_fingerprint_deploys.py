@@ -133,7 +133,7 @@ def test_a_function_from_an_earlier_import_is_a_doubt(tmp_path: Path) -> None:
     with imported(tmp_path) as bank:
         rewrite(tmp_path / "taxes.py", "def rate(): return 20")
         del sys.modules["taxes"]
-        assert examine(bank.Bank).doubt
+        assert "bank.py differs from the code in memory" in examine(bank.Bank).doubt
 
 
 def test_a_module_from_outside_its_package_is_a_doubt(tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -23,6 +22,7 @@ from replog.client import ask_status
 from replog.ports import free_ports
 from replog.process.resource_limits import losses
 from replog.wire.status import NodeStatus
+from tests.polling import wait_until
 from tests.unit.cli.node.test_serve import DEADLINE_S, environment, format_data
 
 LINE = "x" * 99 + "\n"
@@ -36,13 +36,6 @@ def pipe() -> Iterator[tuple[int, int]]:
     for descriptor in (reader, writer):
         with contextlib.suppress(OSError):
             os.close(descriptor)
-
-
-def wait_until(holds: object) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not holds():  # type: ignore[operator]
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)
 
 
 def read_all(reader: int) -> None:

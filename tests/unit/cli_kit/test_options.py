@@ -42,7 +42,8 @@ def test_an_invalid_range_is_rejected(text: str) -> None:
 
 def test_a_cluster_id_is_derived_from_the_cluster_name() -> None:
     """A cluster id is the hash of the name, unless the name is itself 32 hexadecimal digits."""
-    assert cluster_bytes("shop-prod") == cluster_bytes("shop-prod") != cluster_bytes("shop-test")
+    assert cluster_bytes("shop-prod").hex() == "ccc2a4ff4e333a302f71c6ce76ccf24e"  # data directories store it
+    assert cluster_bytes("shop-prod") != cluster_bytes("shop-test")
     assert cluster_bytes("e4" * 16) == bytes.fromhex("e4" * 16)
 
 

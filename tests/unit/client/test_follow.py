@@ -24,6 +24,7 @@ from replog.paxos.membership import Membership
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.wire.client_messages import REPLACED, Entries, Follow, LogEntry, NotLeader, Ping, Pong, RequestRefused
 from replog.wire.codec import Kind, Welcome, encode_frame
+from tests.loop_clock import pass_time
 
 from .scripted_nodes import Script, ScriptedConnection, scripted_nodes
 
@@ -96,7 +97,7 @@ async def test_the_follow_timeout_grows_for_a_consistently_slow_node() -> None:
     async def is_far_away(connection: ScriptedConnection) -> None:
         connection.welcome()
         await connection.receive()
-        await trio.sleep(3 * QUICK.hung_after_s)
+        await pass_time(3 * QUICK.hung_after_s)
         connection.send(Entries([LogEntry(Slot(1), NO_OP)]))
         await trio.sleep_forever()
 
@@ -408,7 +409,7 @@ async def test_polls_cancelled_before_the_handshake_are_not_an_outage() -> None:
     """Polls that are cancelled before the handshake can finish do not count as an outage."""
 
     async def is_far_away(connection: ScriptedConnection) -> None:
-        await trio.sleep(0.1)
+        await pass_time(0.1)
         connection.welcome()
         await trio.sleep_forever()
 

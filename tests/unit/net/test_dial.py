@@ -20,6 +20,7 @@ from replog.net.resolver import Address, UnknownHost
 from replog.net.rpc import ask
 from replog.wire.client_messages import Ping, Pong
 from replog.wire.codec import Kind, Welcome, encode_frame
+from tests.loop_clock import pass_time
 from tests.unit.client.admin.test_requests import answers
 from tests.unit.client.scripted_nodes import scripted_nodes
 from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, ROOT_HOST, eventually, running_cluster
@@ -218,13 +219,13 @@ async def test_a_slow_tcp_connect_extends_the_handshake_timeout(monkeypatch: pyt
     """
 
     async def come_late(_sock: object) -> None:
-        await trio.sleep(ATTEMPT_S / 2)
+        await pass_time(ATTEMPT_S / 2)
 
     with blackhole_listener() as port:
         port.listen()
 
         async def greet_late() -> None:
-            await trio.sleep(1.5 * ATTEMPT_S)
+            await pass_time(1.5 * ATTEMPT_S)
             await port.welcome()
 
         async with trio.open_nursery() as nursery:
@@ -240,7 +241,7 @@ async def test_a_slow_dns_lookup_does_not_extend_the_handshake_timeout(monkeypat
     look_up = dialing.NAMES.addresses_of
 
     async def look_up_slowly(host: str) -> list[Address]:
-        await trio.sleep(0.15)
+        await pass_time(0.15)
         return await look_up(host)
 
     monkeypatch.setattr(dialing.NAMES, "addresses_of", look_up_slowly)

@@ -140,9 +140,8 @@ async def test_a_clean_close_is_distinguished_from_one_without_close_notify(cert
 async def test_a_forked_child_sends_no_close_notify(certificates: Path) -> None:
     """A forked child sends no ``close_notify``. Both processes have the session keys, but only one may write."""
     async with linked(certificates) as (node, client):
-        before = client._sock.fileno()
+        assert not client.is_closed
         client.on_forked()
-        assert before >= 0
         assert client.is_closed
         client.close()
         with pytest.raises(LinkClosed, match="cut off without a TLS close_notify"):

@@ -14,6 +14,7 @@ from replog.apply.metadata import Safe
 from replog.client import Client, Consistency, ask_status, ask_transfer, decode_entry
 from replog.client.admin.requests import report_backup_progress
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable
+from tests.loop_clock import pass_time
 
 from .in_process_cluster import DEADLINE_S, InProcessCluster, eventually, running_cluster
 
@@ -430,7 +431,7 @@ async def test_a_busy_leader_applies_backpressure_and_keeps_connections_alive(tm
                 for number, client in enumerate(connected):
                     nursery.start_soon(submit, client, b"%d" % number)
                 reconnects = [client.reconnects for client in connected]
-                await trio.sleep(0.8)  # longer than a client tolerates silence; the leader steps down after 2 s
+                await pass_time(0.8)  # longer than a client tolerates silence; the leader steps down after 2 s
                 assert [client.reconnects for client in connected] == reconnects
                 for member in followers:
                     await member.start()

@@ -16,7 +16,7 @@ from .in_process_cluster import DEADLINE_S
 from .test_embedding import formatted
 
 PROGRAM = """
-import os, signal, sys, time
+import signal, sys
 import trio
 from replog import ReplicaConfig, StateMachine, open_replica
 
@@ -27,8 +27,7 @@ class Counter(StateMachine):
     def apply(self, state, command):
         total = int(state.get(b"total", b"0")) + 1
         if is_struck and command.payload == b"strike":
-            os.kill(os.getpid(), signal.SIGTERM)
-            time.sleep(0.05)
+            signal.raise_signal(signal.SIGTERM)  # Python calls the handler before this returns
         state.put(b"total", b"%d" % total)
         return b"%d" % total
 

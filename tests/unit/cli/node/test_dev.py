@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,6 +21,7 @@ from replog.errors import ConfigError, Unavailable
 from replog.local_cluster.workdir import machine_in
 from replog.paxos.ballot import NodeId
 from replog.storage.datadir.layout import REJOIN_FILE, DirectoryLock, read_identity
+from tests.polling import wait_until
 from tests.unit.cli.conftest import Replog
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
@@ -101,10 +101,7 @@ def healthy(fields: dict[str, Any]) -> bool:
 
 def wait_gone(pids: list[int]) -> None:
     """Wait until all of these processes have exited."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while any(Path(f"/proc/{pid}").exists() for pid in pids):
-        assert time.monotonic() < deadline_s, f"still running: {pids}"
-        time.sleep(0.01)
+    wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids), f"the processes {pids} exit")
 
 
 def test_dev_starts_a_cluster_restarts_a_killed_replica_and_stops(replog: Replog, tmp_path: Path) -> None:

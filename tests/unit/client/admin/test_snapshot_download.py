@@ -12,6 +12,7 @@ from replog.client.admin.snapshot_download import StateReader
 from replog.paxos.ballot import NodeId, Slot
 from replog.wire.client_messages import FetchState, StatePiece
 from replog.wire.codec import FrameSplitter, Kind, Welcome, decode_payload, encode_frame
+from tests.loop_clock import pass_time
 
 PIECE = StatePiece(b"snapshot", Slot(7), 0, True, bytes(1000))
 
@@ -32,7 +33,7 @@ async def give_slowly(asked: list[FetchState], stream: trio.SocketStream) -> Non
 
 async def dribble(stream: trio.SocketStream, frame: bytes) -> None:
     for start in range(0, len(frame), 50):
-        await trio.sleep(0.05)
+        await pass_time(0.05)
         await stream.send_all(frame[start : start + 50])
 
 

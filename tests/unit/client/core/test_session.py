@@ -8,7 +8,7 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.sessions.session_table import SessionOptions
-from replog.apply.submission_format import OpenSession, session_key
+from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.client.core.session import ClientSession
 from replog.client.core.session_identity import PIECE_COMMANDS_MAX
 from replog.client.options import ClientOptions
@@ -665,8 +665,10 @@ def test_open_session_refused_as_overloaded_is_retried(harness: SessionHarness) 
     (opening,) = harness.take()
     harness.refuse(opening)
     harness.deliver_replies()
+    assert call.results == [None]
     harness.run()
-    assert call.results[0] is not None
+    assert [receipt.reply for receipt in call.results] == [b"a=1"]
+    assert [type(decoded(message)) for message in harness.sent] == [OpenSession, OpenSession, Commands]
 
 
 def test_open_session_refused_as_storage_full_fails_the_queued_calls(harness: SessionHarness) -> None:
@@ -739,9 +741,11 @@ def test_a_late_refusal_for_a_previous_session_is_ignored(opened: SessionHarness
     opened.refuse(message)
     opened.deliver_replies()
     opened.run()
+    session = opened.session.number
     opened.refuse(message)
     opened.deliver_replies()
-    assert call.results[0] is not None
+    assert (opened.session.number, opened.take()) == (session, [])
+    assert [receipt.reply for receipt in call.results] == [b"a=1"]
 
 
 def test_a_refused_and_abandoned_call_is_dropped(opened: SessionHarness) -> None:

@@ -8,7 +8,6 @@ import inspect
 import os
 import re
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -28,7 +27,7 @@ from replog.node.monitoring.status_provider import encode_status_part, metrics
 from replog.paxos.effects import LogWrite
 from replog.paxos.status import PeerStatus, ReplicaStatus
 from replog.process import operating_system
-from replog.storage.log.group_commit import WriterStatistics
+from replog.storage.log.group_commit import GroupCommit, WriterStatistics
 from replog.wire.status import Activity
 from tests.unit.node.in_process_cluster import DEADLINE_S, Member, eventually, running_cluster
 
@@ -199,9 +198,7 @@ async def test_a_node_reports_its_recent_activity(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
         await client.submit_many([b"a", b"b"])
         node = cluster[1].node
-        with trio.fail_after(10):
-            while node.sampler.activity == Activity():  # noqa: ASYNC110
-                await trio.sleep(0.05)
+        await eventually(lambda: node.sampler.activity != Activity())
         assert (node.sampler.activity.commands, node.sampler.activity.slots) == (
             2,
             3,
@@ -216,12 +213,10 @@ async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypat
     """The reported fsync p99 covers recent writes only, so it rises and falls with the disk's current speed."""
     monkeypatch.setattr(sampler, "SAMPLE_INTERVAL_S", 0.02)
     monkeypatch.setattr(sampler, "SYNC_SPANS", 2)
+    write_s, count = 0.001, GroupCommit._count
+    monkeypatch.setattr(GroupCommit, "_count", lambda self, writes, _measured_s: count(self, writes, write_s))
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as client:
-        member, write = cluster[1], cluster[1].log.write
-
-        def slow(writes: list[LogWrite]) -> None:
-            time.sleep(0.05)
-            write(writes)
+        member = cluster[1]
 
         async def write_until(holds: Callable[[float], bool]) -> float:
             """Write until the recent p99 satisfies ``holds``, and return the p99 of all writes in milliseconds."""
@@ -232,11 +227,11 @@ async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypat
 
         for _ in range(500):
             await client.submit(b"a")
-        member.log.write = slow  # type: ignore[method-assign]
+        write_s = 0.05
         assert await write_until(lambda p99_ms: p99_ms > 48) < 40
         for _ in range(12):
             await client.submit(b"a")
-        member.log.write = write  # type: ignore[method-assign]
+        write_s = 0.001
         assert await write_until(lambda p99_ms: p99_ms < 40) > 48
 
 

@@ -14,6 +14,7 @@ from replog.node.transport.connection_failure_log import ConnectionFailureLog
 from replog.node.transport.dialer import PeerDialer
 from replog.paxos.ballot import NodeId
 from replog.ports import free_ports
+from tests.loop_clock import pass_time
 
 N2 = NodeId(2)
 
@@ -29,7 +30,7 @@ async def test_the_dialer_falls_back_to_a_members_second_address() -> None:
         sock.close()
         if len(reached) == 2:
             nursery.cancel_scope.cancel()
-        await trio.sleep(0.01)  # much longer than the redial delay
+        await pass_time(0.01)  # much longer than the redial delay
 
     dialling = PeerDialer(
         ConnectionFailureLog(structlog.get_logger(), trio.current_time),

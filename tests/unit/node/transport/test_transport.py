@@ -26,6 +26,7 @@ from replog.paxos.cluster_identity import Lineage
 from replog.paxos.disk_rollback import Watermark
 from replog.wire.client_messages import Follow, Ping, Pong, Query, Submit, TransferRequest
 from replog.wire.codec import HELLO_BYTES_MAX, Hello, Kind, Welcome, decode_payload, encode_frame
+from tests.loop_clock import pass_time
 from tests.unit.node.in_process_cluster import CLUSTER, DEADLINE_S, Member, MemoryLog, eventually, running_cluster
 
 ANYTHING = frozenset(Kind)
@@ -181,7 +182,7 @@ async def test_a_slowly_arriving_frame_does_not_time_out(tmp_path: Path) -> None
         begins_s = trio.current_time()
         for sent in range(len(frame)):
             link.write(frame[sent : sent + 1])
-            await trio.sleep(0.6 / len(frame))
+            await pass_time(0.6 / len(frame))
         assert trio.current_time() - begins_s > 0.5
         assert await receive_messages(link) == [Pong(1)]
         link.close()

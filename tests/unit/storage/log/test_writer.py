@@ -25,6 +25,7 @@ from replog.storage.log.interface import LogStore
 from replog.storage.log.journal import format
 from replog.storage.log.space import LogLimits
 from replog.storage.log.writer import LogWriter
+from tests.polling import wait_until
 from tests.system.faults.acknowledged import JOURNALED, LIMITS, RING_BYTES
 from tests.system.faults.directories import formatted
 
@@ -99,12 +100,6 @@ class Owner:
             **options,  # type: ignore[arg-type]
         )
 
-    def wait_until(self, is_so: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + WAIT_S
-        while not is_so():
-            assert time.monotonic() < deadline, "it did not happen in time"
-            time.sleep(0.001)
-
 
 @pytest.fixture
 def log() -> GatedLog:
@@ -135,7 +130,7 @@ def test_writes_queued_during_a_commit_form_one_group_commit(log: GatedLog, owne
         owner.writer.submit(ticket, accept(ticket))
     assert owner.durable == []
     log.gate.set()
-    owner.wait_until(lambda: 50 in owner.durable)
+    wait_until(lambda: 50 in owner.durable)
     assert owner.durable == [1, 50]
     assert log.calls == [("write", 1), ("write", 49)]
     statistics = owner.writer.statistics()
@@ -146,7 +141,7 @@ def test_writes_queued_during_a_commit_form_one_group_commit(log: GatedLog, owne
 def test_an_idle_writer_with_a_fast_disk_writes_inline(log: GatedLog, owner: Owner) -> None:
     """An inline write is durable when the call returns, follows the thread's earlier writes, and causes no callback."""
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: owner.durable == [1])
+    wait_until(lambda: owner.durable == [1])
     written = False
     while not written:  # the writer thread may not be idle yet
         written = owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
@@ -191,7 +186,7 @@ def test_write_inline_declines_if_the_writer_is_busy_or_disk_slow_or_full(log: G
     assert log.arrived.wait(WAIT_S)
     assert not owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     log.gate.set()
-    owner.wait_until(lambda: owner.durable == [1])
+    wait_until(lambda: owner.durable == [1])
     assert not owner.writer.write_inline(accept(2), is_fast_below_s=0.0)
     log.is_full = True
     assert not owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
@@ -201,10 +196,10 @@ def test_write_inline_declines_if_the_writer_is_busy_or_disk_slow_or_full(log: G
 def test_a_failed_write_is_reported_once_and_stops_further_writes(log: GatedLog, owner: Owner) -> None:
     """After a failed write, earlier writes stay durable, and later ones are neither written nor acknowledged (P1)."""
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: owner.durable == [1])
+    wait_until(lambda: owner.durable == [1])
     log.fail_next_write()
     owner.writer.submit(2, accept(2))
-    owner.wait_until(lambda: bool(owner.failures))
+    wait_until(lambda: bool(owner.failures))
     log.replace()
     owner.writer.submit(3, accept(3))
     owner.writer.close()
@@ -217,11 +212,11 @@ def test_writes_are_retried_in_order_on_a_full_disk(log: GatedLog, owner: Owner)
     """The writer retries a group until there is space, and no later write overtakes that group."""
     log.is_full = True
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: owner.writer.is_waiting_for_space)
+    wait_until(lambda: owner.writer.is_waiting_for_space)
     owner.writer.submit(2, accept(2))
     assert owner.durable == []
     log.is_full = False
-    owner.wait_until(lambda: owner.durable == [1, 2])
+    wait_until(lambda: owner.durable == [1, 2])
     assert not owner.writer.is_waiting_for_space
     assert owner.writer.statistics().waits_for_space == 1
     assert not owner.failures
@@ -231,7 +226,7 @@ def test_close_drops_a_group_that_is_waiting_for_space(log: GatedLog, owner: Own
     """``close`` drops a group that is waiting for space, which is safe because the group was never acknowledged."""
     log.is_full = True
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: owner.writer.is_waiting_for_space)
+    wait_until(lambda: owner.writer.is_waiting_for_space)
     owner.writer.close()
     assert owner.durable == []
     assert log.slots == {}
@@ -241,13 +236,13 @@ def test_compaction_runs_while_a_group_waits_for_space(log: GatedLog, owner: Own
     """A compaction that is requested while a group waits for space completes, and so does the group."""
     for slot in range(1, 9):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
-    owner.wait_until(lambda: 8 in owner.durable)
+    wait_until(lambda: 8 in owner.durable)
     log.is_full = True
     owner.writer.submit(9, accept(9))
-    owner.wait_until(lambda: owner.writer.is_waiting_for_space)
+    wait_until(lambda: owner.writer.is_waiting_for_space)
     owner.writer.request_compaction(Slot(8))
     log.is_full = False
-    owner.wait_until(lambda: 9 in owner.durable and owner.compacted[-1:] == [8])
+    wait_until(lambda: 9 in owner.durable and owner.compacted[-1:] == [8])
     assert set(log.slots) == {9}
 
 
@@ -269,11 +264,11 @@ def test_storage_full_from_compact_or_install_floor_is_not_fatal(
         full.setattr(log, "compact", refuse)
         full.setattr(log, "install_floor", refuse)
         owner.writer.request_compaction(Slot(1))
-        owner.wait_until(lambda: len(refused) == 1)
+        wait_until(lambda: len(refused) == 1)
         owner.writer.request_floor(Slot(5), Membership(1, (NodeId(1),)), lambda: owner.durable.append(5))
-        owner.wait_until(lambda: owner.writer.is_waiting_for_space and len(refused) > 3)
+        wait_until(lambda: owner.writer.is_waiting_for_space and len(refused) > 3)
         assert owner.durable == [1]
-    owner.wait_until(lambda: owner.durable == [1, 5])
+    wait_until(lambda: owner.durable == [1, 5])
     assert not owner.failures
 
 
@@ -281,14 +276,14 @@ def test_writes_run_between_bounded_compaction_steps(log: GatedLog, owner: Owner
     """A write that arrives during a compaction runs between two steps, instead of waiting for the last one."""
     for slot in range(1, 21):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
-    owner.wait_until(lambda: 20 in owner.durable)
+    wait_until(lambda: 20 in owner.durable)
     log.gate.clear()
     log.arrived.clear()
     owner.writer.request_compaction(Slot(16))
     assert log.arrived.wait(WAIT_S)
     owner.writer.submit(21, accept(21))
     log.gate.set()
-    owner.wait_until(lambda: owner.compacted[-1:] == [16] and 21 in owner.durable)
+    wait_until(lambda: owner.compacted[-1:] == [16] and 21 in owner.durable)
     assert owner.compacted == [4, 8, 12, 16]
     between = log.calls[log.calls.index(("compact", 4)) : log.calls.index(("compact", 16))]
     assert ("write", 1) in between
@@ -304,7 +299,7 @@ def test_install_floor_runs_in_submission_order(log: GatedLog, owner: Owner) -> 
     owner.writer.request_floor(Slot(10), MEMBERS, lambda: installed.append(list(owner.durable)))
     owner.writer.submit(3, accept(11))
     log.gate.set()
-    owner.wait_until(lambda: 3 in owner.durable)
+    wait_until(lambda: 3 in owner.durable)
     assert installed == [[1, 2]]
     assert [call for call, _number in log.calls if call != "compact"] == ["write", "write", "floor", "write"]
     assert set(log.slots) == {11}
@@ -330,10 +325,10 @@ def test_a_due_checkpoint_runs_without_further_writes(log: GatedLog, owner: Owne
     """
     log.due_in_s = 0.01
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
+    wait_until(lambda: ("checkpoint", 0) in log.calls)
     assert log.calls == [("write", 1), ("checkpoint", 0)]
     assert owner.durable == [1]
-    owner.wait_until(lambda: owner.writer.statistics().checkpoints == 1)
+    wait_until(lambda: owner.writer.statistics().checkpoints == 1)
 
 
 def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owner: Owner) -> None:
@@ -341,7 +336,7 @@ def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owne
     log.due_in_s = 1e6
     for ticket in range(1, 20):
         owner.writer.submit(ticket, accept(ticket))
-        owner.wait_until(lambda ticket=ticket: owner.durable[-1:] == [ticket])  # type: ignore[misc]
+        wait_until(lambda ticket=ticket: owner.durable[-1:] == [ticket])  # type: ignore[misc]
     owner.writer.close()
     assert {call for call, _number in log.calls} == {"write"}
 
@@ -349,8 +344,8 @@ def test_an_idle_writer_makes_no_checkpoint_before_it_is_due(log: GatedLog, owne
 def test_an_inline_write_schedules_a_checkpoint(log: GatedLog, owner: Owner) -> None:
     """An inline write must wake the sleeping writer thread, so that the thread schedules the checkpoint."""
     log.due_in_s = 0.01
-    owner.wait_until(lambda: owner.writer.write_inline(accept(1), is_fast_below_s=10.0))
-    owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
+    wait_until(lambda: owner.writer.write_inline(accept(1), is_fast_below_s=10.0))
+    wait_until(lambda: ("checkpoint", 0) in log.calls)
 
 
 def test_write_inline_declines_during_a_checkpoint(log: GatedLog, owner: Owner) -> None:
@@ -358,10 +353,10 @@ def test_write_inline_declines_during_a_checkpoint(log: GatedLog, owner: Owner) 
     log.due_in_s = 0.0
     log.before_checkpoint = log.gate.clear
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: not log.gate.is_set())
+    wait_until(lambda: not log.gate.is_set())
     assert not owner.writer.write_inline(accept(2), is_fast_below_s=10.0)
     log.gate.set()
-    owner.wait_until(lambda: ("checkpoint", 0) in log.calls)
+    wait_until(lambda: ("checkpoint", 0) in log.calls)
     assert [call for call, _number in log.calls] == ["write", "checkpoint"]
 
 
@@ -369,7 +364,7 @@ def test_no_clean_stop_is_recorded_after_a_failed_write(log: GatedLog, owner: Ow
     """The writer does not record a clean stop after a failed write, because that write's outcome is unknown."""
     log.fail_next_write()
     owner.writer.submit(1, accept(1))
-    owner.wait_until(lambda: bool(owner.failures))
+    wait_until(lambda: bool(owner.failures))
     owner.writer.close()
     assert not log.is_finished
 
@@ -394,7 +389,7 @@ def test_reads_stay_correct_during_writes_checkpoints_and_compaction(
                 last = owner.durable[-1]
                 found = store.read(Slot(last), Slot(last), slots_max=1, bytes_max=100)
                 assert found == [accept(last).slots[0]] or (not found and last <= slot - slot % 100 - 99)
-        owner.wait_until(lambda: 3000 in owner.durable)
+        wait_until(lambda: 3000 in owner.durable)
     finally:
         owner.writer.close()
         store.close()
@@ -435,7 +430,7 @@ def test_large_slots_do_not_outrun_compaction(size: int, *, is_outrun: bool) -> 
     owner.writer.request_compaction(Slot(8))
     log.go_on()
     owner.writer.start()
-    owner.wait_until(lambda: 20 in owner.durable and owner.compacted[-1:] == [8])
+    wait_until(lambda: 20 in owner.durable and owner.compacted[-1:] == [8])
     owner.writer.close()
     calls = [call for call, _number in log.calls]
     assert (calls.index("compact") == 20) is is_outrun
@@ -446,9 +441,9 @@ def test_compaction_keeps_retained_slots_below_the_requested_slot(log: GatedLog)
     owner.writer.start()
     for slot in range(1, 21):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
-    owner.wait_until(lambda: 20 in owner.durable)
+    wait_until(lambda: 20 in owner.durable)
     owner.writer.request_compaction(Slot(16))
-    owner.wait_until(lambda: owner.compacted[-1:] == [11])
+    wait_until(lambda: owner.compacted[-1:] == [11])
     owner.writer.close()
     assert log.compacted_through == 11
 
@@ -462,13 +457,13 @@ def test_every_compaction_request_recomputes_the_retention_target(log: GatedLog)
     owner.writer.start()
     for slot in range(1, 21):
         owner.writer.submit(slot, accept(slot, chosen_through=slot))
-    owner.wait_until(lambda: 20 in owner.durable)
+    wait_until(lambda: 20 in owner.durable)
     keep, log.compaction_target = log.compaction_target, lambda *_args, **_retained: log.compacted_through  # type: ignore[method-assign]
     owner.writer.request_compaction(Slot(16))
     owner.writer.submit(21, accept(21))
-    owner.wait_until(lambda: 21 in owner.durable)
+    wait_until(lambda: 21 in owner.durable)
     assert owner.compacted == []
     log.compaction_target = keep  # type: ignore[method-assign]
     owner.writer.request_compaction(Slot(0))
-    owner.wait_until(lambda: owner.compacted[-1:] == [6])
+    wait_until(lambda: owner.compacted[-1:] == [6])
     owner.writer.close()

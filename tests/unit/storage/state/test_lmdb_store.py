@@ -588,15 +588,21 @@ def test_begin_install_can_be_retried_after_storage_full(path: Path, tmp_path: P
     """``begin_install`` can be retried after ``StorageFull``, whichever of its writes ran out of space."""
     store, empty = open_store(path), tmp_path / "empty"
     empty.touch()
+    fill(store, 3, 1)
+    snapshot = store.open_snapshot()
+    name, (whole, _) = snapshot.name, snapshot.read(0, 10**6)
+    snapshot.close()
     refusals = 0
     for left_bytes in range(0, 60_000, 4096):
-        name = left_bytes.to_bytes(16)
+        store.begin_install(left_bytes.to_bytes(16))  # another snapshot, so that the next call starts over
         with full_disk(empty, left_bytes):
             try:
                 store.begin_install(name)
             except StorageFull:
                 refusals += 1
         store.begin_install(name)
+        store.install_chunk(0, whole)
+        store.prepare_install(Slot(1))  # raises unless the whole snapshot has arrived
     assert refusals
     store.close()
 

@@ -218,6 +218,10 @@ class StateMachine(abc.ABC):
             if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
                 raise TypeError(f"{cls.__name__}.{name} must be a plain function: no async def, no yield")
 
+    def _replog_method_name(self, payload: bytes) -> str:
+        """Return the name of the method that a command runs. Logs show it, so it must not contain user data."""
+        return "apply"
+
     @abc.abstractmethod
     def apply(self, state: Any, command: Command) -> bytes:
         """Execute one command and return its reply, of at most 8 MiB.

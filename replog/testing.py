@@ -104,7 +104,8 @@ class Sandbox(BlockingCalls):
             timer that was pending before them adds one. After the first 1,000, invariants are checked once a slot.
 
     Attributes:
-        timer_failures: The exceptions that timers have raised. As on a cluster, they are logged and not raised.
+        timer_failures: The exceptions that timers have raised, including ``Rejected``. As on a cluster, they are logged
+            and not raised.
     """
 
     def __init__(

@@ -231,6 +231,13 @@ groups:
           summary: "{{ $labels.instance }}: the last replies before a deploy may have been taken back"
           next: "Check the commands in the slots that the log event slots_unverified names. See docs/operate/upgrade.md."
 
+      - alert: ReplogTimerFailed
+        expr: max by (job) (increase(replog_timers_failed_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a timer failed, and it is not retried"
+          next: "Run replog timer list. A periodic timer has stopped until a command sets it again."
+
       - alert: ReplogCodeOutvoted
         expr: replog_code_outvoted == 1
         for: 1m

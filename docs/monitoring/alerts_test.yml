@@ -686,3 +686,22 @@ tests:
         eval_time: 26h20m
         exp_samples:
           - {labels: '{alertname="ReplogBackupStale"}', value: 1}
+
+  - name: a timer fails once, on every replica
+    interval: 1m
+    input_series:
+      - series: 'replog_timers_failed_total{job="shop",instance="n1"}'
+        values: '0x5 1x70'
+      - series: 'replog_timers_failed_total{job="shop",instance="n2"}'
+        values: '0x5 1x70'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="ReplogTimerFailed"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: []

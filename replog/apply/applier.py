@@ -78,6 +78,7 @@ from .submission_format import (
     VersionEntry,
     decode_submission,
 )
+from .timers import failed_timers
 from .timers.timer_runner import TimerRunner
 from .timers.timer_table import TimerTable
 
@@ -200,7 +201,7 @@ class Applier:
         self.local_versions: LocalVersions
         """What this node's code and stored state support. The object is replaced when that changes."""
         self._follow_gate()
-        self._timer_runner = TimerRunner(self._timers, self._loop, self._time_slice)
+        self._timer_runner = TimerRunner(machine, store, self._timers, self._loop, self._time_slice)
         self.next_timer_ms = self._timers.next_ms
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
         if self.log_time_ms:
@@ -523,6 +524,8 @@ class Applier:
         if self._failure is not None or self._reads.failure is not None:
             self.raise_failure()
         assert self._current_steps is None, "a read inside a slot would see a part of it"
+        if request == failed_timers.FAILED_TIMERS_QUERY:
+            return failed_timers.answer_query(self._store)
         limit = fixed_stack.get_limit()
         try:
             return self._reads.read(self._machine.query, request)

@@ -48,6 +48,7 @@ _MEMBER_COMMANDS = (
 )
 _TRANSFER = (("transfer", "cluster.leader:transfer", "Transfer leadership to another node."),)
 _TAIL = (("tail", "data.log:tail", "Print or follow the committed log."),)
+_TIMER_COMMANDS = (("list", "data.timer:list_timers", "Show the timers that have failed recently."),)
 _CHECK = (("check", "node.config_check:check", "Validate a configuration file and show every setting."),)
 _CERT_COMMANDS = (
     ("ca", "cluster.cert:ca", "Create or rotate the certificate authority (CA)."),
@@ -82,6 +83,7 @@ _GROUPS = (
     (_WATCHING, "member", "List and change the cluster's members.", _MEMBER_COMMANDS),
     (_WATCHING, "upgrade", "Upgrade replog or the state machine.", _UPGRADE_COMMANDS),
     (_WATCHING, "log", "Read the log.", _TAIL),
+    (_WATCHING, "timer", "Inspect timers.", _TIMER_COMMANDS),
     (_STARTING, "cert", "Manage TLS certificates.", _CERT_COMMANDS),
     (_BACKUP, "backup", "Create and manage backups.", _BACKUP_COMMANDS),
     (_BACKUP, "recover", "Recover a cluster that lost a quorum of its disks.", _RECOVER_COMMANDS),

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, ClassVar, Final, ParamSpec, Self
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.errors import Rejected
 from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
 
@@ -173,7 +174,7 @@ class Service(Scheduling, StateMachine):
 
     def apply(self, state: Any, command: Command) -> bytes:
         """Run the command that the payload names. replog calls this; do not override it."""
-        return _dispatch(self, state, command.payload, command.version, command.time_ms)
+        return _dispatch(self, state, command.payload, command.version, command.time_ms, not command.session)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         """Run the query that the request names. replog calls this; do not override it."""
@@ -182,6 +183,12 @@ class Service(Scheduling, StateMachine):
             run_query = functools.partial(_dispatch, self, view, version=version, time_ms=None)
             return cli_queries.answer(self._replog_layout, version, decoded, run_query)
         return _dispatch(self, view, request, version, None)
+
+    def _replog_method_name(self, payload: bytes) -> str:
+        try:
+            return decode_request(payload).method or "apply"
+        except ValueError:  # the timer was set by a plain state machine that this service has replaced
+            return "apply"
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
         """Rewrite some rows and index entries for a new version. replog calls this; do not override it."""
@@ -241,7 +248,7 @@ def _instance(service: Service, layout: Layout) -> Any:
     return service if layout is service._replog_layout else object.__new__(layout.cls)
 
 
-def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: int | None) -> bytes:
+def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: int | None, is_timer: bool = False) -> bytes:
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
     request, layout, upcoming = decode_request(data), service._replog_layout, None
     if version != layout.version or (method := layout.methods.get(request.method)) is None:
@@ -262,6 +269,8 @@ def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: 
             check_loans(frame)
         return reply
     except Rejected as rejection:
+        if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:
+            raise  # no caller could receive the rejection, so it is reported like any other failure
         if is_logged:
             state.reject()
         return encode_rejection(rejection, version)

@@ -100,8 +100,8 @@ class SlotRun:
         self.uncounted_bytes = 0
         """The size of the slot's rejections beyond what ``replies_bytes`` counts. It may differ between replicas."""
         self.digest = digest
-        self.timer = b""
-        """The name of the timer that is running; empty for any other command."""
+        self.timer = ""
+        """The method of the timer that is running; empty for any other command."""
         self.is_full = False
         """Whether the slot has reached its limit on reply bytes or written bytes."""
         self.recorded_writes: dict[int, Writes] | None = None

@@ -135,8 +135,8 @@ class TracebackLog:
         self._command_limit = _RateLimit(clock)
         self._timer_limit = _RateLimit(clock)
         self._query_limit = _RateLimit(clock)
-        self.pending: list[tuple[Trace, Slot, int, bytes, int]] = []
-        """Trace, slot, offset, timer name and suppressed count of each failed command that ``flush`` will log."""
+        self.pending: list[tuple[Trace, Slot, int, str, int]] = []
+        """Trace, slot, offset, timer method and suppressed count of each failed command that ``flush`` will log."""
 
     def covers(self, slot: Slot) -> bool:
         """Return whether to log tracebacks for ``slot``: only if this node proposed it as the current leader.
@@ -146,10 +146,10 @@ class TracebackLog:
         first_slot = self._leader_since()
         return first_slot is not None and slot >= first_slot
 
-    def add_command(self, trace: Trace, slot: Slot, offset: int, timer: bytes = b"") -> None:
+    def add_command(self, trace: Trace, slot: Slot, offset: int, timer: str = "") -> None:
         """Queue a failed command for ``flush``, so that the host's logger never runs in the context of a command.
 
-        ``timer`` is the name of the timer that ran the command, if any.
+        ``timer`` is the method, if a timer ran it. A timer's name is never logged, because it holds keys or arguments.
         """
         if (suppressed := (self._timer_limit if timer else self._command_limit).admit(trace)) is not None:
             self.pending.append((trace, slot, offset, timer, suppressed))
@@ -159,8 +159,7 @@ class TracebackLog:
         pending, self.pending = self.pending, []
         for trace, slot, offset, timer, suppressed in pending:
             if timer:
-                name = timer.decode(errors="backslashreplace")
-                self._log.warning("timer_failed", slot=slot, offset=offset, name=name, **_fields(trace, suppressed))
+                self._log.warning("timer_failed", slot=slot, offset=offset, name=timer, **_fields(trace, suppressed))
             else:
                 self._log.warning("apply_failed", slot=slot, offset=offset, **_fields(trace, suppressed))
 

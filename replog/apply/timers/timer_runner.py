@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.execution.command_loop import CommandLoop, SlotRun
 from replog.apply.execution.time_slice import TimeSlice
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
 from replog.apply.sessions.session_table import Session
+from replog.state_machine import StateMachine
+from replog.storage.state.interface import StateStore
 
-from .timer_table import FIRED_TAG, TimerTable
+from .failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer, record_failure
+from .timer_table import FIRED_TAG, Timer, TimerTable
 
 
 class TimerRunner:
-    """Runs timers through the command loop, and counts them."""
+    """Runs timers through the command loop, counts them, and records those that fail."""
 
-    def __init__(self, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice) -> None:
+    def __init__(self, machine: StateMachine, store: StateStore, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice) -> None:
+        self._machine, self._store = machine, store
         self._timers, self._loop, self._time_slice = timers, loop, time_slice
         self.fired = self.failed = 0
         self.late_ms = 0
@@ -36,16 +41,25 @@ class TimerRunner:
                 return
             run.digest.note(FIRED_TAG, timer.name, timer.at_ms)
             session = Session(0, b"")  # no client has this key, and the session table never holds the reply
-            run.timer, failed_before = timer.name, loop.commands_failed
+            run.timer = self._machine._replog_method_name(timer.payload)
             while not loop.run(session, [timer.payload], run, time_ms):
                 yield False  # retry after a MemoryError or RecursionError
+            if run.failed:
+                self._on_failed(timer, run, time_ms)
             loop.finish(session, run)
-            run.timer = b""
+            run.timer = ""
             self.fired += 1
-            self.failed += loop.commands_failed - failed_before
             self.late_ms = time_ms - timer.at_ms
             time_slice.left -= 1
             if time_slice.should_yield():
                 yield True
             elif loop.needs_cleanup:
                 yield False
+
+    def _on_failed(self, timer: Timer, run: SlotRun, time_ms: int) -> None:
+        """Count and record a timer whose error is the pending reply of ``run``."""
+        self.failed += 1
+        if self._loop.state.versions.cluster >= CLUSTER_VERSION_11:  # otherwise only some replicas would record it
+            payload, error = timer.payload[:PAYLOAD_BYTES_KEPT], run.replies[0].decode(errors="replace")
+            failed = FailedTimer(run.slot, run.offset, time_ms, run.timer, timer.name, payload, error)
+            record_failure(self._store, failed)

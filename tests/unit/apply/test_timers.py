@@ -143,7 +143,7 @@ def test_a_timer_that_raises_is_rolled_back_and_logged_and_the_others_fire() -> 
         assert [run.at(10), run.at(20)] == [[b"a", b"b"], []]
     assert list(run.store.scan(b"", None)) == [(b"written", b"")]
     assert [(event["event"], event["name"], event["error"]) for event in events] == [
-        ("timer_failed", "a", "ValueError")
+        ("timer_failed", "apply", "ValueError")
     ]
     assert (run.applier.timers_fired, run.applier.timers_failed) == (2, 1)
 

@@ -1,0 +1,73 @@
+"""The most recent timers that failed. A timer has no caller that could receive its error, so the state keeps it.
+
+The records form a ring buffer. They are outside the digest, because an error text may differ between replicas.
+
+    timer/failed/<number modulo KEPT_MAX>   a ``FailedTimer``
+    timer/failures                          the number of failures so far (8 bytes)
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from replog.storage.state.interface import StateStore
+
+KEPT_MAX: Final = 100
+PAYLOAD_BYTES_KEPT: Final = 4096
+FAILED_TIMERS_QUERY: Final = b"\xc1replog?failed_timers"
+"""The query that a node answers with ``FailedTimers``, in place of the state machine. The answer has user data, so it
+is a query and not part of the status. Neither UTF-8 nor MessagePack uses the first byte.
+"""
+
+_RING: Final = b"timer/failed/"
+_COUNT_KEY: Final = b"timer/failures"
+
+
+class FailedTimer(msgspec.Struct, array_like=True, frozen=True):
+    """A timer whose command raised an exception.
+
+    Attributes:
+        time_ms: The log time at which it fired.
+        method: The service's method, or ``apply`` for a plain state machine.
+        payload: The first ``PAYLOAD_BYTES_KEPT`` bytes of the command.
+    """
+
+    slot: int
+    offset: int
+    time_ms: int
+    method: str
+    name: bytes
+    payload: bytes
+    error: str
+
+
+class FailedTimers(msgspec.Struct, array_like=True, frozen=True):
+    """How many timers have ever failed, and the most recent ones, oldest first."""
+
+    count: int
+    recent: list[FailedTimer]
+
+
+def record_failure(store: StateStore, failed: FailedTimer) -> None:
+    """Add a failure, in place of the oldest one if the ring buffer is full."""
+    count = _count(store)
+    store.put_record(_key(count), msgspec.msgpack.encode(failed))
+    store.put_record(_COUNT_KEY, (count + 1).to_bytes(8))
+
+
+def answer_query(store: StateStore) -> bytes:
+    """Return the encoded ``FailedTimers`` of a state."""
+    count = _count(store)
+    stored = (store.get_record(_key(number)) for number in range(max(0, count - KEPT_MAX), count))
+    recent = [msgspec.msgpack.decode(data, type=FailedTimer) for data in stored if data]
+    return msgspec.msgpack.encode(FailedTimers(count, recent))
+
+
+def _count(store: StateStore) -> int:
+    return int.from_bytes(store.get_record(_COUNT_KEY) or b"")
+
+
+def _key(number: int) -> bytes:
+    return _RING + (number % KEPT_MAX).to_bytes(2)

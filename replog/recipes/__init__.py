@@ -12,6 +12,7 @@ from .locks import Holder, Locks
 from .locks_client import Lease
 from .queue import Job, Queue
 from .queue_client import Deliveries, Delivery
+from .schedules import Schedule
 
 __all__ = [
     "KV",
@@ -25,6 +26,7 @@ __all__ = [
     "Locks",
     "Queue",
     "RevisionMismatch",
+    "Schedule",
     "Store",
 ]
 

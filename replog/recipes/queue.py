@@ -15,7 +15,7 @@ import heapq
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from itertools import islice
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 import attrs
 
@@ -43,6 +43,7 @@ from .lease_requests import ERROR_LENGTH_MAX
 from .leases import DURATION_MAX, seconds_of
 from .queue_client import Deliveries
 from .queue_client import Delivery as Delivery
+from .schedules import Schedules
 
 FREE_RELEASES: Final = 3
 """How often a job can be released before that counts as a failure. A shutdown and a timeout both release a job."""
@@ -53,7 +54,7 @@ _MOVED_BACK: Final = "moved back"
 """What the index by state has in place of ``"ready"`` for a job that was put behind the others."""
 
 
-class Queue(Part, Generic[T]):
+class Queue(Schedules[T], Part):
     """A queue whose jobs are delivered at least once, oldest first. ``Queue[T]()`` declares the type of the jobs.
 
     A command that calls ``push`` adds the job atomically with its other writes (the transactional outbox pattern).
@@ -213,6 +214,7 @@ class Queue(Part, Generic[T]):
         Raises:
             Rejected: The job is dead, and a newer job with its key is unfinished.
         """
+        allow_on_full_disk()
         job = self._jobs.get(id)
         if job is not None and job.state == "dead":
             if job.key is not None and (other := self._keys.get(_hashed(job.key))) is not None:
@@ -230,6 +232,7 @@ class Queue(Part, Generic[T]):
 
         A worker that runs the job loses its lease at its next renewal.
         """
+        allow_on_full_disk()  # also if the job is gone already
         if job := self._jobs.get(id):
             self._store(job, None)
         return job is not None

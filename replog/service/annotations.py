@@ -9,18 +9,22 @@ import typing
 import weakref
 from collections import ChainMap, abc
 from collections.abc import Iterator, Mapping
+from datetime import tzinfo
 from typing import Any, Final, TypeVar
+from zoneinfo import ZoneInfo
 
 from typing_extensions import is_typeddict  # also recognises its own TypedDict, which pydantic needs on Python 3.11
 
 from . import value_codecs
 from .record_codecs import Field, Keyed, Record
 from .record_kinds import ABSENT, DeclaredField, checked_fields, is_record, kind_of, mutable_ids
+from .time_zones import ZONE
 from .value_codecs import ANY, NONE, SCALARS, Mismatch, Shape
 
 _SUPPORTED: Final = (
-    "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, an Enum, a Literal, an attrs "
-    "class, a dataclass, a msgspec struct, a NamedTuple, a TypedDict, or a list, tuple, set, dict or union of these"
+    "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, tzinfo (for a ZoneInfo), an "
+    "Enum, a Literal, an attrs class, a dataclass, a msgspec struct, a NamedTuple, a TypedDict, or a list, tuple, set, "
+    "dict or union of these"
 )
 _COLLECTIONS: Final[Mapping[Any, tuple[type, type | tuple[type, ...]]]] = {
     list: (list, list),
@@ -121,7 +125,8 @@ class Resolver:
             inner = self.binding(dict(zip(origin.__type_params__, arguments, strict=True))) if arguments else self
             return inner._expanded(origin.__value__, where)
         if origin in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired) and arguments:
-            return self.shape(arguments[0], where)
+            parsed = [one for one in arguments if isinstance(one, value_codecs.Parsed)]
+            return parsed[0] if parsed else self.shape(arguments[0], where)
         if origin is typing.Literal:
             return _literal(arguments, where)
         if origin in (typing.Union, types.UnionType):
@@ -140,6 +145,8 @@ class Resolver:
     def _class_shape(self, cls: type, arguments: tuple[Any, ...], hint: Any, where: str) -> Shape | None:
         if cls in SCALARS:
             return SCALARS[cls]
+        if cls is tzinfo:
+            return ZONE
         if issubclass(cls, enum.Enum):
             known_classes[cls.__name__] = cls
             kind = value_codecs.Bits if issubclass(cls, enum.Flag) else value_codecs.Choice
@@ -258,6 +265,8 @@ def _keys(cls: Any, hints: Mapping[str, Any]) -> Iterator[DeclaredField]:
 
 def packed_default(shape: Shape, default: Any) -> bytes | None:
     """Return a field's default value as MessagePack, or None if it does not have the field's type ``shape``."""
+    if isinstance(default, ZoneInfo) and ZONE in shape.walk():
+        raise TypeError(f"the default {default!r} would come from each node's own files; pass the zone in the call")
     try:
         return value_codecs.pack(shape.unstructure(default))
     except Mismatch:

@@ -19,10 +19,11 @@ import json
 import math
 import re
 from collections.abc import Callable, Mapping
-from datetime import date, time, timedelta
+from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 
@@ -97,7 +98,7 @@ def _request(method: Method, texts: Mapping[str, str]) -> bytes:
         try:
             values[name] = _from_text(method.parameters[name], text)
         except (TypeError, ValueError, ArithmeticError) as error:
-            detail = "" if isinstance(error, (Mismatch, ArithmeticError)) else f" ({error})"
+            detail = "" if type(error) is Mismatch or isinstance(error, ArithmeticError) else f" ({error})"
             raise ValueError(f"{name} must be {method.parameters[name].name}, not {text!r:.100}{detail}") from None
     return pack((method.name, method.unstructure(values)))
 
@@ -157,6 +158,11 @@ def _scalar(cls: Any, data: str | int | Decimal) -> Any:
         return cls(data)
     if isinstance(data, str) and cls is bytes:
         return bytes.fromhex(data[2:]) if data.startswith("0x") else data.encode()
+    if isinstance(data, str) and cls is tzinfo:
+        try:
+            return ZoneInfo(data)
+        except (LookupError, OSError):
+            raise ValueError("the node knows no such time zone") from None
     if isinstance(data, str) and cls is UUID:
         return UUID(data)
     return cls.fromisoformat(data) if isinstance(data, str) and hasattr(cls, "fromisoformat") else data
@@ -182,5 +188,5 @@ def _to_json(value: Any) -> Any:
         return value.isoformat()
     if isinstance(value, timedelta):
         return value.total_seconds()
-    is_text = isinstance(value, (Decimal, UUID)) or (isinstance(value, float) and not math.isfinite(value))
+    is_text = isinstance(value, (Decimal, UUID, tzinfo)) or (isinstance(value, float) and not math.isfinite(value))
     return str(value) if is_text else value

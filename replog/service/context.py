@@ -48,16 +48,6 @@ def has_cluster_version(version: int) -> bool:
     return frame is not None and frame.state.versions.cluster >= version
 
 
-def require_cluster_version(version: int, what: str) -> None:
-    """Fail the running command or query below this cluster version, as a release that lacks ``what`` does."""
-    if not has_cluster_version(version):
-        current_frame(what)
-        raise RuntimeError(
-            f"{what} is not available until the upgrade is finalized: upgrade every node, then run "
-            "`replog upgrade finalize`"
-        )
-
-
 def next_id(last: int) -> int:
     """Return the id that follows ``last``. After a restore, it is above all ids that the original cluster gave out."""
     floor: int = running.get().state.id_floor if has_cluster_version(CLUSTER_VERSION_11) else 0

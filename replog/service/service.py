@@ -248,7 +248,9 @@ def _instance(service: Service, layout: Layout) -> Any:
     return service if layout is service._replog_layout else object.__new__(layout.cls)
 
 
-def _dispatch(service: Service, state: Any, data: bytes, version: int, time_ms: int | None, is_timer: bool = False) -> bytes:
+def _dispatch(
+    service: Service, state: Any, data: bytes, version: int, time_ms: int | None, is_timer: bool = False
+) -> bytes:
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
     request, layout, upcoming = decode_request(data), service._replog_layout, None
     if version != layout.version or (method := layout.methods.get(request.method)) is None:

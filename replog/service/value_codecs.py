@@ -69,9 +69,20 @@ class Mismatch(TypeError):
         self.path = step + self.path
         return self
 
-    def of(self, subject: str) -> TypeError:
+    def of(self, subject: str) -> Exception:
         """Return the error to show to the user. ``subject`` names the outermost value."""
         return TypeError(f"{subject}{self.path} {self}")
+
+
+class Invalid(Mismatch):
+    """A value has the right type and is still refused. ``problem`` continues a sentence that starts with its name."""
+
+    def __init__(self, problem: str) -> None:
+        TypeError.__init__(self, problem)
+        self.path = ""
+
+    def of(self, subject: str) -> ValueError:
+        return ValueError(f"{subject}{self.path} {self}")
 
 
 class Shape(ABC):
@@ -244,6 +255,31 @@ SCALARS: Final[Mapping[type, Shape]] = {
         Converted(timedelta, INT, lambda value: value // _MICROSECOND, lambda count: count * _MICROSECOND),
     )
 }
+
+
+class Parsed(Shape):
+    """The codec for ``Annotated[str, Parsed(...)]``: text in a small language, which the caller already checks.
+
+    Args:
+        language: What the text is, for messages.
+        parse: Raises ``ValueError`` for invalid text.
+        examples: Valid texts, for the simulator.
+    """
+
+    name, classes = "str", (str,)
+
+    def __init__(self, language: str, parse: Callable[[str], object], examples: Sequence[str]) -> None:
+        self._language, self._parse, self.examples = language, parse, examples
+
+    def unstructure(self, value: Any) -> Any:
+        try:
+            self._parse(text := STR.unstructure(value))
+        except ValueError as error:
+            raise Invalid(f"is not a valid {self._language} ({value!r:.100}): {error}") from None
+        return text
+
+    def structure(self, plain: Any, _type: object = None) -> Any:
+        return self.unstructure(plain)
 
 
 class Choice(Shape):

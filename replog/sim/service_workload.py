@@ -7,7 +7,7 @@ such as a negative number or an empty string, appears now and then.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from random import Random
 from typing import Any, Final
@@ -38,6 +38,7 @@ _POOLS: Final[Mapping[type, tuple[Sequence[Any], Sequence[Any]]]] = {
     ),
     date: ([date(2025, 12, day) for day in (1, 2, 3)], [date(2000, 2, 29)]),
     time: ([time(9), time(17, 30)], [time(0)]),
+    tzinfo: ([UTC, timezone(timedelta(hours=1))], [timezone(-timedelta(hours=9, minutes=30))]),
 }
 """The usual and the unusual values of each scalar type."""
 _UNUSUAL_RATE: Final = 0.2
@@ -163,6 +164,8 @@ class ServiceWorkload:
                 return inner(random.choice(shape.parts))
             case value_codecs.Choice():
                 return random.choice(shape.values)
+            case value_codecs.Parsed():
+                return random.choice(shape.examples)
             case value_codecs.Items():
                 return shape.classes[0]([inner(shape.parts[0]) for _ in count])
             case value_codecs.Fixed():

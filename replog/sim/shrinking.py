@@ -13,7 +13,7 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from functools import partial
 from inspect import BoundArguments, Parameter
 from random import Random
@@ -243,6 +243,10 @@ def _literal(value: Any, records: Mapping[type, Record]) -> str:
             return f"{name}.fromisoformat({value.isoformat()!r})"
         case timedelta():
             return repr(value).removeprefix("datetime.")
+        case tzinfo():
+            offset = value.utcoffset(SIMULATION_START)
+            is_fixed = str(value).startswith("UTC")
+            return f"timezone({inner(offset)})" if is_fixed else f"ZoneInfo({str(value)!r})"
         case float() if not math.isfinite(value):
             return f"float('{value}')"
         case dict():

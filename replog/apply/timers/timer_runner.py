@@ -19,7 +19,9 @@ from .timer_table import FIRED_TAG, Timer, TimerTable
 class TimerRunner:
     """Runs timers through the command loop, counts them, and records those that fail."""
 
-    def __init__(self, machine: StateMachine, store: StateStore, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice) -> None:
+    def __init__(
+        self, machine: StateMachine, store: StateStore, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice
+    ) -> None:
         self._machine, self._store = machine, store
         self._timers, self._loop, self._time_slice = timers, loop, time_slice
         self.fired = self.failed = 0

@@ -29,7 +29,9 @@ def list_timers(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0
     if json:
         print_json({"failed_count": failed.count, "failed": rows})
         return ExitCode.OK
-    print_line(f"Failed timers: {failed.count:,}" + (f"; the last {len(rows)} follow" if len(rows) < failed.count else ""))
+    print_line(
+        f"Failed timers: {failed.count:,}" + (f"; the last {len(rows)} follow" if len(rows) < failed.count else "")
+    )
     for row in rows:
         print_line(f"{row['time']}  slot {row['slot']:,}  {row['call']}  {row['error']}")
     return ExitCode.OK

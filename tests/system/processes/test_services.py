@@ -20,6 +20,7 @@ from anyio.from_thread import start_blocking_portal
 
 import replog
 import replog.blocking
+from replog.cli_kit.exit_codes import ExitCode
 from replog.recipes import KV, LeaseLost, Locks, Queue
 from tests.unit.service.flags import Conflict, Flag, Flags
 
@@ -45,6 +46,14 @@ class App(Flags):
     def echo(self, lines: list[Line], wait: timedelta | None = None) -> tuple[list[Line], timedelta | None]:
         """Return the arguments."""
         return lines, wait
+
+    @replog.command
+    def bill_soon(self, card: str) -> None:
+        self.after(timedelta(0), self._bill, card)
+
+    @replog.command
+    def _bill(self, card: str) -> None:
+        raise replog.Rejected("no funds")
 
 
 @pytest.fixture(scope="module")
@@ -267,3 +276,19 @@ def test_replog_call(endpoints: tuple[str, ...]) -> None:
     code, text = call()
     assert "get(name: str) -> Flag | None" in text
     assert "_expire" not in text
+
+
+def test_timer_list_shows_a_failed_timer(endpoints: tuple[str, ...], client: replog.blocking.Client) -> None:
+    def timer_list(*options: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "replog", "timer", "list", *options]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    client.call(App.bill_soon, "card\x1b")
+    client.call(App.kv.delete, "a later slot, which fires the timer first")
+    cluster = f"--endpoints={','.join(endpoints)}", "--timeout=120"
+    report = json.loads(timer_list(*cluster, "--json").stdout)
+    (failed,) = report["failed"]
+    assert (report["failed_count"], failed["method"], failed["call"]) == (1, "_bill", "_bill(card='card\\x1b')")
+    assert "no funds" in failed["error"]
+    assert failed["call"] in timer_list(*cluster).stdout
+    assert timer_list("--endpoints=127.0.0.1:1", "--timeout=0.2").returncode == ExitCode.UNREACHABLE

@@ -112,10 +112,26 @@ def test_a_worker_drains_a_queue_through_every_state_of_a_job(node: Node, full: 
     assert (node.call(mails.take), node.read(mails.get, job_id)) == (None, None)
 
 
+def test_an_operator_can_steer_jobs_and_repeat_a_deletion(node: Node) -> None:
+    job_id = node.call(App.mails.push, b"", 100 * SECOND)
+    node.fill()
+    assert [node.call(App.mails.requeue, job_id) for _ in range(2)] == [True, False]
+    assert [node.call(App.mails.discard, job_id) for _ in range(2)] == [True, False]
+    assert not node.call(App.mails.unschedule, "unknown")
+
+
 def test_a_cleanup_task_can_hold_its_lock(node: Node) -> None:
     node.fill()
     assert node.call(App.locks.renew, "cleanup", node.call(App.locks.acquire, "cleanup", "me"))
     assert node.call(App.locks.release, "cleanup", "me")
+
+
+def test_a_starting_worker_can_repeat_its_schedule(node: Node) -> None:
+    node.call(App.mails.schedule, "old", "@daily", b"")
+    node.fill()
+    node.call(App.mails.schedule, "old", "@daily", b"")
+    with pytest.raises(replog.StorageFull):
+        node.call(App.mails.schedule, "new", "@daily", b"")
 
 
 def test_new_data_does_not_get_in_beside_a_take(node: Node) -> None:

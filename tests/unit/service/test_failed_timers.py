@@ -58,7 +58,9 @@ def test_a_failed_timer_is_counted_and_can_be_looked_up_after_a_restart(card: st
     assert kind.__name__ in failed.error
 
 
-@pytest.mark.parametrize(("card", "error"), [("empty-4711", "Rejected"), ("lost-4711" * 40, "KeyError")], ids=["short", "long"])
+@pytest.mark.parametrize(
+    ("card", "error"), [("empty-4711", "Rejected"), ("lost-4711" * 40, "KeyError")], ids=["short", "long"]
+)
 def test_the_log_names_the_method_and_no_argument(card: str, error: str) -> None:
     sandbox = Sandbox(Billing())
     sandbox.call(Billing.plan, [card])

@@ -6,6 +6,12 @@ from .mutation import Change, Mutant
 
 FULL_DISK = ("tests/unit/recipes/test_full_disk.py",)
 RESTORED = ("tests/unit/recipes/test_restored_ids.py",)
+FAILED = ("tests/unit/service/test_failed_timers.py",)
+CRON_TESTS = ("tests/unit/recipes/test_cron.py",)
+SCHEDULE_TESTS = ("tests/unit/recipes/test_schedules.py",)
+ZONE_TESTS = ("tests/unit/service/test_time_zones.py",)
+CRON, SCHEDULES, ZONES = "recipes/cron.py", "recipes/schedules.py", "service/time_zones.py"
+RUNNER = "apply/timers/timer_runner.py"
 ESTIMATE, GUARD = "apply/execution/space_estimate.py", "node/state_jobs/space_guard.py"
 
 
@@ -14,6 +20,78 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...]) ->
 
 
 MUTANTS = (
+    _mutant(
+        "a repeated time is due twice",
+        CRON,
+        "else zone.latest_local_s(time_s)",
+        "else time_s + period.offset_s",
+        CRON_TESTS,
+    ),
+    _mutant(
+        "a skipped time is due before the clock jumps",
+        CRON,
+        "max(local_s - period.offset_s, period.start_s)",
+        "(local_s - period.offset_s)",
+        CRON_TESTS,
+    ),
+    _mutant("an hourly schedule pauses in a repeated hour", CRON, "len(self._hours) == 24", "False", CRON_TESTS),
+    _mutant(
+        "a day must match both of its fields",
+        CRON,
+        "else (is_day or is_weekday)",
+        "else (is_day and is_weekday)",
+        CRON_TESTS,
+    ),
+    _mutant(
+        "a zone keeps its last listed offset for ever",
+        ZONES,
+        "self._rule is None or end_s < _FOREVER_S",
+        "True",
+        ZONE_TESTS,
+    ),
+    _mutant(
+        "a command stores a zone from its node's files", ZONES, "running.get(None) is not None", "False", ZONE_TESTS
+    ),
+    _mutant(
+        "each missed time gives a job",
+        SCHEDULES,
+        "next_after(self.now, rules)",
+        "next_after(getattr(self._cron_schedules.get(name), 'due', self.now), rules)",
+        SCHEDULE_TESTS,
+    ),
+    _mutant("repeating a schedule pushes a job", SCHEDULES, " and row.due <= self.now", "", SCHEDULE_TESTS),
+    _mutant(
+        "repeating a schedule drops an overdue job", SCHEDULES, "self._push_scheduled(name)", "pass", SCHEDULE_TESTS
+    ),
+    _mutant(
+        "a schedule is removed below cluster version 11",
+        SCHEDULES,
+        "    @added_in(CLUSTER_VERSION_11)\n    def unschedule",
+        "    def unschedule",
+        SCHEDULE_TESTS,
+    ),
+    _mutant("a timer's rejection leaves no trace", "service/service.py", "if is_timer and", "if False and", FAILED),
+    _mutant(
+        "a timer's rejection is a failure below cluster version 11",
+        "service/service.py",
+        "if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:",
+        "if is_timer:",
+        FAILED,
+    ),
+    _mutant(
+        "a failed timer's arguments are logged",
+        RUNNER,
+        "self._machine._replog_method_name(timer.payload)",
+        "repr(timer.name)",
+        FAILED,
+    ),
+    _mutant(
+        "failed timers are kept without a limit",
+        "apply/timers/failed_timers.py",
+        "(number % KEPT_MAX)",
+        "number",
+        FAILED,
+    ),
     _mutant("a full leader refuses to lease a job", GUARD, " or estimate.leads_to_space)", ")", FULL_DISK),
     _mutant(
         "leases may use the space that is kept for deletions", GUARD, "2 * margin_bytes", "margin_bytes", FULL_DISK

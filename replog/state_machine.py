@@ -203,6 +203,8 @@ class StateMachine(abc.ABC):
     ``Command.version`` tells ``apply`` which version is in force.
     """
 
+    _replog_has_long_queries = False
+    """Whether a node may interrupt ``query`` at a read and run it again on a snapshot (``long_queries``)."""
     _replog_versions: tuple[int, int] = (1, 1)
     """The declared ``min_version`` and ``version``."""
 

@@ -7,7 +7,7 @@ Any exception from ``apply`` becomes the command's reply, and the command's writ
 propagate: an unreadable store, or a process that is out of memory. The slot is then half applied in memory, and the
 Applier refuses all further slots, queries and flushes.
 
-A reply must depend only on the log. So the Applier reads no clock, ``apply`` always has the same stack depth available
+A reply must depend only on the log. So no clock affects it, ``apply`` always has the same stack depth available
 (``fixed_stack``), and warnings never raise. Exception texts affect no decision, because they can contain memory
 addresses or vary between library versions. Queries never see a partly applied slot.
 """
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any
 
 from replog.errors import StorageError
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -45,8 +45,11 @@ from .digest import RunningDigest
 from .execution import fixed_stack
 from .execution.command_loop import CommandLoop, Outcome, SlotRun
 from .execution.fixed_stack import is_raising_warnings, warnings_never_raised
+from .execution.long_queries import LongQueries
+from .execution.read_runner import ReadRunner
 from .execution.space_estimate import SpaceEstimate, estimate_space, estimate_timer_space
-from .execution.state_access import Reader, StagedState
+from .execution.state_access import StagedState
+from .execution.suspendable_call import Interrupted
 from .execution.time_slice import TimeSlice, never
 from .execution.traceback_log import TracebackLog
 from .first_release.replay import SWITCH_KEY, FirstReleaseReplay
@@ -81,36 +84,6 @@ from .submission_format import (
 from .timers import failed_timers
 from .timers.timer_runner import TimerRunner
 from .timers.timer_table import TimerTable
-
-_A = TypeVar("_A")
-_T = TypeVar("_T")
-
-
-class ReadRunner:
-    """Runs queries and invariant checks on a state store.
-
-    It records the first storage error and the first invalid call of the state API, even if the state machine catches
-    them.
-    """
-
-    def __init__(self, store: StateStore) -> None:
-        self._store = store
-        self.failure: StorageError | None = None
-        self.misuse = ""
-
-    def read(self, ask: Callable[[Reader, _A], _T], argument: _A) -> _T:
-        """Call ``ask`` with a new read-only view of the state and ``argument``.
-
-        The view is closed afterwards, so no scan outlives the call.
-        """
-        view = Reader(self._store)
-        try:
-            return ask(view, argument)
-        finally:
-            view.close()
-            self.failure = self.failure or view.failure
-            self.misuse = self.misuse or view.misuse
-
 
 BYTES_A_KEY = 1024
 _COUNTERS = (
@@ -176,6 +149,7 @@ class Applier:
         self._loop = CommandLoop(
             machine, store, StagedState(store, self._timers), self._digest, self._sessions, tracebacks
         )
+        self.long_queries = LongQueries(machine.query, self._loop.snapshots, self._reads, tracebacks)
         self.submissions_malformed = self.slots_malformed = 0
         self._is_flushing = False
         self._failure: BaseException | None = None
@@ -519,8 +493,13 @@ class Applier:
         """The first invalid call of the state API, which is a bug in the state machine; empty if there was none."""
         return self._loop.state.misuse or self._reads.misuse
 
-    def query(self, request: bytes) -> bytes:
-        """Run a query on the current state. Exceptions from the state machine propagate to the caller."""
+    def query(self, request: bytes, is_interruptible: bool = False) -> bytes:
+        """Run a query on the current state. Exceptions from the state machine propagate to the caller.
+
+        Raises:
+            Interrupted: The query took too long, and must run in ``long_queries``. This happens only with
+                ``is_interruptible``, and only if the state machine allows it.
+        """
         if self._failure is not None or self._reads.failure is not None:
             self.raise_failure()
         assert self._current_steps is None, "a read inside a slot would see a part of it"
@@ -528,9 +507,10 @@ class Applier:
             return failed_timers.answer_query(self._store)
         limit = fixed_stack.get_limit()
         try:
-            return self._reads.read(self._machine.query, request)
+            machine = self._machine
+            return self._reads.read(machine.query, request, is_interruptible and machine._replog_has_long_queries)
         except BaseException as error:
-            if self._tracebacks is not None:
+            if self._tracebacks is not None and type(error) is not Interrupted:
                 fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
                 self._tracebacks.log_query(error)
             raise

@@ -13,6 +13,7 @@ class MachineWrapper(StateMachine):
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine, self._replog_versions = machine, version_range(machine)
+        self._replog_has_long_queries = machine._replog_has_long_queries
 
     def apply(self, state: Any, command: Command) -> bytes:
         return self.machine.apply(state, command)

@@ -284,7 +284,7 @@ class IoLoop:
             link = self.link
             if link is None:
                 continue
-            if self.watches.has_unsent:  # a watch has timed out or was dropped
+            if self.watches.has_unsent or self.reads.cancelled:  # a watch or a read has timed out or was dropped
                 self._notify()
             match self._protocol.judge(link.flow, now_s):
                 case Verdict.PING:

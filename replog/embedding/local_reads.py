@@ -1,8 +1,8 @@
 """Answer an embedding program's reads on its own replica.
 
-A stale read runs at once in the program's thread if the node is idle. Every other read goes to the node's driver as a
-``Query`` message on an in-process connection, so it follows the same rules as a read from the network. If the node
-refuses it, for example because it knows no leader, the caller sends it to the cluster instead.
+A stale read runs at once in the program's thread if the node is idle and the query is short. Every other read goes to
+the node's driver as a ``Query`` message on an in-process connection, so it follows the same rules as a read from the
+network. If the node refuses it, for example because it knows no leader, the caller sends it to the cluster instead.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from replog.errors import StorageError, Unavailable
 from replog.node.clients.reads import WAIT_S_MAX
 from replog.node.interface.events import ClientMessages
 from replog.node.state_jobs.witnesses import REASON
-from replog.wire.client_messages import NO_STATE, ClientMessage, Query, QueryAnswers, QueryRefused
+from replog.wire.client_messages import NO_STATE, ClientMessage, Query, QueryAnswers, QueryCancel, QueryRefused
 from replog.wire.codec import HEADER_BYTES, Kind, decode_payload
 
 from .bridge import Bridge
@@ -26,7 +26,14 @@ from .bridge import Bridge
 BATCH_READS_MAX = 1024
 """The most reads in one ``Query`` message."""
 LOCAL_WAIT_S_MAX = 2 * WAIT_S_MAX
-"""A read goes to the cluster if the node has neither answered nor refused it within this time."""
+"""A read goes to the cluster if the node has neither answered nor refused it within this time, unless it is long."""
+
+
+class _Attempt(Read):
+    """A copy of a read for the local node. It has an id once it is sent."""
+
+    read_id = 0
+    is_withdrawn = False
 
 
 class LocalReads:
@@ -39,8 +46,8 @@ class LocalReads:
         self._bridge = bridge
         self._loop = loop
         self._link: _InProcessLink | None = None
-        self._queued: list[Read] = []
-        self._sent: dict[int, Read] = {}
+        self._queued: list[_Attempt] = []
+        self._sent: dict[int, _Attempt] = {}
         self._ids = itertools.count(1)
         self._is_closed = False
         self.must_yield = itertools.cycle([True] if isinstance(loop, TrioLoop) else [True, *[False] * 31])
@@ -50,7 +57,7 @@ class LocalReads:
         """
 
     def answer_at_once(self, request: bytes, min_slot: int) -> Answer | None:
-        """Run a stale read in this thread. Return None if the node is busy, behind or stopped.
+        """Run a stale read in this thread. Return None if the node is busy, behind or stopped, or the query is long.
 
         Raises:
             CommandFailed: The query raised.
@@ -81,15 +88,34 @@ class LocalReads:
         if not self._queued:
             self._bridge.to_program(self._send_queued)  # Reads that start in the meantime join the same message.
         # The node's late reply must not touch ``read``, which may be on its way to another node by then.
-        attempt = Read(read.request, read.deadline_s, is_stale=read.is_stale, min_slot=read.min_slot)
+        attempt = _Attempt(read.request, read.deadline_s, is_stale=read.is_stale, min_slot=read.min_slot)
         self._queued.append(attempt)
-        with anyio.CancelScope(deadline=min(read.deadline_s, self._loop.now_s() + LOCAL_WAIT_S_MAX)):
-            await self._loop.park(attempt)
+        try:
+            await self._wait(attempt, read.deadline_s)
+        finally:
+            self._withdraw(attempt)
         read.answer, read.error = attempt.answer, attempt.error
         if read.answer is None and read.error is None and self._loop.now_s() >= read.deadline_s:
             needs = f" The read needs slot {read.min_slot} (min_slot)." if read.min_slot else ""
             read.error = Unavailable(f"no answer in time: this replica is behind, busy or waiting for a leader.{needs}")
         return read.answer is not None or read.error is not None
+
+    async def _wait(self, attempt: _Attempt, deadline_s: float) -> None:
+        """Wait for the node's reply until ``deadline_s`` if the node runs a long query for it, and else briefly."""
+        while True:
+            with anyio.CancelScope(deadline=min(deadline_s, self._loop.now_s() + LOCAL_WAIT_S_MAX)):
+                await self._loop.park(attempt)
+            link, long_reads = self._link, self._bridge.node.driver.clients.reads.long
+            is_long = link is not None and attempt.read_id in self._sent and long_reads.has(link, attempt.read_id)
+            if not is_long or self._loop.now_s() >= deadline_s:
+                return
+
+    def _withdraw(self, attempt: _Attempt) -> None:
+        """Tell the node to drop a read if it has not replied yet."""
+        if not attempt.read_id:
+            attempt.is_withdrawn = True
+        elif self._sent.pop(attempt.read_id, None) is not None and self._link is not None:
+            self._bridge.to_node(self._link.receive, [QueryCancel([attempt.read_id])])
 
     def _open_link(self) -> _InProcessLink:
         self._link = _InProcessLink(self._bridge, self)
@@ -97,13 +123,14 @@ class LocalReads:
         return self._link
 
     def _send_queued(self) -> None:
-        queued, self._queued = self._queued, []
+        queued, self._queued = [read for read in self._queued if not read.is_withdrawn], []
         if not queued:
             return
         messages: list[ClientMessage] = []
         for (is_stale, min_slot), group in itertools.groupby(queued, lambda read: (read.is_stale, read.min_slot)):
             while batch := [(next(self._ids), read) for read in itertools.islice(group, BATCH_READS_MAX)]:
-                self._sent.update(batch)
+                for read_id, read in batch:
+                    read.read_id, self._sent[read_id] = read_id, read
                 requests = [read.request for _, read in batch]
                 messages.append(Query(batch[0][0], is_stale, requests, min_slot, is_local=True))
         link = self._link or self._open_link()

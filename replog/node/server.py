@@ -236,6 +236,7 @@ class Node:
             if not self.is_forked_off:
                 with self._turn_lock:
                     self._has_ended = True
+                    self.driver.clients.reads.long.stop()
                 self.log_port.close()
                 self.driver.jobs.close()
                 if self._failure is not None:
@@ -411,7 +412,7 @@ class Node:
 
         Returns:
             The answer, whether the query failed, and the last applied slot. None if the node is busy, behind or
-            stopped; the read must then go through the driver.
+            stopped, or if the query is long; the read must then go through the driver.
 
         Raises:
             StorageError: The state could not be read. The caller must pass the error to ``fail`` on the node's loop.
@@ -424,7 +425,8 @@ class Node:
                 return None
             # Outside trio, a signal handler can raise these in the middle of the query. They are not its failure.
             signals = () if trio.lowlevel.in_trio_run() else (KeyboardInterrupt, SystemExit)
-            return *answer_query(driver.applier, request, signals), driver.applied_through
+            answered = answer_query(driver.applier, request, signals)
+            return answered and (*answered, driver.applied_through)
         finally:
             self._turn_lock.release()
             if self.is_forked_off:

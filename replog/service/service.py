@@ -146,6 +146,7 @@ class Service(Scheduling, StateMachine):
 
     _replog_layout: ClassVar[Layout]
     """The members of the class."""
+    _replog_has_long_queries = True
 
     def __init_subclass__(
         cls, *, previous: type[Service] | None = None, drops: Sequence[str] = (), **arguments: Any

@@ -20,6 +20,7 @@ import attrs
 import msgspec
 
 from replog.apply.execution.command_loop import Outcome
+from replog.apply.execution.suspendable_call import Interrupted
 from replog.errors import AddressSpaceFull, ConfigError, Damaged, Lacking, Refused, StorageError, StorageFull
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.interface.events import Event, StateJobDone
@@ -148,6 +149,8 @@ class _ReadingTape:
         if call is None or call.line != line:
             self.differ(_NOTHING if call is None else call.line, line)
         self._say(f"    {line}")
+        if call.error == Interrupted.__name__:
+            raise Interrupted
         if call.error:
             raise _error(call.error, msgspec.msgpack.decode(call.answer, type=int))
         return cast(_T, msgspec.msgpack.decode(call.answer, type=kind))

@@ -194,9 +194,14 @@ class Simulation:
             follower.start()
         self.faults.start()
         self.faults.revive()
-        self._run_events(60.0, self._steps, is_done=lambda: False)
-        self._progress()
-        self._check_final_state()
+        try:
+            self._run_events(60.0, self._steps, is_done=lambda: False)
+            self._progress()
+            self._check_final_state()
+        finally:
+            for host in self.hosts.values():
+                if host.is_up:
+                    host.end_queries()
 
     def _run_events(self, until_s: float, steps_max: int, *, is_done: Callable[[], bool]) -> None:
         def check_and_ask() -> bool:

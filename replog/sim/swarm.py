@@ -203,6 +203,7 @@ def _draw_host(
         turn_delay_s=draw.choice((0.0, 0.0, 0.0005)),
         apply_s=draw.choice((0.0, 0.0, 0.001, 0.015)),
         cut_rate=draw.choice((0.0, 0.1)),
+        query_cut_rate=scheduler.stream("long queries").choice((0.0, 0.0, 0.0, 0.5)),
         step_max=scheduler.stream(f"step {node}").choice((1, 1, 3, STEP_MAX)),  # 1 lets small slots be interrupted
         submit_s=draw.choice((0.0, 0.0, 0.0, 0.025)),
         hear_s=scheduler.stream(f"hearing {node}").choice((0.0, 0.0, 0.001)),

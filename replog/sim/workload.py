@@ -52,6 +52,8 @@ class Register(StateMachine, version=2):
     Version 2 marks its replies. Its migration takes five steps, checks their order, and sometimes raises.
     """
 
+    _replog_has_long_queries = True
+
     def __init__(self) -> None:
         self._failures = 0
 
@@ -123,7 +125,10 @@ class Register(StateMachine, version=2):
         """
         if request[:1] in (b"!", b"?") and view.get(request[1:]) is None:
             raise KeyError(request) if request.startswith(b"!") else SystemExit(7)
-        return b";".join(b"%s=%s" % pair for pair in view.scan(request.lstrip(b"!?")))
+        rows = list(view.scan(request.lstrip(b"!?")))
+        if any(view.get(key) != value for key, value in rows):
+            return b"a scan and a lookup of one query disagree"
+        return b";".join(b"%s=%s" % pair for pair in rows)
 
     def violations(self, view: StateView) -> Iterable[str]:
         if view.get(b"spoiled") is not None:

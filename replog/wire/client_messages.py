@@ -92,6 +92,15 @@ class Query(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=21):
     is_local: bool = False
 
 
+class QueryCancel(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=38):
+    """Tells the node that nobody waits for these reads any more, so that it stops their long queries.
+
+    It has no reply, and the reads may still be answered. It needs wire version 4.
+    """
+
+    read_ids: Annotated[list[int], Meta(max_length=REQUESTS_MAX)]
+
+
 class Follow(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=22):
     """Subscribes to the log: the node sends chosen slots from ``from_slot`` onwards as it applies them.
 
@@ -202,6 +211,7 @@ ClientMessage = (
     | UpgradeRequest
     | CompactRequest
     | ProceedRequest
+    | QueryCancel
 )
 
 # --- node to client ---------------------------------------------------------------------------------------

@@ -47,6 +47,7 @@ from replog.state_machine import Command, State, StateMachine
 from replog.storage.state.interface import StateStore
 
 from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
+from .snapshots import Snapshots
 from .state_access import StagedState
 from .traceback_log import Trace, TracebackLog, capture
 
@@ -200,6 +201,8 @@ class CommandLoop:
         self._function: Callable[[State, Command], bytes] | None = None
         """Replaces the state machine's ``apply`` during ``run_without_session``."""
         self._store = store
+        self.snapshots = Snapshots(store)
+        """The snapshots that must not see the commands' writes."""
         self.state = state
         """The state object passed to every command. It is replaced if a command keeps a reference to it."""
         self._is_state_leaked = False
@@ -239,7 +242,7 @@ class CommandLoop:
         version = state.versions.machine
         store, digest, writes = self._store, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
-        replies, weight, recorded = run.replies, run.weight, run.recorded_writes
+        replies, weight, recorded, snapshots = run.replies, run.weight, run.recorded_writes, self.snapshots.opened
         context, first_offset, held = self._context, offset, getrefcount(self.state)
         limit = get_limit()
         above, has_left_something = limit + 1, False
@@ -260,6 +263,8 @@ class CommandLoop:
                 has_left_something = True
             if staged:
                 writes += staged.items()
+                if snapshots:
+                    self.snapshots.before_write(staged)
                 store.write(staged)
                 if recorded is not None and run.written_bytes < RECORDED_BYTES_MAX:
                     recorded[offset] = staged.copy()

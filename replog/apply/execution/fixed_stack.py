@@ -110,7 +110,8 @@ _starting = threading.Lock()
 """Held while the process-wide stack size for new threads is changed."""
 
 
-def _start_thread(name: str, run: Callable[[], None]) -> None:
+def start_thread(name: str, run: Callable[[], None]) -> None:
+    """Start a daemon thread with a stack of ``STACK_BYTES``."""
     with _starting:
         before = threading.stack_size(STACK_BYTES)
         try:
@@ -133,7 +134,7 @@ class _Thread:
         self._error: BaseException | None = None
         self.is_abandoned = False
         """Whether a caller stopped waiting. The thread exits after that call, and later calls need a new thread."""
-        _start_thread("replog apply", self._run)
+        start_thread("replog apply", self._run)
 
     def call(self, call: Callable[[], object]) -> object:
         self._call = call
@@ -235,7 +236,7 @@ class LoopThread:
 
     def __init__(self, name: str, main: Callable[[], None]) -> None:
         self._main = main
-        _start_thread(name, self._run)
+        start_thread(name, self._run)
 
     def _run(self) -> None:
         _place.is_loop_thread = True

@@ -48,6 +48,8 @@ _NO_TIMERS: Final = (
     "timers are not available until the upgrade is finalized, because a node of the previous release would not fire "
     "them: upgrade every node, then run `replog upgrade finalize`"
 )
+READS_PER_CHECKPOINT: Final = 32
+"""How many rows a query reads between two checks of its time."""
 SMALL_VALUE_BYTES = 1024
 """Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
@@ -65,12 +67,33 @@ _CLOSED_STORE: Final[Any] = _ClosedStore()
 
 
 class Reader:
-    """A read-only ``StateView`` of a store, valid until it is closed."""
+    """A read-only ``StateView`` of a store, valid until it is closed.
 
-    __slots__ = ("_scans", "_store", "_versions", "failure", "misuse")
+    Args:
+        on_checkpoint: Called before a read, about once in ``reads_per_checkpoint`` rows or once for each batch of a
+            scan. It may raise, or suspend the query.
+    """
 
-    def __init__(self, store: StateStore) -> None:
+    __slots__ = (
+        "_on_checkpoint",
+        "_reads_left",
+        "_reads_per_checkpoint",
+        "_scans",
+        "_store",
+        "_versions",
+        "failure",
+        "misuse",
+    )
+
+    def __init__(
+        self,
+        store: StateStore,
+        on_checkpoint: Callable[[], None] | None = None,
+        reads_per_checkpoint: int = READS_PER_CHECKPOINT,
+    ) -> None:
         self._store = store
+        self._on_checkpoint = on_checkpoint
+        self._reads_left = self._reads_per_checkpoint = reads_per_checkpoint
         self._versions: Versions | None = None
         self._scans: set[ref[Rows]] = set()
         """Weak references to the open scans, so that an abandoned scan frees its rows."""
@@ -100,6 +123,9 @@ class Reader:
         """Return the value of ``key``, or ``default``. See ``StateView.get``."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             self._refuse_key("get", key)
+        self._reads_left -= 1
+        if self._reads_left <= 0:
+            self.checkpoint()
         try:
             value = self._store.get(key)
         except StorageError as error:
@@ -113,6 +139,12 @@ class Reader:
         """Iterate over a range of keys and their values. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
         return self._scan(self._store.window, first, last, is_reverse)
+
+    def checkpoint(self) -> None:
+        """Let the node interrupt or suspend the query here. Library code calls this in long work that reads nothing."""
+        if self._on_checkpoint is not None:
+            self._on_checkpoint()
+        self._reads_left = self._reads_per_checkpoint
 
     def _scan(self, read: _Window, first: bytes, last: bytes | None, is_reverse: bool) -> Rows:
         rows = scan_by_windows(partial(self._window, read), first, last, is_reverse=is_reverse)
@@ -137,7 +169,7 @@ class Reader:
 
     def close(self) -> None:
         """Invalidate the view and close its open scans. Call when the query ends."""
-        self._store = _CLOSED_STORE
+        self._store, self._on_checkpoint = _CLOSED_STORE, None
         if self._scans:
             self._end_scans()
 
@@ -152,6 +184,9 @@ class Reader:
         self._scans.clear()
 
     def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
+        self._reads_left -= count
+        if self._reads_left <= 0:
+            self.checkpoint()
         try:
             return read(start, stop, count, is_reverse)
         except StorageError as error:

@@ -163,6 +163,7 @@ class FirstReleaseReplay:
             run.outcomes.append((session.key, failure, FAILURE_BYTES_MAX))
             self._loop.commands_failed += 1
         else:
+            self._loop.snapshots.before_write(state.staged)
             self._store.write(state.staged)
             self._loop.unflushed_bytes += sum(len(value) for value in state.staged.values() if value)
         state.forget()

@@ -35,7 +35,7 @@ from replog.wire.client_messages import (
 )
 from replog.wire.connection_byte_counters import ConnectionByteCounters
 from replog.wire.upgrade_messages import UpgradeAnswer
-from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, Profile
+from replog.wire.version_negotiation import CLIENT_PROFILE, WIRE_VERSION_3, WIRE_VERSION_4, Profile
 from replog.wire.watch_messages import WatchChanges, WatchProgress
 
 from .connection_state import Connection
@@ -70,6 +70,7 @@ class ClientProtocol:
         self.watches = Watches(wake, self.reads.take_id, options, random)
         self.connection = Connection(endpoints, options, random)
         self._endpoints = endpoints
+        self._can_cancel_reads = False
         self.trace = ""
         """The W3C ``traceparent`` to send with the next batch of commands; empty if there is none."""
 
@@ -134,6 +135,7 @@ class ClientProtocol:
         """
         self.connection.on_greeted(node, now_s)
         self.session.on_connected(node, name, is_leading=is_leading)
+        self._can_cancel_reads = profile.wire_max >= WIRE_VERSION_4
         self.watches.on_connected("" if profile.wire_max >= WIRE_VERSION_3 else f"replog {profile.release}")
 
     def on_lost(self, problem: str | BaseException | None, now_s: float) -> None:
@@ -155,6 +157,10 @@ class ClientProtocol:
         messages: list[ClientMessage] = [*submissions]
         if session.is_blocked and self.reads.is_held(session.answered_below):
             self.reads.end_held(session.answered_below)
+        if self.reads.cancelled:
+            cancellation = self.reads.take_cancellation()
+            if self.connection.is_linked and self._can_cancel_reads:
+                messages.append(cancellation)
         if self.connection.is_linked and self.reads.has_work:
             messages += self.reads.take(now_s, session.answered_below, is_accepting=session.is_accepting)
         if self.watches.has_unsent and self.connection.is_linked:

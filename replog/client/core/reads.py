@@ -30,6 +30,7 @@ from replog.wire.client_messages import (
     ClientMessage,
     Query,
     QueryAnswers,
+    QueryCancel,
     QueryRefused,
     RequestRefused,
     Status,
@@ -171,6 +172,8 @@ class Reads:
         self._retry = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
         self._retry_stale = Retry(Backoff(options.retry_first_s, options.retry_max_s, random))
         """Stale reads have their own backoff, because they do not need a leader."""
+        self.cancelled: list[int] = []
+        """The ids of the reads that the connected node may still be running, although nobody waits for them."""
         self._next_id = 1
         self._next_deadline_s = math.inf
         """Lower bound of all deadlines. The requests are scanned only once it has passed."""
@@ -282,8 +285,14 @@ class Reads:
             self._sent.update(enumerate(together, first))
             yield Query(first, is_stale, [read.request for read in together], min_slot, self._are_local)
 
+    def take_cancellation(self) -> QueryCancel:
+        """Return a message that stops the node's work on ``cancelled`` reads."""
+        read_ids, self.cancelled = self.cancelled[:REQUESTS_MAX], self.cancelled[REQUESTS_MAX:]
+        return QueryCancel(read_ids)
+
     def on_disconnected(self) -> None:
         """Requeue all unanswered reads and requests for the next connection."""
+        self.cancelled = []
         sent, self._sent, self._sent_bytes = self._sent, {}, 0
         for read in reversed(sent.values()):
             self._put_back(read)
@@ -294,7 +303,9 @@ class Reads:
 
     def on_leads(self, now_s: float) -> None:
         """Resend all unanswered requests because the node became leader, with backoff if that keeps failing."""
+        cancelled = [*self.cancelled, *self._sent]
         self.on_disconnected()
+        self.cancelled = cancelled
         self._retry.retry_now(now_s)
 
     def on_answers(self, message: QueryAnswers, now_s: float = 0.0) -> None:
@@ -381,6 +392,7 @@ class Reads:
                 slot = asked.min_slot if isinstance(asked, Read) else 0
                 asked.error = asked.ended(f"{reason} The read needs slot {slot} (min_slot)." if slot else reason, kind)
                 self._wake(asked)
+        self.cancelled += (number for number, read in self._sent.items() if read.error is not None)
         self._sent = {number: read for number, read in self._sent.items() if read.error is None}
         self._sent_bytes = sum(len(read.request) for read in self._sent.values())
         self._questions = {number: asked for number, asked in self._questions.items() if asked.error is None}

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Hashable
 
 from replog.node.interface.events import ClientClosed, ClientMessages, ClientOpened
-from replog.wire.client_messages import ChangeMembersRequest, ClientMessage, Query, Submit
+from replog.wire.client_messages import ChangeMembersRequest, ClientMessage, Query, QueryCancel, Submit
 
 from .fair_queue import FairQueue
 from .quotas import MemoryQuota
@@ -30,6 +30,8 @@ _MESSAGE_COST = 256
 _FIFO_FRAMES_MAX = 32
 _FIFO_WEIGHT_DIVISOR = 4096
 """A submission is small if its weight is at most the memory quota divided by this: 16 KiB by default."""
+_ID_BYTES = 40
+"""The approximate memory size of an integer in a list."""
 _MEMBER_BYTES = 512
 """The approximate memory size of one member in a membership change request."""
 
@@ -106,6 +108,8 @@ class ClientInbox:
 
 def _size(message: ClientMessage) -> int:
     """Return the approximate memory size of a message's payload."""
+    if type(message) is QueryCancel:
+        return _ID_BYTES * len(message.read_ids)
     if type(message) is Query:
         return size_of_requests(message)
     return _MEMBER_BYTES * len(message.described) if type(message) is ChangeMembersRequest else 0

@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 from contextvars import Context
-from typing import Protocol
 
 import trio
 
 from replog.apply.execution import fixed_stack
 from replog.apply.execution.fixed_stack import get_limit, set_limit
+from replog.apply.execution.suspendable_call import Interrupted
 from replog.errors import error_text
+from replog.node.interface.applier_port import ApplierPort
 
 ANSWER_BYTES_MAX = 32 * 2**20
-
-
-class QueryRunner(Protocol):
-    """The part of ``Applier`` that runs queries."""
-
-    def raise_failure(self) -> None: ...
-
-    def query(self, request: bytes) -> bytes: ...
 
 
 def checked(answer: bytes) -> bytes:
@@ -33,9 +26,11 @@ def checked(answer: bytes) -> bytes:
 
 @trio.lowlevel.enable_ki_protection
 def answer_query(
-    state: QueryRunner, request: bytes, passed_on: tuple[type[BaseException], ...] = ()
-) -> tuple[bytes, bool]:
+    state: ApplierPort, request: bytes, passed_on: tuple[type[BaseException], ...] = ()
+) -> tuple[bytes, bool] | None:
     """Run a query, and return its answer and whether it failed. The answer of a failed query is the error text.
+
+    Returns None if the query was interrupted, and must start again as a long query.
 
     ``query`` is user code and may raise anything. A real Ctrl-C is deferred meanwhile, so a ``KeyboardInterrupt`` also
     counts as a failure of the query. The query runs in its own ``contextvars`` context. The recursion limit is restored
@@ -47,17 +42,34 @@ def answer_query(
     Raises:
         StorageError: The state could not be read, even if ``query`` caught the error. The answer would be wrong.
     """
+    answered: tuple[bytes, bool] | None
     with fixed_stack.limits_lock:  # another replica of this process may be applying a command
         limit = get_limit()
         try:
-            answer, is_failed = checked(Context().run(state.query, request)), False
+            answered = checked(Context().run(state.query, request, True)), False
         except BaseException as error:
             set_limit(limit)
             if issubclass(type(error), passed_on):
                 raise
-            BaseException.with_traceback(error, None)  # the traceback keeps the query's locals alive
-            answer, is_failed = error_text(error), True
+            answered = None if type(error) is Interrupted else _failed(error)
         if get_limit() != limit:
             set_limit(limit)
     state.raise_failure()
-    return answer, is_failed
+    return answered
+
+
+def resume_query(state: ApplierPort, number: int) -> tuple[bytes, bool] | None:
+    """Run a long query for one time slice. Return None if it is not finished, and else the same as ``answer_query``."""
+    with fixed_stack.limits_lock:
+        try:
+            answer = state.long_queries.resume(number)
+            answered = None if answer is None else (checked(answer), False)
+        except BaseException as error:
+            answered = _failed(error)
+    state.raise_failure()
+    return answered
+
+
+def _failed(error: BaseException) -> tuple[bytes, bool]:
+    BaseException.with_traceback(error, None)  # the traceback keeps the query's locals alive
+    return error_text(error), True

@@ -1,7 +1,7 @@
 """Track client reads while they wait for leadership confirmation (ReadIndex) and for their slot to be applied.
 
 Reads are answered in fair order, so a client with many reads does not delay the others. A failing query affects only
-the client that sent it.
+the client that sent it. A query that takes too long moves to ``long_reads``.
 
 A read that depends on this node's progress, because it has a ``min_slot`` or runs on a follower, waits for at most
 ``WAIT_S_MAX``. It is then refused, and its client tries the leader.
@@ -9,6 +9,7 @@ A read that depends on this node's progress, because it has a ``min_slot`` or ru
 
 from __future__ import annotations
 
+import bisect
 import heapq
 import itertools
 import math
@@ -25,6 +26,7 @@ from replog.paxos.effects import ReadReady, Refusal
 from replog.wire.client_messages import BEHIND, Query, QueryAnswers, QueryRefused
 
 from .fair_queue import FairQueue
+from .long_reads import LongReads
 from .position import NodePosition
 from .quotas import MemoryQuota
 from .refusals import REASONS
@@ -43,7 +45,7 @@ _REQUEST_BYTES = 64
 _REQUEST_COST = 100
 """The fixed scheduling cost of one request. A query without requests is charged once, because it is also answered."""
 
-Answer = Callable[[bytes], tuple[bytes, bool]]
+Answer = Callable[[bytes], tuple[bytes, bool] | None]
 """See ``queries.answer_query``."""
 
 
@@ -123,6 +125,13 @@ class ClientReads:
         self._answer_bytes: dict[ClientLink, int] = {}
         self._unverified: deque[_UnverifiedAnswers] = deque()
         self._unverified_bytes = 0
+        self.long = LongReads(
+            position,
+            quota,
+            deliver=self._deliver,
+            send_elsewhere=self._send_elsewhere,
+            has_space=lambda link: self._free_bytes(link) > 0 and self._unverified_bytes < UNVERIFIED_BYTES_MAX,
+        )
         self._next_id = 0
         self.confirming_us = Histogram()
         """The histogram of the time that a quorum took to confirm leadership, per ``Query`` message."""
@@ -137,6 +146,8 @@ class ClientReads:
         is_early_due = self._early and self._early[0][0] <= self._position.applied_through
         if self._due.count or self._waiting or is_early_due:
             return self._unverified_bytes < UNVERIFIED_BYTES_MAX
+        if self.long.waiting and self.long.next_to_start() is not None:
+            return True
         return max(map(self._free_bytes, self._held)) > 0 if self._held else False
 
     def may_answer_now(self, min_slot: int) -> bool:
@@ -158,6 +169,7 @@ class ClientReads:
             self._release(self._pending.pop(read_id))
         for read in self._held.pop(link, ()):
             self._release(read)
+        self.long.forget(link)
 
     def refuse(self, read_id: int, refusal: Refusal) -> None:
         read = self._pending.pop(read_id, None)
@@ -230,7 +242,7 @@ class ClientReads:
 
     def _send_elsewhere(self, link: ClientLink, first_id: int, count: int) -> None:
         """Tell a client to repeat its reads at the leader."""
-        reason = "this node is a witness, or its state is being replaced by a snapshot"
+        reason = "this node is a witness, is stopping, or its state is being replaced by a snapshot"
         self._send(link, QueryRefused(first_id, count, Refusal.NOT_LEADER.value, reason), 0)
         if self._is_connected(link):
             self._redirect(link)
@@ -303,6 +315,8 @@ class ClientReads:
         for read in rest:
             self._put_due(read)
         self._answer_bytes.clear()
+        if self.long.waiting:
+            self.long.start_waiting()
         return is_more or any(not link.unsent_bytes for link in self._held)
 
     def _free_bytes(self, link: ClientLink) -> int:
@@ -346,27 +360,40 @@ class ClientReads:
         free_bytes = self._free_bytes(link)
         answers: list[bytes] = []
         failed: list[int] = []
+        is_long = False
         for request in message.requests[first:] if first else message.requests:
             if free_bytes <= 0:
                 break
-            reply, is_failed = answer(request)
+            if (answered := answer(request)) is None:
+                self.long.add(read.caller, message.first_id + first + len(answers), request)
+                is_long = True
+                break
+            reply, is_failed = answered
             if is_failed:
                 failed.append(len(answers))
             answers.append(reply)
             free_bytes -= len(reply)
             if is_over():
                 break
+        read.answered += len(answers) + is_long
         if not answers and message.requests:
             return 0
-        read.answered += len(answers)
         self._answer_bytes[link] = ANSWERS_BYTES_MAX - link.unsent_bytes - free_bytes
         response = QueryAnswers(message.first_id + first, self._position.applied_through, answers, failed)
-        answered_bytes = sum(map(len, answers))
+        return self._deliver(link, response, read.received_at_s)
+
+    def _deliver(self, link: ClientLink, response: QueryAnswers, since_s: float) -> int:
+        """Send answers, or hold them until their slot is verified (V3). Return their size in bytes.
+
+        They are refused if they are still held ``WAIT_S_MAX`` after ``since_s``.
+        """
+        answered_bytes = sum(map(len, response.answers))
         if response.applied_through <= self._position.verified_through:
             self._send(link, response, answered_bytes)
         else:
-            overdue_at_s = read.received_at_s + WAIT_S_MAX
+            overdue_at_s = since_s + WAIT_S_MAX
             self.overdue_at_s = min(self.overdue_at_s, overdue_at_s)
-            self._unverified.append(_UnverifiedAnswers(link, response, answered_bytes, overdue_at_s))
-            self._unverified_bytes += self._unverified[-1].weight_bytes
+            held = _UnverifiedAnswers(link, response, answered_bytes, overdue_at_s)
+            bisect.insort(self._unverified, held, key=lambda answers: answers.message.applied_through)
+            self._unverified_bytes += held.weight_bytes
         return answered_bytes

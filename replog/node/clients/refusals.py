@@ -18,6 +18,7 @@ from replog.wire.client_messages import (
     NoteSafe,
     Ping,
     Query,
+    QueryCancel,
     QueryRefused,
     RequestRefused,
     StatusRequest,
@@ -55,7 +56,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             return RequestRefused(message.request, code, reason)
         case WatchStart() | WatchNext() | WatchCancel():
             return RequestRefused(message.watch, code, reason)
-        case Follow() | FetchState() | Ping():
+        case Follow() | FetchState() | Ping() | QueryCancel():
             return RequestRefused(0, code, reason)
 
 

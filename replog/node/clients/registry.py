@@ -141,7 +141,7 @@ class Clients:
 
     def sizes(self) -> list[Size]:
         """Return each client's reply backlog and its limit. Only the last message may exceed the limit."""
-        return [
+        return self.reads.long.sizes() + [
             Size("answers' bytes for a client", outbox.bytes_before_last, link.write_buffer_bytes_max)
             for link, outbox in self._outboxes.items()
         ]

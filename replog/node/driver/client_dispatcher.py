@@ -50,6 +50,7 @@ from replog.wire.client_messages import (
     Ping,
     Pong,
     Query,
+    QueryCancel,
     Status,
     StatusRequest,
     Submit,
@@ -208,6 +209,8 @@ class ClientDispatcher:
         match message:
             case Query():
                 self._query(caller, message, now_s)
+            case QueryCancel():
+                clients.reads.long.cancel(link, message.read_ids)
             case Ping():
                 clients.enqueue(link, Pong(message.nonce))
             case WatchNext():

@@ -251,6 +251,7 @@ class Driver:
             SubscriptionFeed(self.clients.subscriptions, replica, self.position, self.read_log, self._is_over),
             self.watchers,
             self.dispatcher,
+            self.clients.reads.long,  # after the dispatcher, so that no reply waits for its time slice
             self.jobs,
             TimerTicks(replica, self.position, self.verifier, self.jobs),
         )
@@ -505,6 +506,7 @@ class Driver:
 
     def _on_stop_applying(self, _event: StopApplying) -> None:
         self.apply_queue.stop()
+        self.clients.reads.long.stop()
         self.jobs.stop()
 
     def _send_chunk(self, target: NodeId, chunk: SnapshotChunk) -> None:
@@ -545,6 +547,7 @@ class Driver:
         The driver reports the finished installation to the Paxos core only after the log has been updated (P6).
         """
         self.watchers.before_state_replaced()
+        self.clients.reads.long.refuse_all()
         self.position.reopen_state()
         self.apply_queue.on_state_replaced()
         self.replica.on_state_replaced()

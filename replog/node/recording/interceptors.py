@@ -18,7 +18,7 @@ from replog.apply.execution.command_loop import Outcome
 from replog.node.clients.queries import checked
 from replog.node.event_log import EventLog
 from replog.node.interface.address_book import Route
-from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort, StateStorePort
+from replog.node.interface.applier_port import ApplierPort, ChangeFeedPort, LongQueriesPort, StateStorePort
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.io_ports import ClientPort, LogPort, PeerPort, Ports, StatePort
 from replog.node.interface.state_store_jobs import Job
@@ -225,12 +225,16 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
     def only_page(found: Page | None) -> Page | None:
         return found and page(found)
 
+    def long_answer(found: bytes | None) -> bytes | None:
+        return found and redactor.data(checked(found))
+
     def result(found: CommandResult | None) -> CommandResult | None:
         return found and redactor.result(found)
 
     return [
         redaction(ApplierPort.run, outcomes),
         redaction(ApplierPort.query, lambda answer: redactor.data(checked(answer))),
+        redaction(LongQueriesPort.resume, long_answer),
         redaction(ApplierPort.versions, redactor.versions),
         redaction(ApplierPort.first_difference, result),
         redaction(ApplierPort.command_result, result),

@@ -227,7 +227,7 @@ class SimIoLoop:
         link = self._link
         if link is None:
             return
-        if self.watches.has_unsent and self.connection.is_linked:  # a watch has timed out
+        if (self.watches.has_unsent or self.reads.cancelled) and self.connection.is_linked:  # one has timed out
             self._flush()
         match self._protocol.judge(link.flow, now_s):
             case Verdict.PING:

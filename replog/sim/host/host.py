@@ -378,12 +378,17 @@ class Host:
             return False
         self.scheduler.trace_line(f"-- {node_name(self.node)} {words}")
         self.is_up = self.is_shutting_down = False
+        self.end_queries()
         finish()
         self.links.on_killed()
         for peer in self.peers.values():
             if peer.is_up and not self.network.is_cut(self.node, peer.node):
                 peer.later(self.network.faults.delay_s, peer.peer_links.on_exit_of, self.node, self.run_number)
         return True
+
+    def end_queries(self) -> None:
+        """End the threads of the suspended queries, as the exit of a process would."""
+        self._applier.long_queries.cancel_all()
 
     def aimed_crash(self, where: str) -> None:
         self.count["aimed_crash"] += 1

@@ -30,6 +30,8 @@ from .context import HostContext
 
 STACK_DEPTH_MAX = 60
 """The most extra stack frames below ``apply``. Results must not depend on the caller's stack depth."""
+QUERY_SLICE_S = 0.004
+"""The simulated time that a query takes before it is interrupted or suspended."""
 SPINS_MAX = 100
 """The most consecutive turns that may end with an expired deadline and no work, before it counts as a busy loop."""
 FLUSHES_LATE_MAX = 10
@@ -111,7 +113,7 @@ class WatchedReplica(Replica):
 
 
 class WatchedApplier(Applier):
-    """An ``Applier`` that runs at a random stack depth, with injected ``MemoryError``s and interrupted slots."""
+    """An ``Applier`` that runs at a random stack depth, injects ``MemoryError``s and interrupts slots and queries."""
 
     def __init__(
         self, host: HostContext, code: Code, machine: StateMachine, findings: Findings, stack: Random, cuts: Random
@@ -131,6 +133,17 @@ class WatchedApplier(Applier):
         )
         self._time_slice.step_max = options.step_max
         self._unverified: deque[tuple[Slot, bytes]] = deque()
+        self._query_clock_s = 0.0
+        self._reads.clock, self._reads.reads_per_checkpoint = self._read_query_clock, 1
+
+    def _read_query_clock(self) -> float:
+        """Return a time that sometimes jumps, so that even a query of a few rows becomes long and is suspended."""
+        host = self._host
+        if host.options.query_cut_rate and self._cut_random.random() < host.options.query_cut_rate:
+            self._query_clock_s += 1.0
+            host.spent_s += QUERY_SLICE_S
+            host.count["query_suspended"] += bool(self._loop.snapshots.opened)
+        return self._query_clock_s
 
     def begin(self, slot: Slot, value: bytes) -> None:
         super().begin(slot, value)

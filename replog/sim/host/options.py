@@ -72,6 +72,8 @@ class HostOptions:
     """The time that applying one slot adds to a driver turn."""
     cut_rate: float = 0.0
     """The probability that a deadline check in the middle of a slot reports that the turn's time is used up."""
+    query_cut_rate: float = 0.0
+    """The probability that a query finds its time used up at a read, so that it is interrupted or suspended."""
     step_max: int = 1
     """The most commands that the applier runs in one call, between two deadline checks."""
     submit_s: float = 0.0

@@ -214,6 +214,13 @@ def test_watches_and_timers_are_compared_with_their_targets(tmp_path: Path) -> N
     assert all(line["measured"] and line["target"] for line in lines)
 
 
+@whole_only
+def test_writes_are_measured_beside_each_way_to_read_a_table(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "scans", "--rows", "20000", "--clients", "2", *SHORT)
+    assert_reproducible(result, "scans")
+    assert [line["way"] for line in lines] == ["len", "scan", "index", "get"]
+
+
 def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "embedded", "--clients", "2", "--rounds", "1", "--seconds", "0.05")
     assert_reproducible(result, "embedded")

@@ -40,7 +40,7 @@ FAULTS = {
     # clocks
     "clock_jump", "clock_skew",
     # memory
-    "memory_lack", "slot_cut",
+    "memory_lack", "slot_cut", "query_suspended",
     # state machines
     "query_failed",
     # clients

@@ -53,6 +53,7 @@ from replog.wire.client_messages import (
     Pong,
     Query,
     QueryAnswers,
+    QueryCancel,
     QueryRefused,
     RequestRefused,
     SlotTiming,
@@ -142,6 +143,7 @@ CLIENT_MESSAGES: list[ClientMessage] = [
     WatchStart(7, b"flags/", 70_000, b"d" * 8),
     WatchNext(7),
     WatchCancel(7),
+    QueryCancel([7, 9]),
     CompactRequest(7, is_log=True),
     ProceedRequest(7, (NodeId(3),)),
 ]

@@ -9,6 +9,9 @@ LEADER = "paxos/replication/read_index.py"
 REPLICA = "paxos/replica.py"
 PRIORITY = "paxos/leader/priority.py"
 NODE_READS = "node/clients/reads.py"
+LONG_READS = "node/clients/long_reads.py"
+SNAPSHOTS = "apply/execution/snapshots.py"
+LONG_TESTS = ("tests/unit/node/clients/test_long_reads.py",)
 ROLE_TESTS = ("tests/unit/paxos/replication/test_follower_reads.py",)
 PRIORITY_TESTS = ("tests/unit/paxos/leader/test_priority.py",)
 
@@ -89,6 +92,27 @@ MUTANTS = (
         0,
         (Change("client/core/reads.py", "if message.applied_through < read.min_slot:", "if False:"),),
         tests=("tests/unit/client/core/test_reads.py",),
+    ),
+    Mutant(
+        "a long query's lookups see later writes",
+        0,
+        (Change(SNAPSHOTS, "old[key] if key in old else self._store.get(key)", "self._store.get(key)"),),
+    ),
+    Mutant(
+        "a long query's scans see later writes",
+        0,
+        (Change(SNAPSHOTS, "(self.undo,), start", "(Generation(),), start"),),
+    ),
+    Mutant(
+        "a long query's answer names the slot at its end",
+        0,
+        (Change(LONG_READS, "read.read_id, read.applied_through,", "read.read_id, applier.applied_through,"),),
+    ),
+    Mutant(
+        "a long query continues after a snapshot has replaced the state",
+        0,
+        (Change("node/driver/driver.py", "        self.clients.reads.long.refuse_all()\n", ""),),
+        tests=LONG_TESTS,
     ),
     Mutant(
         "a term's fencing token is a per-node counter",

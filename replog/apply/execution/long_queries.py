@@ -1,0 +1,144 @@
+"""Runs queries that read many rows in time slices, between which the node applies commands and sends heartbeats.
+
+Every query first runs on the event loop, on the current state, so that a short one pays for nothing here. One that is
+interrupted there (``read_runner``) starts again as a long query. It reads a ``Snapshot``, and suspends itself at a read
+when its time slice has ended. The node blocks during each slice, so a query never runs at the same moment as ``apply``.
+
+Only a state machine without instance state allows this, as a ``Service`` does. Any other might keep data outside the
+snapshot, or be left inconsistent by the interruption.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final, cast
+
+from replog.storage.state.interface import StateStore
+
+from . import fixed_stack
+from .read_runner import ReadRunner
+from .snapshots import UNDO_BYTES_MAX, Snapshot, Snapshots
+from .state_access import Reader, Rows
+from .suspendable_call import SuspendableCall
+from .traceback_log import TracebackLog
+
+SLICE_S_MIN: Final = 0.0005
+SLICE_S_MAX: Final = 0.01
+"""Within these bounds, a slice lasts as long as the node's other work since the previous slice took.
+
+So all long queries together get half of a busy node's time, and most of an idle one's.
+"""
+
+
+class _SnapshotReader(Reader):
+    """A view of a snapshot. Its scans also reach checkpoints within a batch, because the work on a row may be slow."""
+
+    __slots__ = ()
+
+    def __init__(self, snapshot: Snapshot, on_checkpoint: Callable[[], None], reads_per_checkpoint: int) -> None:
+        super().__init__(cast("StateStore", snapshot), on_checkpoint, reads_per_checkpoint)
+        self._versions = snapshot.versions
+
+    def scan(
+        self, prefix: bytes = b"", *, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
+    ) -> Rows:
+        """Iterate over a range of keys and their values. See ``StateView.scan``."""
+        return self._with_checkpoints(super().scan(prefix, start=start, stop=stop, is_reverse=is_reverse))
+
+    def _with_checkpoints(self, rows: Rows) -> Iterator[tuple[bytes, bytes]]:
+        yield from islice(rows, 1)  # a lookup takes one row, and must not make the scan read further batches
+        while some := list(islice(rows, self._reads_per_checkpoint)):
+            self.checkpoint()
+            yield from some
+
+
+class _LongQuery:
+    """One query in progress, with its snapshot and its thread."""
+
+    def __init__(
+        self, ask: Callable[[Reader, bytes], bytes], request: bytes, snapshot: Snapshot, reads: ReadRunner
+    ) -> None:
+        self.snapshot = snapshot
+        self.view = view = _SnapshotReader(snapshot, self._suspend_if_late, reads.reads_per_checkpoint)
+        self.call = SuspendableCall("replog query", lambda: ask(view, request))
+        self.slice_ends_s = -math.inf
+        self._clock = reads.clock
+
+    def _suspend_if_late(self) -> None:
+        if self._clock() >= self.slice_ends_s:
+            self.call.suspend()
+
+
+class LongQueries:
+    """The long queries in progress on one state. The caller numbers them, and decides which one runs next.
+
+    Args:
+        ask: The state machine's ``query``.
+        reads: Provides the clock, and receives the queries' storage errors.
+    """
+
+    def __init__(
+        self,
+        ask: Callable[[Reader, bytes], bytes],
+        snapshots: Snapshots,
+        reads: ReadRunner,
+        tracebacks: TracebackLog | None,
+    ) -> None:
+        self._ask = ask
+        self._snapshots = snapshots
+        self._reads = reads
+        self._tracebacks = tracebacks
+        self._queries: dict[int, _LongQuery] = {}
+        self._slice_ended_s = math.inf
+
+    def begin(self, number: int, request: bytes) -> None:
+        """Open a snapshot of the current state for a query. Call this between two slots, and then ``resume``."""
+        self._queries[number] = _LongQuery(self._ask, request, self._snapshots.open(), self._reads)
+
+    def resume(self, number: int) -> bytes | None:
+        """Run a query for one time slice, also inside a slot. Return its answer, or None if it is not finished.
+
+        The caller must hold ``fixed_stack.limits_lock``. The state machine's exceptions propagate, and end the query.
+
+        Raises:
+            RuntimeError: The query's snapshot has expired.
+        """
+        query, now_s = self._queries[number], self._reads.clock()
+        query.slice_ends_s = now_s + min(max(now_s - self._slice_ended_s, SLICE_S_MIN), SLICE_S_MAX)
+        try:
+            if query.snapshot.is_expired:
+                raise RuntimeError(
+                    f"commands replaced more than {UNDO_BYTES_MAX // 2**20} MiB of rows while the query ran, so its "
+                    "snapshot expired; read fewer rows in one query, or run it when there are fewer writes"
+                )
+            answer = query.call.resume()
+        except BaseException as error:
+            self._end(number)
+            if self._tracebacks is not None:
+                self._tracebacks.log_query(error)
+            raise
+        finally:
+            self._slice_ended_s = self._reads.clock()
+        if answer is not None or query.view.failure is not None:
+            self._end(number)
+        return answer
+
+    def cancel(self, number: int) -> None:
+        """End a query without an answer."""
+        with fixed_stack.limits_lock:  # the query's ``finally`` blocks run
+            self._end(number)
+
+    def cancel_all(self) -> None:
+        """End all queries, which would otherwise keep their threads."""
+        for number in list(self._queries):
+            self.cancel(number)
+
+    def _end(self, number: int) -> None:
+        query, reads = self._queries.pop(number), self._reads
+        query.slice_ends_s = -math.inf
+        query.call.cancel()
+        query.view.close()
+        self._snapshots.close(query.snapshot)
+        reads.failure, reads.misuse = reads.failure or query.view.failure, reads.misuse or query.view.misuse

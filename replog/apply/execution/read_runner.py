@@ -1,0 +1,66 @@
+"""Runs queries and invariant checks on the current state, and interrupts a query that takes too long."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from replog.errors import StorageError
+from replog.storage.state.interface import StateStore
+
+from .state_access import READS_PER_CHECKPOINT, Reader
+from .suspendable_call import Interrupted
+
+_A = TypeVar("_A")
+_T = TypeVar("_T")
+
+SHORT_QUERY_S: Final = 0.01
+"""A query that still reads after this long is interrupted, and starts again as a long query (``long_queries``)."""
+
+
+class ReadRunner:
+    """Runs queries and invariant checks on a state store.
+
+    It records the first storage error and the first invalid call of the state API, even if the state machine catches
+    them.
+    """
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+        self.failure: StorageError | None = None
+        self.misuse = ""
+        self.clock: Callable[[], float] = time.monotonic
+        """Decides only where a query is interrupted or suspended, which never changes its answer."""
+        self.reads_per_checkpoint = READS_PER_CHECKPOINT
+        self._ends_s = math.inf
+        self._is_interrupted = False
+
+    def read(self, ask: Callable[[Reader, _A], _T], argument: _A, is_interruptible: bool = False) -> _T:
+        """Call ``ask`` with a new read-only view of the state and ``argument``.
+
+        The view is closed afterwards, so no scan outlives the call.
+
+        Raises:
+            Interrupted: ``is_interruptible`` is set and the call took too long, even if ``ask`` caught the exception.
+        """
+        self._ends_s, self._is_interrupted = math.inf, False
+        view = Reader(self._store, self._interrupt_if_late if is_interruptible else None, self.reads_per_checkpoint)
+        try:
+            return ask(view, argument)
+        finally:
+            view.close()
+            self.failure = self.failure or view.failure
+            self.misuse = self.misuse or view.misuse
+            if self._is_interrupted:
+                raise Interrupted
+
+    def _interrupt_if_late(self) -> None:
+        """Raise ``Interrupted`` if the time is up. It counts from the first checkpoint, which few queries reach."""
+        now_s = self.clock()
+        if self._is_interrupted or now_s >= self._ends_s:
+            self._is_interrupted = True
+            raise Interrupted
+        if self._ends_s == math.inf:
+            self._ends_s = now_s + SHORT_QUERY_S

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -37,6 +39,9 @@ class Frame(msgspec.Struct, gc=False):
 
 running: Final[ContextVar[Frame]] = ContextVar("replog.service")
 
+ITEMS_PER_CHECKPOINT: Final = 256
+"""How many items of a collection a query encodes between two checks of its time."""
+
 
 def has_cluster_version(version: int) -> bool:
     """Return whether the running command, query or migration step has at least this cluster version in force.
@@ -62,6 +67,20 @@ def allow_on_full_disk() -> None:
     frame = current_frame("a command")
     if frame.time_ms is not None:
         frame.state.is_allowed_on_full_disk = True
+
+
+def with_checkpoints(items: Iterable[Any]) -> Iterable[Any]:
+    """Return ``items``. In a query, the node may pause their iteration, so that a large result does not block it."""
+    frame = running.get(None)
+    if frame is None or frame.time_ms is not None or not hasattr(frame.state, "checkpoint"):
+        return items
+    return _in_steps(iter(items), frame.state)
+
+
+def _in_steps(items: Iterator[Any], view: Any) -> Iterator[Any]:
+    while some := list(islice(items, ITEMS_PER_CHECKPOINT)):
+        view.checkpoint()
+        yield from some
 
 
 def current_frame(what: str) -> Frame:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal
-from operator import itemgetter
+from operator import itemgetter, length_hint
 from typing import Any, Final
 from uuid import UUID
 
@@ -25,7 +25,7 @@ import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 
-from .context import has_cluster_version
+from .context import ITEMS_PER_CHECKPOINT, has_cluster_version, with_checkpoints
 from .ordered_sets import BUILT_IN, ORDERED
 from .source_code import SourceCode
 
@@ -355,8 +355,9 @@ class Items(Shape):
             raise Mismatch(self.name, value)
         plain: list[Any] = []
         convert, plain_class = self.parts[0].unstructure, self.parts[0].plain_class
+        items: Any = value
         try:
-            for item in value:  # type: ignore[attr-defined]
+            for item in with_checkpoints(items) if length_hint(items) > ITEMS_PER_CHECKPOINT else items:
                 plain.append(item if type(item) is plain_class else convert(item))
         except Mismatch as error:
             raise error.within(f"[{len(plain)}]") from None
@@ -408,7 +409,7 @@ class Pairs(Shape):
             raise Mismatch(self.name, value)
         keys, values = self.parts
         plain = []
-        for key, item in value.items():
+        for key, item in with_checkpoints(value.items()) if len(value) > ITEMS_PER_CHECKPOINT else value.items():
             try:
                 plain.append([keys.unstructure(key), values.unstructure(item)])
             except Mismatch as error:

@@ -9,6 +9,8 @@ import pytest
 
 import replog
 from replog.apply.change_feed import SLOT_BYTES_MAX
+from replog.apply.execution.read_runner import SHORT_QUERY_S
+from replog.apply.execution.snapshots import UNDO_BYTES_MAX
 from replog.apply.limits import (
     ALL_REPLIES_KEPT_BYTES_MAX,
     FAILURE_BYTES_MAX,
@@ -18,6 +20,7 @@ from replog.apply.limits import (
 )
 from replog.apply.sessions.rejection_limits import KEPT_UNCOUNTED_BYTES_MAX, SLOT_UNCOUNTED_BYTES_MAX
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES
+from replog.node.clients.long_reads import RUNNING_MAX, RUNNING_PER_CLIENT_MAX
 from replog.node.clients.queries import ANSWER_BYTES_MAX
 from replog.node.clients.watchers import WATCH_SNAPSHOTS_MAX
 from replog.node.monitoring.event_loop_stalls import LONG_S
@@ -60,6 +63,12 @@ def limit_of(what: str) -> str:
         ("Rejections in one slot, beyond 1 KiB each", f"{SLOT_UNCOUNTED_BYTES_MAX:,} bytes"),
         ("Rejections that a node keeps for retries, beyond 1 KiB each", f"{KEPT_UNCOUNTED_BYTES_MAX:,} bytes"),
         ("Memory that one command uses", f"{COMMAND_MEMORY_BYTES:,} bytes"),
+        ("A typed query that reads rows", f"{SHORT_QUERY_S} s"),
+        ("Long queries in progress on one node", f"{RUNNING_MAX}, of which {RUNNING_PER_CLIENT_MAX} for one client"),
+        (
+            "Old rows and index entries that a node keeps for one long query, with 128 bytes of overhead each",
+            f"{UNDO_BYTES_MAX:,} bytes",
+        ),
         ("A query's reply", f"{ANSWER_BYTES_MAX:,} bytes"),
         ("A command or a query's request", f"`[node] command_bytes_max`, {CONFIG.node.command_bytes_max:,} bytes"),
         ("All commands of a `submit_many`", f"`call_bytes_max`, {CLIENT.call_bytes_max:,} bytes"),

@@ -51,6 +51,14 @@ class Accounts(replog.Service):
             return -1
 
     @replog.query
+    def listed(self) -> list[int]:
+        return list(range(10 * ROWS))
+
+    @replog.query
+    def mapped(self) -> dict[int, int]:
+        return dict.fromkeys(range(10 * ROWS), 0)
+
+    @replog.query
     def failing(self) -> int:
         raise ValueError(self.total())
 

@@ -16,6 +16,7 @@ from replog.apply.execution.snapshots import Snapshots
 from replog.apply.execution.suspendable_call import SuspendableCall
 from replog.errors import Damaged
 from replog.node.clients.queries import answer_query, resume_query
+from replog.service.method_lookup import method_of
 from replog.state_machine import StateMachine, StateView
 from replog.storage.state.interface import StateStore
 from replog.storage.state.lmdb_store import LmdbStateStore
@@ -89,6 +90,15 @@ def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: Drive
         write(node, balance, 10 * balance, ROWS - balance)
     assert result(finish(node)[0]) == ROWS
     assert result(applier.query(asked)) == (ROWS - 6) * (1 if way == "len" else 6)
+
+
+@pytest.mark.parametrize("method", [Accounts.listed, Accounts.mapped])
+def test_the_encoding_of_a_large_result_is_suspended(node: DrivenNode, method: object) -> None:
+    applier = node.driver.applier
+    assert answer_query(applier, request(method)) is None
+    applier.long_queries.begin(1, request(method))
+    assert resume_query(applier, 1) is None
+    assert list(method_of(method).decode_reply(finish(node)[0])) == list(range(10 * ROWS))
 
 
 def test_a_short_query_is_not_interrupted(node: DrivenNode) -> None:

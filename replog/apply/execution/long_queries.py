@@ -28,7 +28,7 @@ SLICE_S_MIN: Final = 0.0005
 SLICE_S_MAX: Final = 0.01
 """Within these bounds, a slice lasts as long as the node's other work since the previous slice took.
 
-So all long queries together get half of a busy node's time, and most of an idle one's.
+So all long queries together get up to half of a busy node's time, and most of an idle one's.
 """
 
 
@@ -62,13 +62,28 @@ class _LongQuery:
     ) -> None:
         self.snapshot = snapshot
         self.view = view = _SnapshotReader(snapshot, self._suspend_if_late, reads.reads_per_checkpoint)
-        self.call = SuspendableCall("replog query", lambda: ask(view, request))
-        self.slice_ends_s = -math.inf
+        self._call = SuspendableCall("replog query", lambda: ask(view, request))
         self._clock = reads.clock
+        self._slice_s, self._slice_ends_s = 0.0, math.inf
+
+    def run(self, slice_s: float) -> bytes | None:
+        """Run for one time slice. The query's thread starts the clock, because a busy machine wakes it late."""
+        self._slice_s, self._slice_ends_s = slice_s, math.inf
+        return self._call.resume()
+
+    def close(self) -> None:
+        """Unwind the query if it is suspended, and invalidate its view."""
+        self._slice_ends_s = -math.inf
+        self._call.cancel()
+        self.view.close()
 
     def _suspend_if_late(self) -> None:
-        if self._clock() >= self.slice_ends_s:
-            self.call.suspend()
+        now_s = self._clock()
+        if now_s >= self._slice_ends_s:
+            self._call.suspend()
+            now_s = self._clock()
+        if self._slice_ends_s == math.inf:
+            self._slice_ends_s = now_s + self._slice_s
 
 
 class LongQueries:
@@ -105,15 +120,14 @@ class LongQueries:
         Raises:
             RuntimeError: The query's snapshot has expired.
         """
-        query, now_s = self._queries[number], self._reads.clock()
-        query.slice_ends_s = now_s + min(max(now_s - self._slice_ended_s, SLICE_S_MIN), SLICE_S_MAX)
+        query, other_work_s = self._queries[number], self._reads.clock() - self._slice_ended_s
         try:
             if query.snapshot.is_expired:
                 raise RuntimeError(
                     f"commands replaced more than {UNDO_BYTES_MAX // 2**20} MiB of rows while the query ran, so its "
                     "snapshot expired; read fewer rows in one query, or run it when there are fewer writes"
                 )
-            answer = query.call.resume()
+            answer = query.run(min(max(other_work_s, SLICE_S_MIN), SLICE_S_MAX))
         except BaseException as error:
             self._end(number)
             if self._tracebacks is not None:
@@ -137,8 +151,6 @@ class LongQueries:
 
     def _end(self, number: int) -> None:
         query, reads = self._queries.pop(number), self._reads
-        query.slice_ends_s = -math.inf
-        query.call.cancel()
-        query.view.close()
+        query.close()
         self._snapshots.close(query.snapshot)
         reads.failure, reads.misuse = reads.failure or query.view.failure, reads.misuse or query.view.misuse

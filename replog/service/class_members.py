@@ -269,7 +269,7 @@ class Layout:
         indexes = self._by_table.get(table.name)
         if indexes is None:
             raise RuntimeError(f"the table {table.name} does not belong to {self.cls.__name__}")
-        return [index for index in indexes if index._since <= version]
+        return indexes if version >= self.version else [index for index in indexes if index._since <= version]
 
     def is_converted(self, table: Table[Any, Any], old: int, new: int) -> bool:
         """Return whether the rows of ``table`` change between two versions."""

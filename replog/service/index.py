@@ -11,7 +11,11 @@ from __future__ import annotations
 import copy
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
+from datetime import date
+from itertools import repeat
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from uuid import UUID
 
 from replog.errors import Rejected
 
@@ -31,6 +35,8 @@ COPY: Final = b"+"
 """Precedes the key of an entry in the second copy of an index."""
 CHANGED: Final = b"!"
 """Precedes an index's prefix in the key that exists while the index has a second copy."""
+_COMPARABLE: Final = frozenset({str, bytes, int, bool, type(None), UUID, date})
+"""Classes whose equal values have one encoding. Equal datetimes may differ in ``fold``, and a subclass in anything."""
 
 
 class Duplicate(Rejected):
@@ -44,14 +50,17 @@ def _shortened(encoded: bytes) -> bytes:
     return encoded[:ORDERED_BYTES_MAX] + hashlib.blake2b(encoded, digest_size=16).digest()
 
 
-def _row_at_start(frame: Frame, scan: int, stored_key: bytes) -> bytes | None:
-    """Return a stored row as it was when the command's index scan number ``scan`` began."""
-    found = None
-    for last_scan, data in reversed(frame.replaced_rows.get(stored_key, {}).items()):
-        if last_scan < scan:
-            break
-        found = data
-    return found or frame.state.get(stored_key)
+def _rows_at_start(frame: Frame, scan: int, stored_keys: Iterator[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield stored keys with their rows as they were when the command's index scan number ``scan`` began."""
+    for stored_key in stored_keys:
+        found = None
+        if stored_key in frame.replaced_rows:
+            for last_scan, data in reversed(frame.replaced_rows[stored_key].items()):
+                if last_scan < scan:
+                    break
+                found = data
+        if (found := found or frame.state.get(stored_key)) is not None:
+            yield stored_key, found
 
 
 def write_entries(frame: Frame, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
@@ -115,9 +124,10 @@ class Index(Generic[K, V, _I]):
 
     def _position(self, value: object) -> bytes:
         try:
-            return self._prefix + _shortened(keys.encode(value))
+            encoded = keys.encode(value)
         except TypeError as error:
             raise TypeError(f"the index {self.name}: {error}") from None
+        return self._prefix + (encoded if len(encoded) <= ORDERED_BYTES_MAX else _shortened(encoded))
 
     def _entry(self, key: bytes, row: V) -> bytes:
         """Return the key of a row's index entry: the encoded indexed value, followed by the row's encoded ``key``."""
@@ -128,10 +138,9 @@ class Index(Generic[K, V, _I]):
         if not self._prefix:
             raise RuntimeError("an index must be assigned to a class attribute of its service or part")
         table: Table[K, V] = frame.layout.tables[self._table.name]
-        stored_keys = (table._prefix + key for key in self._keys(frame, prefix, start, stop, bool(reverse)))
+        stored_keys = map(table._prefix.__add__, self._keys(frame, prefix, start, stop, bool(reverse)))
         scan = frame.index_scans = frame.index_scans + 1
-        found = ((stored_key, _row_at_start(frame, scan, stored_key)) for stored_key in stored_keys)
-        return ((table._key_of(key), table._lend(frame, key, data)) for key, data in found if data is not None)
+        return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))
 
     def _source(self, frame: Frame) -> bytes | None:
         """Return what precedes the keys of the entries that cover every row: ``b""``, or ``COPY`` during a migration.
@@ -160,7 +169,7 @@ class Index(Generic[K, V, _I]):
         if source:
             prefix, start, stop = source + prefix, start and source + start, stop and source + stop
         if source is not None:
-            return (key for _, key in frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
+            return map(itemgetter(1), frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
         table = frame.layout.tables[self._table.name]
         rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
         entries = ((self._entry(key, table._decode_row(data)), key) for key, data in rows)
@@ -174,19 +183,25 @@ class Index(Generic[K, V, _I]):
 
         ``old`` is empty for an insert and ``new`` is empty for a deletion. Otherwise each holds one row.
         """
-        before, after = [self._entry(key, row) for row in old], [self._entry(key, row) for row in new]
-        if before == after:
+        old_value: Any = self._value_of(old[0]) if old else None
+        value: Any = self._value_of(new[0]) if new else None
+        if old and new and (cls := type(value)) is type(old_value):
+            is_comparable = _COMPARABLE.issuperset(map(type, old_value + value)) if cls is tuple else cls in _COMPARABLE
+            if (is_comparable or cls is float) and old_value == value:
+                return []
+        old_position, position = self._position(old_value) if old else b"", self._position(value) if new else b""
+        if old_position == position:
             return []
-        value = self._value_of(new[0]) if new and self._is_unique else None
-        if value is not None and any(other != key for other in self._keys(frame, self._position(value))):
+        if self._is_unique and value is not None and any(map(key.__ne__, self._keys(frame, position))):
             raise Duplicate(self.name, value)
-        return self._moves(frame, key, before, after)
+        end = key if len(key) <= ORDERED_BYTES_MAX else _shortened(key)
+        return self._moves(frame, key, [old_position + end] if old else [], [position + end] if new else [])
 
     def _moves(
         self, frame: Frame, key: bytes, before: list[bytes], after: list[bytes]
     ) -> list[tuple[bytes, bytes | None]]:
         """Return the writes that replace a row's entries ``before`` with ``after``, in each copy of the index."""
-        moves = [*((entry, None) for entry in before), *((entry, key) for entry in after)]
+        moves: list[tuple[bytes, bytes | None]] = [*zip(before, repeat(None)), *zip(after, repeat(key))]
         if frame.layout.version > 1 and self._source(frame) == COPY:
             moves += [(COPY + entry, value) for entry, value in moves]
         return moves

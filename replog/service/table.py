@@ -43,7 +43,7 @@ class RowMigration(NamedTuple):
 
 class _Codec(NamedTuple):
     key: Shape
-    restore_key: Callable[[Any], Any]
+    decode_key: Callable[[bytes], Any]
     row: Shape
     is_mutable: bool
     old_rows: dict[int, Shape]
@@ -150,12 +150,13 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             one.to: (one.resolver or self._resolver).shape(one.old, f"the row of {self.name} before version {one.to}")
             for one in self._migrations
         }
-        return _Codec(key, keys.restorer(key, f"the key of the table {self.name}"), row, is_mutable, old_rows)
+        decode_key = keys.decoder(key, self._prefix, f"the key of the table {self.name}")
+        return _Codec(key, decode_key, row, is_mutable, old_rows)
 
     # --- encoding ---
 
     def _stored_key(self, key: object) -> bytes:
-        if type(key) is not (shape := self._codec.key).plain_class:
+        if type(key) is not (shape := self._codec.key).unchecked_class:
             try:
                 shape.unstructure(key)
             except Mismatch as error:
@@ -163,7 +164,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return self._prefix + keys.encode(key)
 
     def _key_of(self, stored_key: bytes) -> K:
-        return self._codec.restore_key(keys.decode(stored_key[len(self._prefix) :]))  # type: ignore[no-any-return]
+        return self._codec.decode_key(stored_key)  # type: ignore[no-any-return]
 
     def _row_shape(self, version: int) -> Shape:
         """Return the codec of the row type that ``version`` of the service stores."""
@@ -203,6 +204,13 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             frame.loans.setdefault(stored_key, []).append((self, row, data))
         return row
 
+    def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
+        """Decode stored keys and rows lazily, as ``_key_of`` and ``_lend`` do."""
+        decode_key, structure = self._codec.decode_key, self._codec.row.structure
+        if self._migrations or (self._codec.is_mutable and frame.time_ms is not None):
+            return ((decode_key(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
+        return ((decode_key(stored_key), structure(unpack(data)[1])) for stored_key, data in rows)
+
     # --- the mapping ---
 
     @overload
@@ -218,9 +226,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             key: The row's key.
             default: What to return if there is no such row.
         """
-        stored_key, frame = self._stored_key(key), current_frame("a table")
+        stored_key, frame = self._stored_key(key), running.get(None) or current_frame("a table")
         data = frame.state.get(stored_key) if len(stored_key) <= KEY_BYTES_MAX else None
-        return default if data is None else self._lend(frame, stored_key, data)
+        if data is None:
+            return default
+        return self._lend(frame, stored_key, data) if self._codec.is_mutable else self._decode_row(data)
 
     def __getitem__(self, key: K) -> V:
         row = self.get(key, self)
@@ -234,15 +244,22 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def __setitem__(self, key: K, row: V) -> None:
         codec, frame = self._codec, running.get(None) or current_frame("a table")
-        is_plain = type(key) is codec.key.plain_class  # this is the hot path, so the simple cases make no calls
+        is_plain = type(key) is codec.key.unchecked_class  # this is the hot path, so the simple cases make no calls
         stored_key = self._prefix + keys.encode(key) if is_plain else self._stored_key(key)
         if len(stored_key) > KEY_BYTES_MAX:
             raise ValueError(
                 f"a key of the table {self.name} must encode to at most {KEY_BYTES_MAX - len(self._prefix)} bytes, not "
                 f"{len(stored_key) - len(self._prefix):,}; store long values in the row"
             )
-        is_plain = type(row) is codec.row.plain_class and not codec.old_rows
-        data = pack((self._row_version, row)) if is_plain else self._encode_row(row, frame.version)
+        if codec.old_rows:
+            data = self._encode_row(row, frame.version)
+        else:
+            try:
+                data = pack(
+                    (self._row_version, row if type(row) is codec.row.plain_class else codec.row.unstructure(row))
+                )
+            except Mismatch as error:
+                raise error.of(f"{self.name}[...]") from None
         if codec.is_mutable:
             check_overwrite(frame, stored_key, row)
             self._write(frame, stored_key, data)
@@ -261,8 +278,18 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Store or delete a row with its index entries. Nothing is written if an index refuses the row."""
         if frame.time_ms is None:
             raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
-        changes = () if self.name in frame.layout.unindexed else self._index_changes(frame, stored_key, data)
-        replaced = None if frame.upcoming is None else frame.state.get(stored_key)
+        is_indexed = self.name not in frame.layout.unindexed
+        replaced = frame.state.get(stored_key) if is_indexed or frame.upcoming is not None else None
+        changes = []
+        if is_indexed:
+            if frame.index_scans and replaced is not None:
+                frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
+            # Index the new row as it will be read back, so that a later write finds its entries again. The given row
+            # can differ: it may have an int for a float, or a time zone where only the offset is stored.
+            old = [] if replaced is None else [self._decode_row(replaced)]
+            new = [] if data is None else [self._decode_row(data)]
+            for index in frame.layout.indexes_of(self, frame.version):
+                changes += index._changes(frame, stored_key[len(self._prefix) :], old, new)
         if data is None:
             frame.state.delete(stored_key)
         else:
@@ -274,17 +301,9 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         if frame.loans:
             frame.loans.pop(stored_key, None)
 
-    def _index_changes(self, frame: Frame, stored_key: bytes, data: bytes | None) -> list[tuple[bytes, bytes | None]]:
-        # Index the rows as they will be read back, so that a later write finds the entries again.
-        replaced = frame.state.get(stored_key)
-        if frame.index_scans and replaced is not None:
-            frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
-        old, new = ([] if one is None else [self._decode_row(one)] for one in (replaced, data))
-        key, indexes = stored_key[len(self._prefix) :], frame.layout.indexes_of(self, frame.version)
-        return [change for index in indexes for change in index._changes(frame, key, old, new)]
-
     def __iter__(self) -> Iterator[K]:
-        return (self._key_of(stored_key) for stored_key, _ in current_frame("a table").state.scan(self._prefix))
+        rows, decode_key = current_frame("a table").state.scan(self._prefix), self._codec.decode_key
+        return (decode_key(stored_key) for stored_key, _ in rows)
 
     def __reversed__(self) -> Iterator[K]:
         return (key for key, _ in self.scan(reverse=True))
@@ -334,10 +353,9 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             reverse: Iterate in descending order.
         """
         frame = current_frame("a table")
-        first, last = (None if bound is None else self._bound(bound) for bound in (start, stop))
+        first, last = None if start is None else self._bound(start), None if stop is None else self._bound(stop)
         shared = self._prefix if prefix is None else self.under(prefix).watch_prefix
-        rows = frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse))
-        return ((self._key_of(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
+        return self._lend_all(frame, frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse)))
 
     def _bound(self, bound: object) -> bytes:
         is_partial = isinstance(bound, tuple) and any(issubclass(cls, tuple) for cls in self._codec.key.classes)
@@ -410,4 +428,4 @@ class _Values(ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __iter__(self) -> Iterator[V]:
-        return (row for _, row in self._mapping.scan())
+        return map(itemgetter(1), self._mapping.scan())

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from datetime import datetime, timedelta, tzinfo
+from decimal import Decimal
 from typing import Any
 
 import attrs
@@ -175,3 +177,62 @@ def test_a_row_may_be_read_twice_or_archived_before_its_change_is_stored() -> No
         assert dict(self.lists) == {"a": [2, 3, 4], "old": [2, 3]}
 
     run(body)
+
+
+class Repeating(tzinfo):
+    """A zone in which every local time occurs twice, an hour apart, as when the clocks are put back."""
+
+    def utcoffset(self, value: datetime | None) -> timedelta:
+        return timedelta(hours=-value.fold)
+
+
+class Caseless(str):
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return self.lower() == str(other).lower()
+
+
+EARLIER = datetime(2030, 10, 27, tzinfo=Repeating())
+
+
+@pytest.mark.parametrize("wrap", [lambda value: value, lambda value: (1, value)], ids=["alone", "in a tuple"])
+@pytest.mark.parametrize(
+    "values", [(EARLIER, EARLIER.replace(fold=1)), (Caseless("a"), Caseless("A")), (0.1, Decimal.from_float(0.1))]
+)
+def test_an_entry_moves_between_equal_values_with_different_encodings(values: tuple[Any, Any], wrap: Any) -> None:
+    class Choices(replog.Service):
+        rows = replog.Table[str, int]()
+        by_value = rows.index(lambda row: wrap(values[row]))
+
+        @replog.command
+        def change(self) -> list[list[tuple[str, int]]]:
+            self.rows["key"] = 0
+            self.rows["key"] = 1
+            return [list(self.by_value.find(wrap(value))) for value in values]
+
+    assert values[0] == values[1]
+    assert Sandbox(Choices()).call(Choices.change) == [[], [("key", 1)]]
+
+
+def test_a_row_is_indexed_as_it_is_read_back() -> None:
+    class Prices(replog.Service):
+        rows = replog.Table[str, float]()
+        by_text = rows.index(str)
+
+        @replog.command
+        def store(self) -> list[tuple[str, float]]:
+            self.rows["key"] = 1
+            return list(self.by_text.find("1.0"))
+
+    assert Sandbox(Prices()).call(Prices.store) == [("key", 1.0)]
+
+
+def test_a_change_to_a_scanned_row_must_be_stored() -> None:
+    def body(self: Tables) -> None:
+        self.lists["key"] = []
+        for row in self.lists.values():
+            row.append(1)
+
+    with pytest.raises(TypeError, match="in place"):
+        run(body)

@@ -1,4 +1,4 @@
-"""Mutants of typed services: what replicas compare of a rejection, and the order of decoded sets."""
+"""Mutants of typed services: what replicas compare of a rejection, the order of decoded sets, codecs and indexes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from .mutation import Change, Mutant
 
 REJECTIONS = ("tests/unit/service/test_rejections.py",)
 SETS = ("tests/unit/service/test_ordered_sets.py",)
+TABLES = ("tests/unit/service/test_table.py",)
+GENERATED = ("tests/unit/service/test_record_codecs.py",)
 EXECUTOR, SESSIONS, STATE = (
     "apply/execution/command_loop.py",
     "apply/sessions/session_table.py",
@@ -111,4 +113,32 @@ MUTANTS = (
         SETS,
     ),
     _mutant("the records in a set iterate in the order of hashes", ORDERED, ", _rank(_content(value))", "", SETS),
+    _mutant(
+        "equal indexed values never move an entry",
+        "service/index.py",
+        "(is_comparable or cls is float) and ",
+        "",
+        TABLES,
+    ),
+    _mutant(
+        "a scan lends no rows",
+        "service/table.py",
+        " or (self._codec.is_mutable and frame.time_ms is not None):",
+        ":",
+        TABLES,
+    ),
+    _mutant(
+        "a field that only equals its default is left out",
+        RECORDS,
+        '''return f"{is_equal} and {code.name_of(pack, 'pack')}({variable}) == {code.name_of(packed, 'packed')}"''',
+        "return is_equal",
+        GENERATED,
+    ),
+    _mutant(
+        "a recursive record takes fewer frames",
+        RECORDS,
+        "not any(part.leads_to_cycle for part in self.parts)",
+        "True",
+        GENERATED,
+    ),
 )

@@ -1,0 +1,119 @@
+"""Upper bounds on the Python calls of typical commands and queries. Unlike times, these counts do not vary."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import Counter
+from datetime import UTC, datetime
+from types import FrameType
+from typing import Any
+
+import attrs
+import pytest
+
+import replog
+from replog.testing import Sandbox
+
+
+@attrs.frozen
+class User:
+    name: str
+    email: str
+    city: str
+    age: int
+    score: float
+    joined: datetime
+    is_active: bool = True
+    note: str = ""
+
+
+@attrs.frozen
+class Account:
+    owner: str
+    balance: int
+
+
+def user(id: int, city: str = "Oslo", age: int = 30) -> User:
+    return User(f"user {id}", f"{id}@example.com", city, age, 1.5, datetime(2030, 1, 1, tzinfo=UTC))
+
+
+class App(replog.Service):
+    users = replog.Table[int, User]()
+    by_email = users.index(lambda user: user.email, unique=True)
+    by_city = users.index(lambda user: user.city)
+    accounts = replog.Table[int, Account]()
+
+    @replog.command
+    def fill(self) -> None:
+        for id in range(1, 101):
+            self.users[id], self.accounts[id] = user(id), Account("owner", 10)
+
+    @replog.command
+    def save(self, id: int, user: User) -> None:
+        self.users[id] = user
+
+    @replog.command
+    def transfer(self, a: int, b: int, amount: int) -> None:
+        source, target = self.accounts[a], self.accounts[b]
+        self.accounts[a] = Account(source.owner, source.balance - amount)
+        self.accounts[b] = Account(target.owner, target.balance + amount)
+
+    @replog.query
+    def read(self, id: int) -> User | None:
+        return self.users.get(id)
+
+    @replog.query
+    def page(self, start: int) -> list[User]:
+        return [user for _, user in self.users.scan(start=start, stop=start + 100)]
+
+    @replog.query
+    def page_in(self, city: str) -> list[User]:
+        return [user for _, user in self.by_city.find(city)]
+
+
+class Counted(App):
+    """Counts the calls of Python functions, and resumptions of generators, on the thread that runs the service."""
+
+    calls: list[str] = []  # noqa: RUF012 - an instance of a service has no attributes
+
+    def apply(self, state: Any, command: Any) -> bytes:
+        return self._counted(super().apply, state, command)
+
+    def query(self, view: Any, request: bytes) -> bytes:
+        return self._counted(super().query, view, request)
+
+    def _counted(self, run: Any, *arguments: Any) -> bytes:
+        def on_event(frame: FrameType, event: str, _: object) -> None:
+            if event == "call":
+                self.calls.append(frame.f_code.co_qualname)
+
+        self.calls.clear()
+        before, was_enabled = sys.getprofile(), gc.isenabled()
+        gc.disable()  # a collection could run finalizers
+        sys.setprofile(on_event)
+        try:
+            return run(*arguments)
+        finally:
+            sys.setprofile(before)
+            if was_enabled:
+                gc.enable()
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments", "calls_max"),
+    [
+        pytest.param(App.save, (5, user(5, age=31)), 32, id="save"),
+        pytest.param(App.save, (5, user(5, city="Rome")), 40, id="save that moves an index entry"),
+        pytest.param(App.save, (500, user(500)), 47, id="insert with a unique check"),
+        pytest.param(App.transfer, (1, 2, 3), 40, id="transfer"),
+        pytest.param(App.read, (5,), 21, id="read"),
+        pytest.param(App.page, (1,), 750, id="page"),
+        pytest.param(App.page_in, ("Oslo",), 1150, id="page of an index"),
+    ],
+)
+def test_a_typed_call_makes_few_python_calls(method: Any, arguments: tuple[Any, ...], calls_max: int) -> None:
+    sandbox = Sandbox(Counted())
+    sandbox.call(App.fill)
+    sandbox.call(method, *arguments)
+    assert 0 < len(Counted.calls) <= calls_max, Counter(Counted.calls)

@@ -7,12 +7,13 @@ from pathlib import Path
 from typing import Any
 
 from bench.micro import storage as inside
+from bench.micro.large_state import measure_large_state
 from bench.partial_results import exit_code, keep_partial_results
 from bench.progress import Step, progress
 from bench.report.medians import median_rows
 from bench.report.result_file import result_file
 from bench.report.tables import print_facts
-from bench.run_options import Numbers, RunOptions, with_own_defaults
+from bench.run_options import Count, Numbers, RunOptions, with_own_defaults
 
 _SWITCH_INTERVALS_S = (0.005, 0.0005, 0.0002)
 
@@ -22,9 +23,10 @@ def storage(
     *,
     records: Numbers = (1, 16, 256),
     changed: Numbers = (1_000, 10_000, 100_000),
+    keys: Count = 1_000_000,
     options: RunOptions = RunOptions(rounds=3, seconds=2.0),  # noqa: B008 - frozen
 ) -> int:
-    """Measure log commits against plain LMDB, the writer thread's overhead under a busy event loop, and state flushes.
+    """Measure log commits against plain LMDB, the writer thread's overhead, state flushes, and an uncached state.
 
     Each record has 200 bytes. --warmup is ignored.
 
@@ -33,26 +35,30 @@ def storage(
     Args:
         records: Numbers of records per commit.
         changed: Numbers of keys modified between two state flushes.
+        keys: Number of random keys in the large state.
     """
-    steps = options.rounds * (len(records) * len(inside.STORES) + len(_hand_overs())) + len(changed)
+    steps = options.rounds * (len(records) * len(inside.STORES) + len(_hand_overs())) + len(changed) + 1
     commits: list[dict[str, Any]] = []
     hand_overs: list[dict[str, Any]] = []
     flushes: list[dict[str, Any]] = []
+    large: list[dict[str, Any]] = []
     failures: list[str] = []
     with options.data_folder() as folder:
         with progress("storage", steps) as step, keep_partial_results(commits, failures):
             commits.extend(_commits(folder, records, options, step))
             hand_overs.extend(_measure_hand_overs(folder, options, step))
             flushes.extend(_flushes(folder, changed, options, step))
+            step(f"a state of {keys:,} keys")
+            large.extend(measure_large_state(folder / "large", keys, changed))
         with result_file(
             "storage",
             results=options.results,
             data=folder,
-            settings=options.settings(records=records, changed=changed, record_bytes=inside.RECORD_BYTES),
-            facts=[*commits, *hand_overs, *flushes],
+            settings=options.settings(records=records, changed=changed, keys=keys, record_bytes=inside.RECORD_BYTES),
+            facts=[*commits, *hand_overs, *flushes, *large],
             failures=failures,
         ):
-            _show(commits, hand_overs, flushes, is_json=options.as_json)
+            _show(commits, hand_overs, flushes, large, is_json=options.as_json)
     return exit_code(failures)
 
 
@@ -92,7 +98,12 @@ def _flushes(folder: Path, changed: Numbers, options: RunOptions, step: Step) ->
 
 
 def _show(
-    commits: list[dict[str, Any]], hand_overs: list[dict[str, Any]], flushes: list[dict[str, Any]], *, is_json: bool
+    commits: list[dict[str, Any]],
+    hand_overs: list[dict[str, Any]],
+    flushes: list[dict[str, Any]],
+    large: list[dict[str, Any]],
+    *,
+    is_json: bool,
 ) -> None:
     tables = {
         "Sequential commits": median_rows(commits, ["store", "records_a_commit"], ranged="commits_per_s"),
@@ -100,6 +111,8 @@ def _show(
             hand_overs, ["writer", "event_loop", "switch_interval_ms"], ranged="commits_per_s"
         ),
         "Making the state durable": median_rows(flushes, ["changed_keys"], ranged="flush_ms"),
+        "A large state that is not in the page cache": [row for row in large if "cold" in row],
+        "Flushing random keys of a large state": [row for row in large if "cold" not in row],
     }
     for title, rows in tables.items():
         print_facts(rows, is_json=is_json, title=title)

@@ -132,6 +132,26 @@ def expect_sequential_reads(descriptor: int) -> None:
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_SEQUENTIAL)
 
 
+def find_mapping(path: Path) -> range:
+    """Return the addresses at which this process maps a file. They are empty if unknown, as without ``/proc``."""
+    with suppress(OSError), open("/proc/self/maps", "rb") as maps:
+        ending = b" %s\n" % os.fsencode(path.resolve())
+        for line in maps:
+            if line.endswith(ending):
+                start, stop = line.split()[0].split(b"-")
+                return range(int(start, 16), int(stop, 16))
+    return range(0)
+
+
+def advise_mapping(addresses: range, *, is_random: bool) -> None:
+    """Tell the system whether a memory map is read at random, in which case a page fault reads only its own page."""
+    if sys.platform == "linux" and addresses and (madvise := _libc_function("madvise")) is not None:
+        from ctypes import c_size_t, c_void_p
+
+        advice = mmap.MADV_RANDOM if is_random else mmap.MADV_NORMAL
+        madvise(c_void_p(addresses.start), c_size_t(len(addresses)), advice)
+
+
 # --- disk blocks ---
 
 

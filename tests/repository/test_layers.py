@@ -63,6 +63,7 @@ PUBLIC = {
 EXCEPTIONS = {
     "bench/load/flood.py": "sends frames that no client of the library would send",
     "bench/micro/codec.py": "measures each step of encoding and decoding a command",
+    "bench/micro/large_state.py": "measures the state store without the rest of a node",
     "bench/micro/storage.py": "measures the stores without the rest of a node",
     "bench/scenarios/timers.py": "measures timers in the applier without the rest of a node",
 }

@@ -46,6 +46,7 @@ from replog.storage.lmdb.page_check import Layout, check_roots, records_from
 
 from .errors import StateFile, UnknownFormat, rebuild
 from .preallocation import StateSpace
+from .read_ahead import LARGE_VALUE_BYTES
 from .row_checksums import DATA, ROW_KEY_BYTES_MAX, SEEDS, SOUND, SUM_BYTES, TREE_NAMES, first_damaged, is_sound
 from .write_buffer import Row
 
@@ -231,6 +232,8 @@ class StateEnvironment(StateFile):
             return None
         if crc32c(key + stored, SEEDS[tree][len(key)]) != SOUND:
             raise self.damaged_row(tree, key)
+        if len(stored) >= LARGE_VALUE_BYTES:
+            self.expect_scan()
         return stored[:-SUM_BYTES]
 
     def rows(
@@ -250,7 +253,10 @@ class StateEnvironment(StateFile):
             raise self.unreadable(error) from error
         if damaged is not None:
             raise self.damaged_row(tree, damaged)
-        return rows, rows[-1][0] if is_more else None
+        if not is_more:
+            return rows, None
+        self.space.read_ahead.on_window(stop if is_reverse else start, rows, count)
+        return rows, rows[-1][0]
 
     def rows_in(
         self,
@@ -271,7 +277,14 @@ class StateEnvironment(StateFile):
             raise self.unreadable(error) from error
         if damaged is not None:
             raise self.damaged_row(DATA, damaged)
-        return rows, rows[-1][0] if is_more else None
+        if not is_more:
+            return rows, None
+        self.space.read_ahead.on_window(start, rows, count)
+        return rows, rows[-1][0]
+
+    def expect_scan(self) -> None:
+        """Let page faults read ahead until the next flush or scrub."""
+        self.space.read_ahead.switch(is_on=True)
 
     def stored_rows(self, tree: int, start: bytes, count: int, bytes_max: int) -> tuple[list[Row], bool]:
         """Return verified rows from ``start`` on, with their checksums, and whether more may follow.
@@ -280,6 +293,7 @@ class StateEnvironment(StateFile):
         """
         rows: list[Row] = []
         size, has_more = 0, False
+        self.expect_scan()
         try:
             with self._writing, begin_reading(self._env, self.trees[tree]) as transaction:
                 cursor = transaction.cursor()
@@ -315,6 +329,7 @@ class StateEnvironment(StateFile):
             Damaged: The file is structurally corrupt.
             StorageError: The file cannot be read.
         """
+        self.space.read_ahead.switch(is_on=False)
         damaged: list[bytes] = []
         size = 0
         try:
@@ -376,6 +391,7 @@ class StateEnvironment(StateFile):
             Exception: After any other error, the outcome is unknown.
         """
         with self._writing:
+            self.space.read_ahead.switch(is_on=False)
             self._env.reader_check()  # release the pages pinned by dead processes
             if self.space.prepare(need_bytes, is_map_held=bool(self._snapshots)):
                 while not self._commit(work):

@@ -28,6 +28,8 @@ from replog.storage.lmdb.environment import begin_reading, enlarge_map
 from replog.storage.lmdb.long_readers import ReaderWatch, oldest_reader
 from replog.storage.lmdb.page_check import Layout, free_page_runs
 
+from .read_ahead import ReadAhead
+
 MIB: Final = 2**20
 PATH_BYTES: Final = 128 * 1024
 """A generous allowance for the branch and metadata pages that every transaction rewrites."""
@@ -64,6 +66,7 @@ class StateSpace:
         self.floor_bytes = min(reserve_bytes // 4, _FLOOR_BYTES_MAX)
         """The disk space that the file leaves free, so that the log can still store the commands that delete data."""
         self.readers = ReaderWatch()
+        self.read_ahead = ReadAhead(data_path)
         self.live_bytes = 0
         self.spare_bytes = 0
         """The space inside the file that new rows can use, as of the last ``measure``."""
@@ -139,6 +142,7 @@ class StateSpace:
         with self._lock:
             self._env.set_mapsize(min(self._file_bytes // mmap.PAGESIZE * mmap.PAGESIZE, self._map_bytes))
             self._map_bytes = self._env.info()["map_size"]
+            self.read_ahead.on_mapped()
         try:
             yield self._file_bytes
         finally:
@@ -240,6 +244,7 @@ class StateSpace:
         with self._lock:
             enlarge_map(self._env, self._map_bytes + steps * step_bytes)
             self._map_bytes += steps * step_bytes
+            self.read_ahead.on_mapped()
 
     def _used_bytes(self) -> int:
         return (int(self._env.info()["last_pgno"]) + 1) * self._page_size

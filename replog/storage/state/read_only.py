@@ -132,6 +132,9 @@ class _Pinned(StateFile):
     def end_snapshot(self, _snapshot: object) -> None:
         """Do nothing, because the caller closes the read transaction."""
 
+    def expect_scan(self) -> None:
+        """Do nothing, because a read-only environment always reads ahead."""
+
 
 class ReadOnlyRecords:
     """Read-only access to the metadata records (such as client sessions) in a state file.

@@ -141,6 +141,8 @@ class SnapshotSource(Protocol):
 
     def end_snapshot(self, snapshot: object) -> None: ...
 
+    def expect_scan(self) -> None: ...
+
     def unreadable(self, error: BaseException) -> ReplogError: ...
 
     def damaged_row(self, tree: int, key: bytes) -> Damaged: ...
@@ -246,6 +248,7 @@ class LmdbStateSnapshot:
             raise StorageError(
                 "can't read this state snapshot because it is closed; the transfer continues from another one"
             )
+        self._source.expect_scan()
         cursor = self._transaction.cursor(self._trees[tree])
         pairs: list[Row] = []
         if not (cursor.set_range(start) if start else cursor.first()):

@@ -186,7 +186,7 @@ def test_a_directory_that_is_not_a_checkout_is_rejected(tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", ["storage", "codec"])
 def test_storage_and_codec_are_measured_without_a_cluster(command: str, tmp_path: Path) -> None:
     """Each row has figures; the storage is measured beside plain LMDB."""
-    few = {"storage": ["--records", "1,4", "--changed", "100"], "codec": ["--commands", "4"]}[command]
+    few = {"storage": ["--records", "1,4", "--changed", "100", "--keys", "2000"], "codec": ["--commands", "4"]}[command]
     lines, result = measured(tmp_path, command, *few, "--rounds", "1", "--seconds", "0.05")
     assert_reproducible(result, command)
     assert lines

@@ -380,6 +380,10 @@ class Node:
             self._schedule_turn()
         if driver.deadline_s != self._alarm.at_s:
             self._alarm.set(driver.deadline_s)
+        if driver.peer_handler.suspected_rollbacks:
+            self.rollback_check.idle.unpark()
+        if driver.wiped_disk_detector.inquiries:
+            self._wiped_disk_probe.idle.unpark()
         self.message_handler.on_turn_taken()
         if self.on_changed is not None:
             self.on_changed()

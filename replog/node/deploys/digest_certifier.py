@@ -2,7 +2,7 @@
 
 Each ballot has its own ``DigestCertifier``. It asks all members for their digests once per heartbeat interval. While a
 result waits for a certificate, it also asks as soon as a slot is chosen, but at first only the voters that a quorum
-needs.
+needs. Once nothing is left to learn, it stops asking until a slot is applied or a member connects.
 
 The log decides what counts (``apply.deploys.verified_results``), so an entry that is lost, repeated or late does no
 harm.
@@ -107,6 +107,8 @@ class DigestCertifier:
         """Whether the state must not change, because the voters with the code in force are copying it (V9)."""
         self.newest_effective = BEFORE_LOG
         """The last applied slot that needs a certificate or has one, as of the last ``step``."""
+        self.is_settled = False
+        """Whether the leader has stopped asking. The next applied slot must then cause a ``step``."""
         self.is_stopping = False
         self.is_paused = False
         """Whether the node must hold back its clients' commands, timer ticks and migration steps."""
@@ -199,6 +201,8 @@ class DigestCertifier:
         """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
         replica = self._replica
         self.has_proposed = False
+        if self.is_settled:
+            self._unsettle(now_s)
         if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
             self._proposed_rule = None
         is_waiting = applier.verified_through < applier.applied_through
@@ -236,6 +240,30 @@ class DigestCertifier:
             or self.is_outnumbered
             or self.halt is not None
         )
+        if not is_urgent and self._has_nothing_to_learn(applier, state):
+            self.is_settled, self._tick_at_s = True, math.inf
+
+    def _has_nothing_to_learn(self, applier: ApplierPort, state: CodeState) -> bool:
+        """Return whether all is certified, and each connected member is up to date and runs the code in force."""
+        if self.newest_effective > state.certified_slot or self._unsent or self._proposed or self._proposed_rule:
+            return False
+        expected = self._requests, state.in_force, applier.applied_through
+        for node, peer in self._replica.peers.items():
+            report = self._members[node].report
+            if not peer.is_link_closed and (
+                report is None
+                or (report.request, report.code, report.applied_through) != expected
+                or (report.chain is None and not peer.is_witness)
+            ):
+                return False
+        return True
+
+    def _unsettle(self, now_s: float) -> None:
+        """Resume asking. A member that was not asked must not count as silent."""
+        self.is_settled = False
+        self._tick_at_s = min(self._tick_at_s, now_s + self._replica.options.heartbeat_interval_s)
+        for member in self._members.values():
+            member.heard_at_s = now_s
 
     def ask_now(self) -> None:
         """Make the next ``step`` ask all members for their digests."""

@@ -2,7 +2,7 @@
 
 ``apply.deploys.verified_results`` knows which results are verified. ``DigestCertifier`` does the leader's work, and
 ``DivergenceRecovery`` that of a node whose state was refuted. While all nodes run the code in force, this module costs
-one call per slot and one exchange of digests per heartbeat interval.
+one call per slot and one exchange of digests per heartbeat interval, and nothing while the cluster is idle.
 """
 
 from __future__ import annotations
@@ -293,7 +293,8 @@ class ReplyVerifier:
         is_guarded = state is not None and state.is_guarded
         self.is_guarding = certifier is not None and is_guarded and self._replica.is_leading
         is_waiting = applier.verified_through < applier.applied_through
-        self._is_watching = is_guarded or is_waiting or self._request is not None
+        is_settled = certifier is not None and certifier.is_settled
+        self._is_watching = is_guarded or is_waiting or is_settled or self._request is not None
         self.deadline_s = min(self.recovery.deadline_s, math.inf if certifier is None else certifier.deadline_s)
         # An entry that waits to join a batch of commands must see each turn's submissions.
         self.due_s = _AT_ONCE if certifier is not None and certifier.has_unsent else self.deadline_s

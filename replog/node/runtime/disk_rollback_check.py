@@ -52,10 +52,14 @@ class DiskRollbackCheck:
         self._ask = ask
         self._warned_s: dict[NodeId, float] = {}
         """For each peer, the time of the last warning that it does not answer."""
+        self.idle = trio.lowlevel.ParkingLot()
+        """Holds ``run`` while no rollback is suspected. The node unparks it when one is."""
 
     async def run(self) -> None:
         """Periodically query the peers that claim that this node's disk was rolled back, until cancelled."""
         while True:
+            if not self._peer_handler.suspected_rollbacks:
+                await self.idle.park()
             await trio.sleep(ASKED_EACH_S)
             async with trio.open_nursery() as nursery:
                 for peer in self._peer_handler.suspected_rollbacks:

@@ -46,11 +46,15 @@ class WipedDiskProbe:
         self._trust = trust
         self._deliver = deliver
         self._in_flight: set[NodeId] = set()
+        self.idle = trio.lowlevel.ParkingLot()
+        """Holds ``run`` while there is no inquiry. The node unparks it when there is one."""
 
     async def run(self) -> None:
         """Ask peers whether this node's disk was reformatted, whenever that is in doubt, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
+                if not self._check.inquiries:
+                    await self.idle.park()
                 for peer in self._check.inquiries.keys() - self._in_flight:
                     self._in_flight.add(peer)
                     nursery.start_soon(self._inquire, peer, self._check.inquiries[peer].addresses)

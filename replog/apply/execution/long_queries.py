@@ -61,14 +61,14 @@ class _LongQuery:
         self, ask: Callable[[Reader, bytes], bytes], request: bytes, snapshot: Snapshot, reads: ReadRunner
     ) -> None:
         self.snapshot = snapshot
-        self.view = view = _SnapshotReader(snapshot, self._suspend_if_late, reads.reads_per_checkpoint)
-        self._call = SuspendableCall("replog query", lambda: ask(view, request))
+        self.view = _SnapshotReader(snapshot, self._suspend_if_late, reads.reads_per_checkpoint)
+        self._call = SuspendableCall("replog query", lambda: self._start(ask, request))
         self._clock = reads.clock
         self._slice_s, self._slice_ends_s = 0.0, math.inf
 
     def run(self, slice_s: float) -> bytes | None:
         """Run for one time slice. The query's thread starts the clock, because a busy machine wakes it late."""
-        self._slice_s, self._slice_ends_s = slice_s, math.inf
+        self._slice_s = slice_s
         return self._call.resume()
 
     def close(self) -> None:
@@ -77,13 +77,14 @@ class _LongQuery:
         self._call.cancel()
         self.view.close()
 
+    def _start(self, ask: Callable[[Reader, bytes], bytes], request: bytes) -> bytes:
+        self._slice_ends_s = self._clock() + self._slice_s
+        return ask(self.view, request)
+
     def _suspend_if_late(self) -> None:
-        now_s = self._clock()
-        if now_s >= self._slice_ends_s:
+        if self._clock() >= self._slice_ends_s:
             self._call.suspend()
-            now_s = self._clock()
-        if self._slice_ends_s == math.inf:
-            self._slice_ends_s = now_s + self._slice_s
+            self._slice_ends_s = self._clock() + self._slice_s
 
 
 class LongQueries:

@@ -24,7 +24,7 @@ class Interrupted(BaseException):
 
 
 class SuspendableCall(Generic[_T]):
-    """Runs ``call`` in steps, in an empty ``contextvars`` context. The owner must run it to its end or cancel it."""
+    """Runs ``call`` in steps, in an empty ``contextvars`` context. The owner must finally ``cancel`` it."""
 
     def __init__(self, name: str, call: Callable[[], _T]) -> None:
         self._name, self._call = name, call
@@ -68,11 +68,12 @@ class SuspendableCall(Generic[_T]):
             raise Interrupted
 
     def cancel(self) -> None:
-        """Unwind the call if it is suspended, and discard its outcome."""
+        """Unwind the call if it is suspended, and discard its outcome. Call this once, also after its end."""
         self._is_cancelled = True
         if self._has_thread:
             self._switch()
         self._result = self._error = None
+        del self._call  # it may refer to this object, and must not wait for the garbage collector
 
     def _switch(self) -> None:
         self._owner_limit = get_limit()

@@ -8,6 +8,7 @@ with a default changes no request. A reply is ``[0, result]``, or ``[1, rejectio
 from __future__ import annotations
 
 import inspect
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
@@ -17,11 +18,12 @@ import msgspec
 
 from replog.errors import Rejected
 
-from . import rejections
+from . import large_results, rejections
 from .annotations import Resolver, packed_default
 from .value_codecs import ANY, NONE, STR, Items, Mismatch, Pairs, Shape, pack, representative, unpack
 
 _F = TypeVar("_F", bound=Callable[..., Any])
+_SEQUENCES: Final = (list, tuple)
 _RESULT: Final = 0
 _REJECTION: Final = 1
 _NO_RESULT: Final = pack((_RESULT, None))
@@ -285,6 +287,10 @@ class Method:
         if result is None and self.result is NONE:
             return _NO_RESULT
         try:
+            is_large = type(result) in _SEQUENCES and len(result) >= large_results.ITEMS_MIN
+            if is_large and not self.is_command and large_results.is_sequence_shape(self.result, result):
+                result = deque(result)  # drops the list, which would keep every item alive
+                return pack((_RESULT, large_results.pack_items(self.result, result)))
             return pack((_RESULT, self.result.unstructure(result)))
         except Mismatch as error:
             if self.result is ANY:

@@ -91,7 +91,7 @@ def test_a_load_reports_latencies_and_the_cpu_of_every_process(command: str, tmp
         # The latency benchmark is open-loop, so on a busy machine some scheduled operations cannot start.
         assert command == "latency" or line["errors"] == 0
         assert line["p50_ms"] <= line["p99_ms"] <= line["p999_ms"] <= line["max_ms"] * 1.002
-        assert line["client_cpu_us_per_op"] > 0
+        assert 0 <= line["client_cpu_us_per_op"] <= line["cpu_us_per_op"]  # CPU time has ticks of 10 ms
         assert len(line["server_cpu_us_per_op"]) in (1, 3)
 
 

@@ -201,12 +201,14 @@ class DigestCertifier:
         """Ask the members for their state digests if that is due, and propose an agreed digest or a change of code."""
         replica = self._replica
         self.has_proposed = False
-        if self.is_settled:
-            self._unsettle(now_s)
         if self._proposed_rule is not None and _has_taken_effect(self._proposed_rule, state):
             self._proposed_rule = None
         is_waiting = applier.verified_through < applier.applied_through
         is_urgent = state.is_guarded or is_waiting or self.is_stopping
+        if self.is_settled:
+            self._unsettle(now_s)
+            if not is_urgent and now_s < self._tick_at_s:
+                return  # the slots of one interval share a certificate
         is_unasked = not self._requests or (is_waiting and applier.verified_through >= self._asked_through)
         if (
             (is_unasked and replica.is_leading)

@@ -78,7 +78,7 @@ class SensitiveDataCollector(Recorder):
         if line.startswith("applier.run("):
             told = [told for key, told, weight in answer or () if self.concerns((key, told, weight))]
             self.heard.update(*(one.replies for one in told if isinstance(one, Replies)))
-        elif line.startswith("applier.query("):
+        elif line.startswith(("applier.query(", "applier.long_queries.resume(")) and answer is not None:
             assert isinstance(answer, bytes)
             self.heard.add(answer)
         return answer

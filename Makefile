@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes fuzz fuzz-decoders coverage model edges web gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
+.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes sim-migration fuzz fuzz-decoders coverage model edges web gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -48,6 +48,9 @@ sim-shop: env  ## run the shop in the simulator on 200 seeds
 
 sim-recipes: env  ## check the promises of the locks and the queue in the simulator on 40 seeds
 	$(BIN)/replog sim --seeds 0:40 --state-machine tests.unit.recipes.audited:Audited
+
+sim-migration: env  ## migrate a service with indexes in the simulator on 200 seeds
+	$(BIN)/replog sim --seeds 0:200 --state-machine tests.unit.service.migrating:Second
 
 fuzz: env  ## fuzz running drivers and bare replicas (several minutes)
 	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/verification/fuzz

@@ -26,6 +26,7 @@ COMMANDS = (
     (_LOAD, "embedded", "embedded:embedded", "Compare an embedded stale read with one over loopback."),
     (_LOAD, "services", "typed_service_cost:services", "Measure typed calls against bytes, and as tables grow."),
     (_LOAD, "scans", "long_queries:scans", "Measure writes beside a query that reads a whole table."),
+    (_LOAD, "migration", "migration:migration", "Measure calls while a large table with an index is migrated."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),
     (_LOAD, "handshakes", "handshakes:handshakes", "Measure a node's CPU and memory use for TLS handshakes."),
     (_FAULTS, "steady", "soak:steady", "Run a one-hour soak test that kills a node every minute."),

@@ -488,7 +488,8 @@ class Client(AsyncCalls):
 
         Args:
             version: A version that the state machine's class declares on every member except witnesses.
-            timeout: Seconds for the whole call. A migration that takes longer continues, as the result reports.
+            timeout: Seconds for the whole call. A migration that takes longer continues, as the result reports. A
+                service builds its indexes before the version takes effect, and each step of that restarts the timeout.
 
         Raises:
             Refused: A member lacks the version or is not connected to the leader, a newer version is in force, or a

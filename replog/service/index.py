@@ -14,16 +14,13 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import date
 from itertools import repeat
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 from uuid import UUID
 
 from replog.errors import Rejected
 
 from . import keys
 from .context import Frame, current_frame
-
-if TYPE_CHECKING:
-    from .table import Table
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -78,7 +75,7 @@ class Index(Generic[K, V, _I]):
     Before the version that adds the index is active, each lookup reads the whole table instead.
     """
 
-    def __init__(self, table: Table[K, V], value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
+    def __init__(self, table: Any, value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
         if type(since) is not int or since < 1:
             raise ValueError(f"since must be a version number of at least 1, not {since!r}")
         self._table, self._value_of, self._is_unique, self._since = table, value_of, is_unique, since
@@ -88,7 +85,7 @@ class Index(Generic[K, V, _I]):
     def _attach(self, name: str) -> None:
         self.name, self._prefix = name, keys.stored_prefix(f"{self._table.name}#{name.rpartition('.')[2]}/")
 
-    def _copy_for(self, table: Table[K, V]) -> Index[K, V, _I]:
+    def _copy_for(self, table: Any) -> Index[K, V, _I]:
         index = copy.copy(self)
         index._table = table
         return index
@@ -137,10 +134,10 @@ class Index(Generic[K, V, _I]):
         frame = current_frame("an index")
         if not self._prefix:
             raise RuntimeError("an index must be assigned to a class attribute of its service or part")
-        table: Table[K, V] = frame.layout.tables[self._table.name]
+        table = frame.layout.tables[self._table.name]
         stored_keys = map(table._prefix.__add__, self._keys(frame, prefix, start, stop, bool(reverse)))
         scan = frame.index_scans = frame.index_scans + 1
-        return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))
+        return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))  # type: ignore[no-any-return]
 
     def _source(self, frame: Frame) -> bytes | None:
         """Return what precedes the keys of the entries that cover every row: ``b""``, or ``COPY`` during a migration.

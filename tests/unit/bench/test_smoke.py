@@ -221,6 +221,13 @@ def test_writes_are_measured_beside_each_way_to_read_a_table(tmp_path: Path) -> 
     assert [line["way"] for line in lines] == ["len", "scan", "index", "get"]
 
 
+@whole_only
+def test_calls_are_measured_during_each_kind_of_migration(tmp_path: Path) -> None:
+    lines, result = measured(tmp_path, "migration", "--rows", "2000")
+    assert_reproducible(result, "migration")
+    assert [line["index"] for line in lines] == ["kept", "added", "changed"]
+
+
 def test_an_embedded_read_is_compared_with_loopback(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "embedded", "--clients", "2", "--rounds", "1", "--seconds", "0.05")
     assert_reproducible(result, "embedded")

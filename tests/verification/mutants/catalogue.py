@@ -15,6 +15,7 @@ from . import (
     held_results,
     journal,
     members,
+    migrations,
     rate_limits,
     reads,
     recipes,
@@ -41,6 +42,7 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "bootstrap": bootstrap.MUTANTS,
     "fingerprint": fingerprint.MUTANTS,
     "services": services.MUTANTS,
+    "migrations": migrations.MUTANTS,
     "recipes": recipes.MUTANTS,
     "timers": timers.MUTANTS,
 }

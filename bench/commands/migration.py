@@ -1,0 +1,123 @@
+"""``bench migration``: measure calls while a typed service migrates a large table with an index."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import tempfile
+from pathlib import Path
+from typing import Any, Literal, get_args
+
+import trio
+
+import replog
+from bench.load.migration_service import People, email_of
+from bench.partial_results import exit_code
+from bench.report.result_file import result_file
+from bench.report.tables import print_facts
+from bench.run_options import Count, RunOptions, with_own_defaults
+from replog.cli_kit import note
+from replog.local_cluster import local_cluster
+
+Change = Literal["kept", "added", "changed"]
+
+_SERVICES = "bench.load.migration_service"
+_ROWS_PER_COMMAND = 500
+_MIGRATION_TIMEOUT_S = 3600.0
+
+
+@with_own_defaults
+def migration(
+    *,
+    rows: Count = 1_000_000,
+    rate: Count = 100,
+    index: Change | None = None,
+    options: RunOptions = RunOptions(),  # noqa: B008 - frozen
+) -> int:
+    """Measure the latency of calls during the migration of a table with a unique index.
+
+    Half of the calls look a row up in the index, and half insert a row. An election, a failed call or a wrong answer
+    fails the benchmark.
+
+    Example: `python -m bench migration --rows 100000 --index changed`
+
+    Args:
+        rows: Number of rows in the table.
+        rate: Calls a second, sent whether or not earlier ones have returned.
+        index: Whether the new version keeps the index, adds a second one or changes it. By default, each in turn.
+    """
+    with options.data_folder() as folder:
+        facts = [
+            trio.run(_measure, Path(tempfile.mkdtemp(dir=folder)), rows, rate, change)
+            for change in (get_args(Change) if index is None else (index,))
+        ]
+        failures = [
+            f"{fact['index']}: {fact[key]} {key.replace('_', ' ')}"
+            for fact in facts
+            for key in ("elections", "failed_calls")
+            if fact[key]
+        ]
+        settings = options.settings(rows=rows, rate=rate)
+        with result_file(
+            "migration", results=options.results, data=folder, settings=settings, facts=facts, failures=failures
+        ):
+            print_facts(facts, is_json=options.as_json)
+    return exit_code(failures)
+
+
+async def _measure(folder: Path, rows: int, rate: int, change: Change) -> dict[str, Any]:
+    async with (
+        local_cluster(state_machine=f"{_SERVICES}:People", data_dir=folder) as cluster,
+        cluster.client() as client,
+    ):
+        note(f"writing {rows:,} rows")
+        for first in range(0, rows, _ROWS_PER_COMMAND):
+            await client.call(People.add, first, min(rows, first + _ROWS_PER_COMMAND))
+        for name in cluster.nodes:
+            await cluster.stop(name)
+            await cluster.start(name, state_machine=f"{_SERVICES}:{change.title()}")
+            await client.call(People.add, 0, 1)
+        note(f"migrating; the index is {change}")
+        calls, ballot, began_s = _Calls(client, rows), (await client.status()).ballot, trio.current_time()
+        async with trio.open_nursery() as running, trio.open_nursery() as sending:
+            sending.start_soon(calls.send, running, rate)
+            await client.activate_version(2, timeout=_MIGRATION_TIMEOUT_S)
+            took_s = trio.current_time() - began_s
+            sending.cancel_scope.cancel()
+        times_s = sorted(calls.times_s)
+        return {
+            "index": change,
+            "migration_s": round(took_s, 1),
+            "calls": len(times_s),
+            "p50_ms": round(1000 * times_s[len(times_s) // 2], 1),
+            "p99_ms": round(1000 * times_s[len(times_s) * 99 // 100], 1),
+            "max_ms": round(1000 * times_s[-1], 1),
+            "elections": int((await client.status()).ballot != ballot),
+            "failed_calls": calls.failed,
+        }
+
+
+class _Calls:
+    """Open-loop lookups and inserts, with the time that each took from when it was due."""
+
+    def __init__(self, client: replog.Client, rows: int) -> None:
+        self._client, self._rows = client, rows
+        self.times_s: list[float] = []
+        self.failed = 0
+
+    async def send(self, nursery: trio.Nursery, rate: int) -> None:
+        began_s = trio.current_time()
+        for number in itertools.count():
+            nursery.start_soon(self._call, number, began_s + number / rate)
+            await trio.sleep_until(began_s + (number + 1) / rate)
+
+    async def _call(self, number: int, due_s: float) -> None:
+        try:
+            if number % 2:
+                await self._client.call(People.add, self._rows + number, self._rows + number + 1)
+            else:
+                wanted = random.randrange(self._rows)
+                self.failed += await self._client.call(People.find, email_of(wanted)) != [wanted]
+        except replog.ReplogError:
+            self.failed += 1
+        self.times_s.append(trio.current_time() - due_s)

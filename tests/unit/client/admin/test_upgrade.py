@@ -1,0 +1,32 @@
+"""How long a client waits for the activation of a version whose indexes are being built."""
+
+import pytest
+import trio
+
+from replog.client.admin import upgrade
+from replog.errors import OutcomeUnknown
+from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeState
+
+
+def answer_with(monkeypatch, steps_at):
+    """Make the leader report ``steps_at(now_s)`` steps of a preparation, and the activation after a minute."""
+
+    async def ask(_finder, request, _deadline_s):
+        now_s = trio.current_time()
+        if now_s >= 60:
+            return UpgradeAnswer(request.request, UpgradeState.DONE, "", 11, 2, 0)
+        return UpgradeAnswer(request.request, UpgradeState.PROPOSED, f"{steps_at(now_s)} steps are done", 11, 1, 0)
+
+    monkeypatch.setattr(upgrade._LeaderFinder, "ask", ask)
+
+
+async def test_the_wait_outlasts_its_timeout_while_the_steps_advance(monkeypatch, autojump_clock):
+    answer_with(monkeypatch, int)
+    result = await upgrade.request_upgrade(["127.0.0.1:1"], 2, timeout_s=5)
+    assert (result.machine_version, result.has_changed) == (2, True)
+
+
+async def test_the_wait_ends_when_the_steps_stop(monkeypatch, autojump_clock):
+    answer_with(monkeypatch, lambda now_s: min(20, int(now_s)))
+    with pytest.raises(OutcomeUnknown, match="20 steps are done"):
+        await upgrade.request_upgrade(["127.0.0.1:1"], 2, timeout_s=5)

@@ -1,0 +1,65 @@
+"""Mutants of a service's migration: the preparation of its indexes, and the steps that follow."""
+
+from __future__ import annotations
+
+from .mutation import Change, Mutant
+
+UNIT = ("tests/unit/service/test_index_migration.py",)
+SIMULATED = ("tests/unit/sim/test_migration.py",)
+INDEX, UPCOMING, STEPS = "service/index.py", "service/upcoming_indexes.py", "service/migration.py"
+GATE = "apply/deploys/version_gate.py"
+
+
+def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = UNIT) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=tests)
+
+
+MUTANTS = (
+    _mutant(
+        "an index counts as complete while a migration rebuilds it",
+        INDEX,
+        'return COPY if self._is_changed(frame) else b""',
+        'return b""',
+        SIMULATED,
+    ),
+    _mutant(
+        "an index counts as complete while a migration of cluster version 10 rebuilds it",
+        INDEX,
+        "        if not migration.prepared_for:\n            return None\n",
+        "",
+    ),
+    _mutant("a migration has no preparation", GATE, "versions.cluster >= CLUSTER_VERSION_11 and", "False and"),
+    _mutant(
+        "a migration has a preparation below cluster version 11", GATE, "versions.cluster >= CLUSTER_VERSION_11 and", ""
+    ),
+    _mutant("a write skips the second copy of an index", INDEX, "self._source(frame) == COPY", "False"),
+    _mutant(
+        "a write to a table without an index skips the upcoming ones",
+        "service/table.py",
+        "frame.upcoming is None and self.name in",
+        "self.name in",
+    ),
+    _mutant(
+        "a write leaves its old entry in an upcoming index", UPCOMING, "state.delete(place + before[number])", "pass"
+    ),
+    _mutant(
+        "the preparation goes on after it has found a changed index",
+        UPCOMING,
+        '                state.put(_START_AGAIN, b"")\n\n\n',
+        "\n\n",
+    ),
+    _mutant(
+        "a row that the next version cannot index is left out", UPCOMING, 'frame.state.put(_START_AGAIN, b"")', "pass"
+    ),
+    _mutant("a corrected preparation continues at its cursor", GATE, 'b"" if versions.is_preparing else ', ""),
+    _mutant("the second copies are deleted while lookups use them", STEPS, "[CHANGED, COPY]", "[COPY, CHANGED]"),
+    _mutant(
+        "a converted row keeps an entry that it no longer has", STEPS, "for index in maintained:", "for index in ():"
+    ),
+    _mutant(
+        "code without the new version runs during its preparation",
+        GATE,
+        "if versions.newest_machine > self.local",
+        "if versions.machine > self.local",
+    ),
+)

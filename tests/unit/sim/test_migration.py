@@ -2,6 +2,7 @@
 
 from itertools import islice
 
+from replog.sim import shrinking
 from replog.sim.runner import run_seed
 from replog.sim.scheduler import Scheduler
 from replog.sim.swarm import draw
@@ -12,7 +13,8 @@ def has_upgrades(seed):
     return any(host.rollback_rate for host in drawn.hosts.values())
 
 
-def test_every_index_matches_its_table_during_a_migration():
+def test_every_index_matches_its_table_during_a_migration(monkeypatch):
+    monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)  # the sandbox that runs them starts at version 2
     migrated = 0
     for seed in islice(filter(has_upgrades, range(1000)), 40):
         result = run_seed(seed, state_machine="tests.unit.service.migrating:Second")

@@ -61,8 +61,8 @@ MUTANTS = (
     _mutant(
         "a repeated migration step runs again",
         GATE,
-        "(version, step) != (before.machine, progress.steps)",
-        "version != before.machine",
+        "(version, step) != (before.newest_machine, progress.steps)",
+        "version != before.newest_machine",
         APPLIER_TESTS,
     ),
     _mutant("a migration continues after a failed step", GATE, "or progress.error or", "or", APPLIER_TESTS),

@@ -43,6 +43,7 @@ COMMANDS = (
     (_REPORT, "apps", "apps:apps", "Compare services, jobs and locks with PostgreSQL and etcd."),
     (_REPORT, "compare", "compare_systems:compare", "Compare replog with etcd, ZooKeeper and other systems."),
     (_REPORT, "against", "compare_versions:against", "Compare this version with another checkout of replog."),
+    (_REPORT, "blocking", "blocking_client:blocking", "Compare a blocking call's CPU time with another checkout."),
     (_REPORT, "hosting", "server_vs_embedded:hosting", "Compare replog serve with embedding and other Pythons."),
     (_REPORT, "plot", "plot:plot", "Draw charts from the newest result files."),
     (_REPORT, "all", "run_all:everything", "Run the standard benchmarks, then draw the charts."),

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -95,6 +95,11 @@ class CheckoutCluster(Cluster):
         """Return the counters of each node's status report, by node."""
         self._host.say("counters")
         return dict(json.loads(await self._host.read_line(_START_S_MAX)))
+
+    def client_process(self, module: str) -> AbstractContextManager[Child]:
+        """Run a module of ``bench.load`` with this version of replog. Its argument is the list of endpoints."""
+        command = python_command(f"{_PACKAGE}.{module}", ",".join(self._description["endpoints"]))
+        return started(command, log_path=self._folder / "load.log", has_pipes=True, environment=self._environment)
 
     async def generator(self, plan: LoadPlan) -> GeneratorCommand:
         return GeneratorCommand(

@@ -1,7 +1,8 @@
 """A synchronous client and embedded replica for scripts, threads and thread-per-request web frameworks.
 
-It runs the async client on an event loop in a background thread. Each call costs about 100 microseconds more than one
-from a trio program. Calls from all threads share one connection and are batched together.
+The async client runs on an asyncio event loop in a background thread. Calls from all threads share one connection and
+are batched together. While calls come one at a time, the calling thread uses the connection itself, which saves the
+switches between threads (``replog.client.threads.lender``).
 
 The background thread is a daemon, so an unclosed client does not keep the program from exiting.
 """
@@ -9,15 +10,13 @@ The background thread is a daemon, so an unclosed client does not keep the progr
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import CancelledError, Future
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
 from . import client as client_module
 from .client import (
@@ -32,8 +31,12 @@ from .client import (
     UpgradeResult,
     UpgradeStatus,
 )
-from .client.arguments import LEFT, not_shared, timeout_checked
+from .client.arguments import not_shared, timeout_checked
+from .client.factory import client_class, given_endpoints
 from .client.log_subscription import FollowedLog as AsyncFollowedLog
+from .client.threads.lazy_runner import LazyRunner
+from .client.threads.runner import LEAVING_S as LEAVING_S
+from .client.threads.runner import Runner as _Runner
 from .client.typed_calls import BlockingCalls
 from .client.watch import K_co, V_co, Watchable, WatchBatch
 from .client.watch import Watch as AsyncWatch
@@ -45,9 +48,7 @@ if TYPE_CHECKING:
     from .state_machine import StateMachine
 
 _T = TypeVar("_T")
-
-LEAVING_S = 5.0
-"""The longest time that a closing client waits for its cancelled calls to finish."""
+_I = TypeVar("_I", bound="_BlockingIterator[Any]")
 
 
 class Client(BlockingCalls):
@@ -55,12 +56,30 @@ class Client(BlockingCalls):
 
     __reduce__ = not_shared
 
-    def __init__(self, runner: _Runner) -> None:
-        self._runner = runner
+    def __init__(self, runner: _Runner | LazyRunner) -> None:
+        self._runners = runner
+
+    @property
+    def _runner(self) -> _Runner:
+        return self._runners.current()
+
+    def __enter__(self) -> Self:
+        self._runners.current()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the client, as the end of a ``with`` block does. Any thread may call this, more than once.
+
+        Calls that are still waiting fail, and later calls raise ``Unavailable``. Other processes are not affected.
+        """
+        self._runners.leave()
 
     def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:
         """Append a command to the log and wait until it has been applied. See ``replog.Client.submit``."""
-        return self._runner.call(self._runner.client.submit(payload, timeout=timeout))
+        return self._runners.current().submit(payload, timeout)
 
     def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:
         """Append several commands in order and wait for all of them. See ``replog.Client.submit_many``."""
@@ -75,9 +94,7 @@ class Client(BlockingCalls):
         timeout: float | None = None,
     ) -> bytes:
         """Run a read-only query and return the reply. See ``replog.Client.query``."""
-        return self._runner.call(
-            self._runner.client.query(request, consistency=consistency, min_slot=min_slot, timeout=timeout)
-        )
+        return self._runners.current().read(request, consistency, min_slot, timeout).reply
 
     def read(
         self,
@@ -88,9 +105,7 @@ class Client(BlockingCalls):
         timeout: float | None = None,
     ) -> Answer:
         """Run a query and return the reply with the last applied slot. See ``replog.Client.read``."""
-        return self._runner.call(
-            self._runner.client.read(request, consistency=consistency, min_slot=min_slot, timeout=timeout)
-        )
+        return self._runners.current().read(request, consistency, min_slot, timeout)
 
     def status(self, *, timeout: float = 2.0) -> NodeStatus:
         """Return the status of the connected node. See ``replog.Client.status``."""
@@ -144,11 +159,12 @@ class Client(BlockingCalls):
         self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
     ) -> Watch[Any, Any]:
         """Return an endless iterator over the changes to the keys with a prefix. See ``replog.Client.watch``."""
+        runner = self._runner
 
         async def begin() -> AsyncWatch[Any, Any]:
-            return self._runner.client.watch(prefix, after=after, timeout=timeout)
+            return runner.client.watch(prefix, after=after, timeout=timeout)
 
-        return Watch(self._runner, self._runner.call(begin()))
+        return self._adopted(Watch(runner, runner.call(begin())))
 
     def upgrade_status(self, *, timeout: float = 2.0) -> UpgradeStatus:
         """Return the versions in force and those of each member. See ``replog.Client.upgrade_status``."""
@@ -164,11 +180,16 @@ class Client(BlockingCalls):
 
     def follow(self, from_slot: int = 1, *, genesis: str = "") -> FollowedLog:
         """Return an endless iterator over the committed log entries. See ``replog.Client.follow``."""
+        runner = self._runner
 
         async def begin() -> AsyncFollowedLog:
-            return self._runner.client.follow(from_slot, genesis=genesis)
+            return runner.client.follow(from_slot, genesis=genesis)
 
-        return FollowedLog(self._runner, self._runner.call(begin()))
+        return self._adopted(FollowedLog(runner, runner.call(begin())))
+
+    def _adopted(self, iterator: _I) -> _I:
+        iterator._client = self
+        return iterator
 
 
 class _BlockingIterator(Iterator[_T]):
@@ -180,6 +201,8 @@ class _BlockingIterator(Iterator[_T]):
         self, runner: _Runner, items: AsyncIterator[_T], close: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
         self._runner = runner
+        self._client: Client | None = None
+        """The client is closed when it is no longer referenced, so its iterators refer to it."""
         self._items = items
         self._close = close
         self._step_lock = asyncio.Lock()
@@ -348,186 +371,30 @@ class Term:
         return not self.is_active
 
 
-class _Call(Generic[_T]):
-    """A coroutine that runs on the client's event loop while the calling thread waits for its result.
-
-    ``concurrent.futures.Future`` is unsuitable because both threads take its lock. A signal handler that raises could
-    leave that lock held and deadlock the event loop.
-    """
-
-    def __init__(self, coroutine: Coroutine[Any, Any, _T]) -> None:
-        self._coroutine = coroutine
-        self._task: asyncio.Task[_T] | None = None
-        self._ended = threading.Lock()
-        self._ended.acquire()
-        self.is_done = False
-
-    def begin(self) -> None:
-        """Start the task. Must run on the event loop."""
-        self._task = asyncio.get_running_loop().create_task(self._coroutine)
-        self._task.add_done_callback(self._on_done)
-
-    def cancel(self) -> None:
-        """Cancel the task unless it has finished. Must run on the event loop."""
-        if self._task is None:  # The calling thread was interrupted before it scheduled ``begin``.
-            self._coroutine.close()
-        else:
-            self._task.cancel()
-
-    def _on_done(self, task: asyncio.Task[_T]) -> None:
-        if not task.cancelled():
-            task.exception()  # Suppress asyncio's "exception was never retrieved" warning.
-        self.is_done = True
-        self._ended.release()
-
-    def wait(self) -> _T:
-        """Block the calling thread until the task finishes, and return its result."""
-        self._ended.acquire()
-        assert self._task is not None
-        if self._task.cancelled():
-            raise CancelledError
-        return self._task.result()
-
-
-class _Runner:
-    """Runs an async client on an asyncio event loop in a background thread."""
-
-    client: client_module.Client
-
-    def __init__(
-        self, connected: AbstractAsyncContextManager[client_module.Client], on_failed: Callable[[], None] = lambda: None
-    ) -> None:
-        self._on_failed = on_failed
-        self._process = os.getpid()
-        # Reentrant, because a signal handler or __del__ may call the client during a call.
-        self._lock = threading.RLock()
-        self._is_closed = False
-        self._loop: asyncio.AbstractEventLoop
-        self._leave: asyncio.Event
-        self._task: asyncio.Task[Any] | None = None
-        """The task that opens and closes the client, once the event loop runs."""
-        self._started: Future[None] = Future()
-        self._failure: BaseException | None = None
-        self._thread = threading.Thread(target=self._thread_main, args=(connected,), name="replog client", daemon=True)
-
-    def _thread_main(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
-        """Run the event loop, and pass any exception to the thread that waits in ``start`` or ``leave``."""
-        try:
-            with asyncio.Runner() as loop:
-                loop.run(self._run(connected))
-        except BaseException as error:
-            if self._started.done():
-                self._failure = error
-                self._on_failed()
-            else:
-                self._started.set_exception(error)
-
-    async def _run(self, connected: AbstractAsyncContextManager[client_module.Client]) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._leave = asyncio.Event()
-        self._task = asyncio.current_task()
-        if self._is_closed:  # ``leave`` sets this flag before it reads ``_task``, so one side always sees the other.
-            return
-        try:
-            async with connected as self.client:
-                self._started.set_result(None)
-                await self._leave.wait()
-        finally:
-            # The block also ends by itself, if an embedded replica fails. After ``leave``, avoid the lock: a signal
-            # handler that raised may have left it held by the thread that now waits for this one.
-            if not self._is_closed:
-                with self._lock:
-                    self._is_closed = True
-            await asyncio.sleep(0)  # Let the calls start that were accepted before.
-            calls = asyncio.all_tasks() - {asyncio.current_task()}
-            if calls:  # Closing the client has already failed these calls.
-                await asyncio.wait(calls, timeout=LEAVING_S)
-
-    def _stop(self, task: asyncio.Task[Any]) -> None:
-        """End the client's block, or cancel its startup, which can wait without a limit. Must run on the event loop."""
-        self._leave.set()
-        if not self._started.done():
-            task.cancel()
-
-    def start(self) -> None:
-        self._thread.start()
-        self._started.result()
-
-    def call(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
-        """Run a coroutine on the client's event loop and return its result.
-
-        Raises:
-            Unavailable: The client is closed.
-            RuntimeError: The call would block forever; see ``obstacle``.
-        """
-        if obstacle := self.obstacle():
-            coroutine.close()
-            raise RuntimeError(obstacle)
-        call = _Call(coroutine)
-        try:
-            with self._lock:  # The lock ensures that no call starts after shutdown has begun.
-                if self._is_closed:
-                    coroutine.close()
-                    raise Unavailable(LEFT if self._failure is None else f"this replica has failed: {self._failure}")
-                self._loop.call_soon_threadsafe(call.begin)
-            return call.wait()
-        except BaseException:
-            if not call.is_done:
-                try:
-                    self._loop.call_soon_threadsafe(call.cancel)  # The wait was interrupted, for example by Ctrl-C.
-                except RuntimeError:  # the loop is closed
-                    coroutine.close()
-            raise
-
-    def obstacle(self) -> str:
-        """Return why a call from the current thread would block forever, or an empty string if it would not."""
-        if os.getpid() != self._process:
-            return (
-                "this client was created before the process forked, and belongs to the parent: create one in each "
-                "process"
-            )
-        if sys.is_finalizing():
-            return "the interpreter is shutting down and the client's thread has stopped; make this call before exit"
-        if threading.get_ident() == self._thread.ident:
-            return "a blocking call from the client's own thread would deadlock; a __del__ may run in any thread"
-        return ""
-
-    def leave(self) -> None:
-        """Close the client and join its thread. Do nothing in a forked child or at interpreter exit, where the thread
-        is gone.
-        """
-        if os.getpid() != self._process or sys.is_finalizing():
-            return
-        with self._lock:
-            self._is_closed = True
-        if self._task is not None:
-            with suppress(RuntimeError):  # A failure has already closed the loop.
-                self._loop.call_soon_threadsafe(self._stop, self._task)
-            # The garbage collector may close an unreferenced client from that client's own thread.
-            if threading.get_ident() != self._thread.ident:
-                self._thread.join()
-        if self._failure is not None:
-            raise self._failure
-
-
-@contextmanager
 def connect(
-    endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
-) -> Iterator[Client]:
-    """Return a context manager for a blocking client. See ``replog.connect`` for the arguments and other errors.
+    endpoints: Sequence[str] | None = None,
+    *,
+    name: str = "",
+    options: ClientOptions | None = None,
+    tls: TlsChoice = None,
+) -> Client:
+    """Return a blocking client. See ``replog.connect`` for the arguments and their errors.
 
-    The client's background thread always runs asyncio, whichever event loop the rest of the program uses.
+    Keep the client in a module-level variable, or use it in a ``with`` block, which closes it. It starts its background
+    thread and connects at first use. In a forked child it does so again, and opens a session of its own.
 
-    Raises:
-        RuntimeError: The process cannot start another thread.
-        OSError: The process is out of file descriptors.
+    The first use, or entering the block, raises ``OSError`` if the process is out of file descriptors, and
+    ``RuntimeError`` if it cannot start another thread.
+
+    Example:
+        ```python
+        client = replog.blocking.connect()  # reads REPLOG_ENDPOINTS
+        client.call(Store.kv.put, "colour", "blue")
+        ```
     """
-    runner = _Runner(client_module.connect(endpoints, name=name, options=options, tls=tls))
-    try:
-        runner.start()
-        yield Client(runner)
-    finally:
-        runner.leave()
+    # This client only checks the arguments, so that a mistake raises here and not at some later call.
+    addresses = client_class(options)(given_endpoints(endpoints), name=name, options=options, tls=tls)._endpoints.given
+    return Client(LazyRunner(lambda: client_module.connect(addresses, name=name, options=options, tls=tls)))
 
 
 class _Interrupter:
@@ -569,6 +436,7 @@ def open_replica(
 
     Raises:
         RuntimeError: The process cannot start another thread.
+        Refused: gevent or eventlet has patched the process.
     """
     from .embedding import open_replica as open_async  # A program that only connects need not import the node.
 

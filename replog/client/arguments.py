@@ -22,7 +22,7 @@ COUNT_MAX = 2**63 - 1
 TIMEOUT_S_MAX = 1e12
 """Longer timeouts are treated as infinite, because a huge integer cannot be added to a float time."""
 
-LEFT = "this client was closed: its block has ended, or the result of connect() was garbage collected. Connect again."
+LEFT = "this client was closed: its block has ended, or close() was called. Connect again."
 
 
 def not_shared(_client: object) -> NoReturn:
@@ -86,6 +86,13 @@ def timeout_checked(timeout: float) -> float:
     if not timeout >= 0.0:
         raise ValueError(f"timeout must be 0 or more seconds, not {timeout}")
     return timeout if timeout < TIMEOUT_S_MAX else math.inf
+
+
+def consistency_checked(consistency: str) -> str:
+    """Validate the consistency level of a query."""
+    if consistency not in ("linearizable", "stale"):
+        raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r:.100}")
+    return consistency
 
 
 def count_checked(value: int, argument: str, what: str) -> int:

@@ -36,6 +36,7 @@ from replog.wire.status import NodeStatus, decode_status
 
 from .admin.upgrade import UpgradeResult, UpgradeStatus, ask_upgrade_status, request_upgrade, version_checked
 from .arguments import (
+    consistency_checked,
     count_checked,
     genesis_checked,
     min_slot_checked,
@@ -246,8 +247,7 @@ class Client(AsyncCalls):
             ValueError: ``consistency`` has another value.
             ReplogError: See ``Client.query``.
         """
-        if consistency not in ("linearizable", "stale"):
-            raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r}")
+        consistency_checked(consistency)
         deadline_s = self._deadline_s(timeout)
         asked = payload_checked(request, "request")
         size_checked(asked, "a query", self._io_loop.session.command_bytes_max)

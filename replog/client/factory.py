@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 
 from replog.errors import Unavailable
 from replog.net.tls.credentials import TlsChoice
+from replog.wire.addresses import check_address
 
 from .arguments import LEFT
 from .client import Client
@@ -15,7 +17,11 @@ from .options import ClientOptions
 
 
 def connect(
-    endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
+    endpoints: Sequence[str] | None = None,
+    *,
+    name: str = "",
+    options: ClientOptions | None = None,
+    tls: TlsChoice = None,
 ) -> AbstractAsyncContextManager[Client]:
     """Return an async context manager for a client of the cluster at ``endpoints``. Works with trio and asyncio.
 
@@ -24,7 +30,8 @@ def connect(
     propagates unchanged, not wrapped in an exception group.
 
     Args:
-        endpoints: ``host:port`` of at least one node. The other members are discovered.
+        endpoints: ``host:port`` of at least one node. The other members are discovered. Defaults to the
+            comma-separated list in the environment variable ``REPLOG_ENDPOINTS``.
         name: A client name for the nodes' logs, at most 200 bytes.
         options: Timeouts, limits and retry delays. Defaults to ``ClientOptions()``.
         tls: A directory created by ``replog cert client``, or ``TlsOptions`` with the certificate, key and CA files.
@@ -34,10 +41,23 @@ def connect(
     Raises:
         ConfigError: The TLS files are missing or invalid.
         TypeError: An argument has the wrong type.
-        ValueError: ``endpoints`` is empty or has an invalid address, or ``name`` is invalid.
+        ValueError: There is no endpoint, an endpoint is invalid, or ``name`` is invalid.
         ImportError: ``options.tracing`` is set but OpenTelemetry is not installed.
     """
-    return ClientContext(lambda: client_class(options)(endpoints, name=name, options=options, tls=tls))
+    return ClientContext(lambda: client_class(options)(given_endpoints(endpoints), name=name, options=options, tls=tls))
+
+
+def given_endpoints(endpoints: Sequence[str] | None) -> Sequence[str]:
+    """Return ``endpoints``, or for None those in ``REPLOG_ENDPOINTS``. Raises ``ValueError`` if that is unusable."""
+    if endpoints is not None:
+        return endpoints
+    listed = [part.strip() for part in os.environ.get("REPLOG_ENDPOINTS", "").split(",") if part.strip()]
+    if not listed:
+        raise ValueError("no endpoints: pass a list of host:port, or set REPLOG_ENDPOINTS to host:port,host:port")
+    try:
+        return [check_address(address) for address in listed]
+    except ValueError as error:
+        raise ValueError(f"REPLOG_ENDPOINTS: {error}") from None
 
 
 class ClientContext(AbstractAsyncContextManager[Client]):

@@ -32,6 +32,7 @@ from .core.protocol import ClientProtocol
 from .core.reads import AdminRequest, Read
 from .core.watches import WatchState
 from .options import ClientOptions
+from .threads.lender import Lender
 from .waiters import Loop, Parked
 
 DIAL_ERRORS = (OSError, LinkClosed, FrameError, TimeoutError, ValueError, ReplogError)
@@ -60,12 +61,15 @@ class IoLoop:
     ) -> None:
         self.endpoints = endpoints
         self._protocol = ClientProtocol(loop.wake, lambda: os.urandom(16), endpoints, options, random)
+        self._loop = loop
         self._now_s, self._park, self._wake = loop.now_s, loop.park, loop.wake
         self.session = self._protocol.session
         self.reads = self._protocol.reads
         self.watches = self._protocol.watches
         self.connection = self._protocol.connection
         self.link: Link | None = None
+        self.lender: Lender | None = None
+        """Lends the idle connection to the threads of a blocking client."""
         self.cluster = b""
         """The id of the first cluster that the client connected to. Nodes of other clusters are rejected."""
         self.on_replaced: Callable[[ClusterReplaced], None] = lambda _error: None
@@ -103,10 +107,13 @@ class IoLoop:
         """Attach a W3C ``traceparent`` to the next batch of commands."""
         self._protocol.trace = traceparent
 
-    async def read(self, read: Read) -> None:
-        """Queue a read and wait until it has a reply or an error."""
+    def queue_read(self, read: Read) -> None:
         self._protocol.read(read)
         self._notify()
+
+    async def read(self, read: Read) -> None:
+        """Queue a read and wait until it has a reply or an error."""
+        self.queue_read(read)
         try:
             await self._park(read)
         except BaseException:
@@ -140,6 +147,24 @@ class IoLoop:
             self._is_flush_scheduled = True
             self._reactor.call_soon(self._scheduled_flush)
 
+    # --- blocking callers ---
+
+    def start_lending(self) -> Lender:
+        """Let calling threads borrow the connection from now on. The caller must close the result."""
+        self.lender = Lender(self._protocol, self._loop, self._options.watch_interval_s)
+        return self.lender
+
+    def recall(self) -> None:
+        """Take the connection back from the calling threads, if it is lent."""
+        if self.lender is not None:
+            self.lender.recall()
+
+    async def release_session(self) -> None:
+        """Close the session if it is idle, without awaiting a reply. The client stays usable."""
+        self.recall()
+        self.session.roll_over()
+        self._flush()
+
     # --- lifecycle ---
 
     async def run(self) -> None:
@@ -151,6 +176,7 @@ class IoLoop:
 
     async def leave(self) -> None:
         """Fail all outstanding calls, request that the session be closed, and disconnect without awaiting a reply."""
+        self.recall()
         final_messages = self._protocol.leave()
         link = self.link
         if link is not None:
@@ -162,6 +188,7 @@ class IoLoop:
 
     def end_all(self, why: str) -> None:
         """Fail all outstanding calls and reads; ``why`` goes into the error message."""
+        self.recall()
         self._protocol.end_all(why)
 
     async def _stay_connected(self) -> None:
@@ -203,10 +230,16 @@ class IoLoop:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(link.drain_forever)
             try:
-                await link.serve(partial(self._on_frames, link))
+                on_frames = partial(self._on_frames, link)
+                await link.serve(on_frames)
+                while self.lender is not None:  # Only a loan pauses the link.
+                    await self.lender.wait_for_return(on_frames)
+                    await link.serve(on_frames)
             except (LinkClosed, FrameError) as lost:
                 problem = None if link.is_closed else in_words(lost)  # A local close has recorded its own reason.
             finally:
+                if self.lender is not None:
+                    self.lender.on_lost()
                 link.close()
                 self.link = None
                 self._protocol.on_lost(problem, self._now_s())
@@ -235,6 +268,8 @@ class IoLoop:
 
     def _flush(self) -> None:
         """Write all messages that may be sent now, unless the socket is backed up. ``link.on_drained`` then resumes."""
+        if self.lender is not None:
+            self.lender.recall()
         link, protocol = self.link, self._protocol
         self._was_alone, self._unflushed_calls = self._unflushed_calls == 1, 0
         if link is None or link.is_closed:
@@ -272,6 +307,8 @@ class IoLoop:
                 link.close()
         if frames and self._protocol.is_waited_for:
             self._notify()
+        elif frames and self.lender is not None:
+            self.lender.offer(link)
 
     # --- timeouts and failure detection ---
 
@@ -286,6 +323,8 @@ class IoLoop:
                 continue
             if self.watches.has_unsent or self.reads.cancelled:  # a watch or a read has timed out or was dropped
                 self._notify()
+            if self.lender is not None and self.lender.loan is not None:
+                self.lender.check()
             match self._protocol.judge(link.flow, now_s):
                 case Verdict.PING:
                     self._write([self._protocol.ping()])

@@ -20,7 +20,7 @@ from replog.bootstrap.blank_start import BlankStart
 from replog.bootstrap.own_membership_updates import check_identity, configured_addresses, keep_membership
 from replog.bootstrap.second_cluster import refuse_second_cluster, stop_if_second_cluster
 from replog.client.admin.status_poll import ask_part, poll_cluster, report_fields
-from replog.errors import ConfigError, Lacking, SetBack, Unavailable
+from replog.errors import ConfigError, Lacking, Refused, SetBack, Unavailable
 from replog.net.resolver import describe_dns_error
 from replog.net.tls.credentials import Credentials
 from replog.node.event_log import EventLog, SteadyLog
@@ -33,6 +33,7 @@ from replog.node.transport.bind_checks import check_exposure, unreachable_reason
 from replog.node.transport.tls_policy import TlsPolicy
 from replog.paxos.ballot import node_name
 from replog.process.fork import close_descriptor, own
+from replog.process.green_threads import green_library
 from replog.process.logger import Logger
 from replog.process.resource_limits import lacking, small_limits
 from replog.state_machine import StateMachine
@@ -199,7 +200,13 @@ def check_arguments(config: object, machine: object) -> None:
 
     Raises:
         TypeError: ``config`` or ``machine`` has the wrong type.
+        Refused: gevent or eventlet has patched the process.
     """
+    if library := green_library():
+        raise Refused(
+            f"a replica cannot run in a process that {library} has patched, because it needs real threads. Run it "
+            "with `replog serve`, and use replog.blocking.connect here."
+        )
     if isinstance(machine, type):
         name = machine.__name__
         raise TypeError(f"machine must be an instance, not the class {name}; pass {name}()")

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import socket
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import anyio
 import attrs
@@ -123,6 +125,7 @@ class Link:
         self.profile = BASE_PROFILE
         """The release and the versions that the other end last reported."""
         self.is_closed = False
+        self._is_abandoned = self._has_own_buffers = False
         self._bytes_sent = 0
         self._bytes_received = 0
         own(self)
@@ -304,7 +307,7 @@ class Link:
         """
         while True:
             await self._until_readable()
-            if frames := self._read():
+            if frames := self.read_once():
                 return frames
 
     async def serve(self, on_frames: Callable[[Frames], None]) -> None:
@@ -344,7 +347,7 @@ class Link:
         serving = self._serving
         if serving is not None:
             try:
-                serving.on_frames(self._read())
+                serving.on_frames(self.read_once())
             except BaseException as error:
                 serving.error = error
                 self.pause()
@@ -360,7 +363,7 @@ class Link:
         if self.is_closed:
             raise LinkClosed(_CLOSED_HERE)
 
-    def _read(self) -> Frames:
+    def read_once(self) -> Frames:
         """Read from the socket once without waiting, and return the frames that are now complete."""
         try:
             count = self._receive_into(self._received)
@@ -380,6 +383,36 @@ class Link:
             self._update_budget()
         return frames
 
+    # --- use by another thread, while the link is paused and its write buffer is empty ---
+
+    def fileno(self) -> int:
+        return self._sock.fileno()
+
+    def use_own_buffers(self) -> None:
+        """Stop sharing the receive buffers of the creating thread, so that another thread may call ``read_once``."""
+        if not self._has_own_buffers:
+            self._has_own_buffers = True
+            self._received = memoryview(bytearray(RECEIVE_BYTES))
+            if self._tls is not None:
+                self._tls.use_own_buffer()
+
+    def send_once(self, frame: bytes) -> int:
+        """Send what the socket accepts now, and return its length. ``write`` takes the rest. Raises ``OSError``."""
+        sent = self._send(frame)
+        self._bytes_sent += sent
+        return sent
+
+    def abandon(self) -> None:
+        """Close a link that another thread may still be using. No later send succeeds.
+
+        The descriptor stays open until the link is garbage, or that thread could send to the next owner of its number.
+        """
+        with suppress(OSError):
+            self._sock.shutdown(socket.SHUT_RDWR)
+        weakref.finalize(self, self._sock.close)
+        self._is_abandoned = True
+        self.close()
+
     # --- closing ---
 
     def close(self) -> None:
@@ -393,13 +426,14 @@ class Link:
         self._unsent.clear()
         self.unsent_bytes = self._partial_frame_bytes = 0
         self.is_inside_frame = False
-        self._splitter.forget()
         if self._budget is not None:
             self._budget.forget(self)
-        if self._tls is not None:
-            self._tls.send_close_notify()
         self._readiness.notify_closing(self._sock)
-        self._sock.close()
+        if not self._is_abandoned:
+            self._splitter.forget()
+            if self._tls is not None:
+                self._tls.send_close_notify()
+            self._sock.close()
         self._has_unsent.set()
         self._is_drained.set()
 

@@ -134,12 +134,12 @@ class Resolver:
         is_over = anyio.Event()
         wake = _waker(is_over)
         with self._lock:
-            lookup = self._in_flight.get(host)
-            if lookup is None:
-                lookup = self._in_flight[host] = _Lookup()
-                self._begin(host, lookup)
+            is_new = host not in self._in_flight
+            lookup = self._in_flight.setdefault(host, _Lookup())
             lookup.waiting.append(wake)
         try:
+            if is_new:  # Not under the lock: starting a green thread switches to others, which may need the lock.
+                self._begin(host, lookup)
             await is_over.wait()
         finally:
             with suppress(ValueError):  # the lookup may be over
@@ -151,8 +151,8 @@ class Resolver:
         try:
             threading.Thread(target=self._run, args=(host, lookup), name=f"look up {host}", daemon=True).start()
         except RuntimeError as error:  # the process cannot start another thread
-            del self._in_flight[host]
-            raise UnknownHost(f"the host name can't be looked up at the moment ({error})") from error
+            lookup.failure = UnknownHost(f"the host name can't be looked up at the moment ({error})")
+            self._finish(host, lookup, [])
 
     def _run(self, host: str, lookup: _Lookup) -> None:
         found: list[Address] = []
@@ -160,6 +160,9 @@ class Resolver:
             found = look_up(host)
         except Exception as error:
             lookup.failure = error if isinstance(error, UnknownHost) else UnknownHost(f"unknown host ({error})")
+        self._finish(host, lookup, found)
+
+    def _finish(self, host: str, lookup: _Lookup, found: list[Address]) -> None:
         with self._lock:
             if found:
                 before = self._known.get(host, [])

@@ -40,6 +40,7 @@ from replog.wire.watch_messages import WatchChanges, WatchProgress
 
 from .connection_state import Connection
 from .endpoints import Endpoints
+from .fast_path import FastPath, Request
 from .keepalive import Verdict
 from .reads import Read, Reads
 from .session import ClientSession
@@ -71,6 +72,7 @@ class ClientProtocol:
         self.connection = Connection(endpoints, options, random)
         self._endpoints = endpoints
         self._can_cancel_reads = False
+        self._options = options
         self.trace = ""
         """The W3C ``traceparent`` to send with the next batch of commands; empty if there is none."""
 
@@ -117,6 +119,29 @@ class ClientProtocol:
         """
         read.behind = self.session.abandoned_through
         self.reads.add(read)
+
+    # --- the fast path ---
+
+    def fast_path(self) -> FastPath | None:
+        """Return a fast path if the client is idle and healthy. Call ``resume`` before the next ``take`` or event."""
+        session = self.session
+        has_unsent = self.watches.has_unsent or self.reads.cancelled
+        if self.is_waited_for or has_unsent or self.reads.is_retrying or not session.is_settled:
+            return None
+        return FastPath(
+            identity=session.identity if session.is_ready and not self._options.timing else None,
+            first_sequence=session.unanswered_from,
+            read_id=self.reads.take_id(),
+            are_reads_local=bool(self._options.follower_reads),
+            request_bytes_max=session.command_bytes_max,
+        )
+
+    def resume(self, path: FastPath, sequence: int, request: Request | None) -> None:
+        """End a fast path that got the replies below ``sequence``, and adopt the request that it may have sent."""
+        if isinstance(request, Read):
+            self.reads.adopt(path.read_id, request)
+            request = None
+        self.session.resume(sequence, request)
 
     # --- connection lifecycle ---
 

@@ -56,6 +56,13 @@ class Pending:
         """
         return min(self.first, self.unresolved_from or self.first)
 
+    def adopt(self, call: Call) -> None:
+        """Record a call of one command that the fast path has sent under the next sequence number."""
+        call.first_sequence = self.next_sequence
+        self.calls[call.first_sequence] = call
+        self.bytes += len(call.payloads[0])
+        self.next_sequence += 1
+
     def abandon_call(self, call: Call) -> None:
         """Record that the caller of ``call`` gave up while its sent commands were unanswered.
 

@@ -184,6 +184,11 @@ class Reads:
         return bool(self._sent or self._linearizable or self._stale or self._questions)
 
     @property
+    def is_retrying(self) -> bool:
+        """Whether a read was refused, and none of its kind has been answered since."""
+        return self._retry.is_retrying or self._retry_stale.is_retrying
+
+    @property
     def deadline_s(self) -> float:
         """When ``take`` must be called next if no event arrives; infinity if no retry is scheduled."""
         stale_at_s = self._retry_stale.at_s if self._stale else math.inf
@@ -206,6 +211,12 @@ class Reads:
     def add(self, read: Read) -> None:
         self._next_deadline_s = min(self._next_deadline_s, read.deadline_s)
         (self._stale if read.is_stale else self._linearizable).append(read)
+
+    def adopt(self, number: int, read: Read) -> None:
+        """Record a read that the fast path has sent under the id ``number``."""
+        self._next_deadline_s = min(self._next_deadline_s, read.deadline_s)
+        self._sent[number] = read
+        self._sent_bytes += len(read.request)
 
     def _put_back(self, read: Read) -> None:
         """Requeue a read at the front of the queue for a retry.

@@ -188,6 +188,12 @@ class ClientSession:
         return self.is_accepting and self._is_led and is_idle
 
     @property
+    def is_settled(self) -> bool:
+        """Whether the node accepts requests, and this client has no command or session whose fate is open."""
+        is_busy = self.has_work or self._is_rolling_over or self.identity.is_opening or self._retry.is_retrying
+        return self.is_accepting and not (is_busy or self._abandoned.first or self._pending.unresolved_from)
+
+    @property
     def number(self) -> int:
         """The session id, or 0 while no session is open."""
         return self.identity.number
@@ -203,6 +209,19 @@ class ClientSession:
         if not self.is_accepting:
             return math.inf
         return min(self._retry.at_s if self.has_work else math.inf, self._abandoned.deadline_s)
+
+    def resume(self, sequence: int, call: Call | None) -> None:
+        """Continue after a fast path that got the replies below ``sequence``, and sent ``call`` under that number."""
+        assert not self._pending.calls
+        self._pending.next_sequence = sequence
+        if call is not None:
+            self._pending.adopt(call)
+            self._next_deadline_s = min(self._next_deadline_s, call.deadline_s)
+
+    def roll_over(self) -> None:
+        """Close the session if it is idle. A later command opens a new one."""
+        if self.number and self.is_settled:
+            self._is_rolling_over = True
 
     # --- sending ---
 

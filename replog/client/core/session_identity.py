@@ -81,18 +81,19 @@ class Identity:
         if len(payloads) <= PIECE_COMMANDS_MAX and (
             sum(map(len, payloads)) + _PAYLOAD_OVERHEAD_BYTES * len(payloads) <= limit
         ):
-            return [self._commands(first, payloads, acknowledged_below)] if payloads else []
+            return [self.commands(first, payloads, acknowledged_below)] if payloads else []
         chunks: list[Submit] = []
         start = size = 0
         for end, payload in enumerate(payloads):
             weight = len(payload) + _PAYLOAD_OVERHEAD_BYTES
             if end > start and (size + weight > limit or end - start >= PIECE_COMMANDS_MAX):
-                chunks.append(self._commands(first + start, payloads[start:end], acknowledged_below))
+                chunks.append(self.commands(first + start, payloads[start:end], acknowledged_below))
                 start, size = end, 0
             size += weight
-        chunks.append(self._commands(first + start, payloads[start:], acknowledged_below))
+        chunks.append(self.commands(first + start, payloads[start:], acknowledged_below))
         return chunks
 
-    def _commands(self, first: int, payloads: list[bytes], acknowledged_below: int) -> Submit:
+    def commands(self, first: int, payloads: list[bytes], acknowledged_below: int) -> Submit:
+        """Encode consecutive commands, numbered from ``first``, as one submission."""
         submission: Submission = Commands(self.number, first, acknowledged_below, payloads, self.key)
         return Submit(self.number, _encoder.encode(submission), self.secret, self._is_timed)

@@ -193,6 +193,10 @@ class TlsSocket:
         self.bytes_sent = 0
         self.bytes_received = 0
 
+    def use_own_buffer(self) -> None:
+        """Stop sharing the receive buffer of the creating thread."""
+        self._received = memoryview(bytearray(TLS_CHUNK_BYTES))
+
     def advance_handshake(self) -> bool:
         """Advance the handshake and return whether it is complete. If not, call again when the socket is readable.
 

@@ -120,7 +120,7 @@ async def test_single_node_requests_reject_invalid_arguments_before_connecting(c
 def test_the_blocking_client_has_the_same_methods_and_argument_names() -> None:
     """The blocking client has the same methods and argument names, so it needs no validation of its own."""
     theirs, ours = calls(replog.Client), calls(blocking.Client)
-    assert set(theirs) == set(ours)
+    assert {*theirs, "close"} == set(ours)
     for name, call in theirs.items():
         assert arguments_of(call) == arguments_of(ours[name]), name
 

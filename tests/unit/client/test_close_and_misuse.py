@@ -149,7 +149,7 @@ def test_an_option_of_the_wrong_type_or_range_is_named_in_the_error(
         (("127.0.0.1:7101",), TypeError, "endpoints"),
         ((b"127.0.0.1:7101",), TypeError, "endpoints"),
         ((7101,), TypeError, "endpoints"),
-        ((None,), TypeError, "endpoints"),
+        ((None,), ValueError, "REPLOG_ENDPOINTS"),
         (([("127.0.0.1", 7101)],), TypeError, "endpoints"),
         (([b"127.0.0.1:7101"],), TypeError, "endpoints"),
         (([],), ValueError, "endpoints"),
@@ -399,12 +399,6 @@ async def test_pickling_or_copying_a_client_raises(duplicate: Callable[[object],
                     duplicate(each)
 
 
-def test_the_client_closes_when_its_context_manager_is_garbage_collected() -> None:
-    """The client closes when the context manager from ``connect`` is garbage collected, and the error says so."""
-    with pytest.raises(Unavailable, match="was garbage collected"):
-        blocking.connect(NOBODY).__enter__().submit(b"a")
-
-
 async def test_a_call_from_another_event_loop_or_thread_raises() -> None:
     """A call from another event loop or thread raises instead of hanging."""
     async with connect(NOBODY) as client:
@@ -577,26 +571,6 @@ told = Told()
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30.0, check=True)
     assert "the interpreter is shutting down" in ended.stderr
-
-
-def test_an_inherited_blocking_client_raises_in_a_forked_child() -> None:
-    """In a forked child, an inherited blocking client raises, and the child can still leave the block and exit.
-
-    The client's thread exists only in the parent.
-    """
-    program = """
-import os, sys, replog.blocking
-with replog.blocking.connect(["127.0.0.1:9"]) as client:
-    child = os.fork()
-    if not child:
-        try:
-            client.submit(b"a", timeout=0.1)
-        except RuntimeError as error:
-            print(error, flush=True)
-    else:
-        os.waitpid(child, 0)
-"""
-    assert "fork" in in_a_process(program).stdout
 
 
 def test_an_inherited_async_client_raises_in_a_forked_child() -> None:

@@ -13,7 +13,7 @@ import trio
 
 from replog.client import Client, ClientOptions, connect
 from replog.config import ReplicaConfig, load_config
-from replog.errors import ReplogError
+from replog.errors import Refused, ReplogError
 from replog.node.event_log import SteadyLog
 from replog.node.server import Node
 from replog.paxos.ballot import node_name
@@ -26,6 +26,7 @@ from .node_thread import NodeThread
 from .process_exit import exit_now, exit_soon
 from .replica import EmbeddedReplica
 from .runner import check_arguments, run_replica
+from .worker_reload import is_held_by_other_worker, wait_for_previous_worker
 
 log = Logger(__name__)
 
@@ -42,7 +43,7 @@ def open_replica(
 
     The block starts once the replica is listening. Leaving it transfers leadership and flushes the state. If the
     replica fails, the block is cancelled and the replica's exception is raised. The replica runs in a thread of its
-    own.
+    own. If another worker of the same server holds the data directory, as during a reload, this waits up to 40 seconds.
 
     A forked child cannot use the replica, and holds neither its data directory lock nor its port. The child must exec
     or call ``os._exit`` without returning to the event loop. docs/guide/embedding.md lists the other rules for the
@@ -81,22 +82,33 @@ class _Launch:
     machine: StateMachine
     options: ClientOptions | None
     exit_on_failure: bool
+    has_started: bool = False
     failure: BaseException | None = None
     """The error that stopped the replica after it had started."""
 
     async def start_node(self, nursery: trio.Nursery, call_in_program: CallSoon) -> Bridge:
         """Start the replica in ``nursery``, and wait until it is listening."""
         node: Node = await nursery.start(self._run_node)
+        self.has_started = True
         return Bridge(node, call_in_program, self.on_failed)
 
     async def _run_node(self, *, task_status: trio.TaskStatus[Node]) -> None:
         """Run the replica and log its failure. The exception itself can reach a busy program late."""
         try:
-            await run_replica(self.config, self.machine, task_status=task_status)
+            await self._run_after_previous_worker(task_status)
         except Exception as error:
             facts = {"reason": str(error)} if isinstance(error, ReplogError) else {"exc_info": error}
             SteadyLog(log).error("failed", kind=type(error).__name__, directory=str(self.config.data_dir), **facts)
             raise
+
+    async def _run_after_previous_worker(self, task_status: trio.TaskStatus[Node]) -> None:
+        while True:
+            await wait_for_previous_worker(self.config.data_dir)
+            try:
+                return await run_replica(self.config, self.machine, task_status=task_status)
+            except Refused:  # After two reloads in a row, two workers wait for the directory.
+                if self.has_started or not is_held_by_other_worker(self.config.data_dir):
+                    raise
 
     def on_failed(self, error: BaseException) -> None:
         if self.failure is None:

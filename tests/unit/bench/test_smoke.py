@@ -124,6 +124,13 @@ def test_bench_apps_counts_the_commands_of_a_job(tmp_path: Path) -> None:
     assert line["commands_per_job"] >= 2  # at least the push and the acknowledgement
 
 
+def test_bench_blocking_compares_a_checkout_with_itself(tmp_path: Path) -> None:
+    """``bench blocking`` reports the CPU time of each kind of call for both checkouts."""
+    lines, _ = measured(tmp_path, "blocking", str(ROOT), "--rounds", "1", "--seconds", "0.05", "--warmup", "0")
+    assert [(line["load"], line["threads"]) for line in lines] == [("put", 1), ("get", 1), ("put", 8), ("typed_put", 1)]
+    assert all(line["cpu_us"] > 0 and line["other_cpu_us"] > 0 for line in lines)
+
+
 @whole_only
 def test_bench_against_compares_a_checkout_with_itself(tmp_path: Path) -> None:
     """``bench against`` can compare this checkout with itself."""

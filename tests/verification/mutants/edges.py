@@ -85,11 +85,11 @@ MUTANTS = (
     _mutant(
         NAMES,
         "concurrent dials do not share a DNS lookup",
-        "            if lookup is None:\n",
-        "            if True:\n",
+        "            if is_new:",
+        "            if True:",
     ),
     _mutant(
-        NAMES, "a failed DNS lookup clears the cached addresses", "            if found:\n", "            if True:\n"
+        NAMES, "a failed DNS lookup clears the cached addresses", "            if found:\n", "            if True:"
     ),
     _mutant(
         NAMES,

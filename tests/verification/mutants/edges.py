@@ -89,7 +89,7 @@ MUTANTS = (
         "            if True:",
     ),
     _mutant(
-        NAMES, "a failed DNS lookup clears the cached addresses", "            if found:\n", "            if True:"
+        NAMES, "a failed DNS lookup clears the cached addresses", "            if found:\n", "            if True:\n"
     ),
     _mutant(
         NAMES,

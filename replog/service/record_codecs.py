@@ -91,16 +91,19 @@ class Record(Shape):
         conversions, omissions = [], []
         for variable, field in variables.items():
             read = f"value.{field.name}" if is_plain_name(field.name) else f"getattr(value, {field.name!a})"
-            conversions += [f"{variable} = {read}", f"{variable} = {field.shape.unstructure_source(variable, code)}"]
+            conversions += [
+                "try:",
+                f"    {variable} = {read}",
+                f"    {variable} = {field.shape.unstructure_source(variable, code)}",
+                f"except {mismatch} as error:",
+                f"    raise error.within({'.' + field.name!a}) from None",
+            ]
             if field.default:
                 omissions += [f"if {_is_default(variable, field.default, code)}:", f"    del plain[{field.name!a}]"]
         return [
             f"if type(value) is not {code.name_of(self.classes[0], 'cls')}:",  # a subclass would lose its own fields
             f"    raise {mismatch}({record}.name, value)",
-            "try:",
-            *indented(conversions or ["pass"]),
-            f"except {mismatch} as error:",
-            f"    raise error.within({record}._locate(value)) from None",
+            *conversions,
             *([f"{record}._check_constructor(value)"] if self._checked_fields else []),
             f"plain = {{{', '.join(f'{field.name!a}: {variable}' for variable, field in variables.items())}}}",
             *omissions,
@@ -119,15 +122,6 @@ class Record(Shape):
             before, after = getattr(value, name, None), getattr(again, name, None)
             if before is not after and before != after:
                 raise TypeError(f"{problem} gives the field {name} another value; {advice}")
-
-    def _locate(self, value: Any) -> str:
-        """Return the name of the first field of ``value`` that has the wrong type, as ``.name``, or "" if none has."""
-        for field in sorted(self.fields, key=itemgetter(0)):
-            try:
-                field.shape.unstructure(getattr(value, field.name))
-            except Mismatch:
-                return f".{field.name}"
-        return ""
 
     # --- decoding ---
 

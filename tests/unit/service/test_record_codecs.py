@@ -153,3 +153,17 @@ def test_each_level_of_a_recursive_record_takes_three_frames_as_in_earlier_relea
     assert _deepest_stack(shape.unstructure, long) - _deepest_stack(shape.unstructure, short) == 3
     short, long = shape.unstructure(short), shape.unstructure(long)
     assert _deepest_stack(shape.structure, long) - _deepest_stack(shape.structure, short) == 3
+
+
+def test_a_wrong_value_deep_in_a_recursive_record_is_found_in_one_pass() -> None:
+    shape, value, calls = Resolver(globals()).shape(Link, "value"), "wrong", []
+    for _ in range(12):
+        value = Link(value)
+    sys.setprofile(lambda _frame, event, _: event == "call" and calls.append(1))
+    try:
+        with pytest.raises(Mismatch) as raised:
+            shape.unstructure(value)
+    finally:
+        sys.setprofile(None)
+    assert raised.value.path == ".next" * 12
+    assert len(calls) < 200

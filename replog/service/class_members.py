@@ -121,8 +121,8 @@ class Layout:
         self.compatible_versions: dict[tuple[str, int], int] = {}
         """Caches ``caller_version_check.compatible_since``, by method name and version."""
         self._collect(cls, None, _resolver)
-        self._by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
-        self.unindexed = {name for name, indexes in self._by_table.items() if not indexes}
+        self.by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
+        self.unindexed = {name for name, indexes in self.by_table.items() if not indexes}
         for name, table in self.tables.items():
             if previous is not None and previous.tables.get(name, table) is not table:
                 table._inherit_migrations(previous.tables[name])
@@ -266,7 +266,7 @@ class Layout:
 
     def indexes_of(self, table: Table[Any, Any], version: int) -> list[Index[Any, Any, Any]]:
         """Return the indexes that a write to ``table`` maintains."""
-        indexes = self._by_table.get(table.name)
+        indexes = self.by_table.get(table.name)
         if indexes is None:
             raise RuntimeError(f"the table {table.name} does not belong to {self.cls.__name__}")
         return indexes if version >= self.version else [index for index in indexes if index._since <= version]

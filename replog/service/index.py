@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import copy
 import hashlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from datetime import date
-from itertools import repeat
 from operator import itemgetter
 from typing import Any, Final, Generic, TypeVar
 from uuid import UUID
@@ -40,7 +39,7 @@ class Duplicate(Rejected):
     """A write would give two rows the same value in a unique index. ``args`` are the index's name and the value."""
 
 
-def _shortened(encoded: bytes) -> bytes:
+def shortened(encoded: bytes) -> bytes:
     """Replace the end of a long encoding with a hash, so that an index entry fits in a key."""
     if len(encoded) <= ORDERED_BYTES_MAX:
         return encoded
@@ -58,15 +57,6 @@ def _rows_at_start(frame: Frame, scan: int, stored_keys: Iterator[bytes]) -> Ite
                 found = data
         if (found := found or frame.state.get(stored_key)) is not None:
             yield stored_key, found
-
-
-def write_entries(frame: Frame, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
-    """Store each index entry with its row's key, or delete it if the key is None."""
-    for entry, key in changes:
-        if key is None:
-            frame.state.delete(entry)
-        else:
-            frame.state.put(entry, key)
 
 
 class Index(Generic[K, V, _I]):
@@ -124,11 +114,11 @@ class Index(Generic[K, V, _I]):
             encoded = keys.encode(value)
         except TypeError as error:
             raise TypeError(f"the index {self.name}: {error}") from None
-        return self._prefix + (encoded if len(encoded) <= ORDERED_BYTES_MAX else _shortened(encoded))
+        return self._prefix + (encoded if len(encoded) <= ORDERED_BYTES_MAX else shortened(encoded))
 
     def _entry(self, key: bytes, row: V) -> bytes:
         """Return the key of a row's index entry: the encoded indexed value, followed by the row's encoded ``key``."""
-        return self._position(self._value_of(row)) + _shortened(key)
+        return self._position(self._value_of(row)) + shortened(key)
 
     def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
         frame = current_frame("an index")
@@ -191,14 +181,12 @@ class Index(Generic[K, V, _I]):
             return []
         if self._is_unique and value is not None and any(map(key.__ne__, self._keys(frame, position))):
             raise Duplicate(self.name, value)
-        end = key if len(key) <= ORDERED_BYTES_MAX else _shortened(key)
-        return self._moves(frame, key, [old_position + end] if old else [], [position + end] if new else [])
+        end = key if len(key) <= ORDERED_BYTES_MAX else shortened(key)
+        moves: list[tuple[bytes, bytes | None]] = [(old_position + end, None)] if old else []
+        if new:
+            moves.append((position + end, key))
+        return moves if frame.layout.version == 1 else self._in_each_copy(frame, moves)
 
-    def _moves(
-        self, frame: Frame, key: bytes, before: list[bytes], after: list[bytes]
-    ) -> list[tuple[bytes, bytes | None]]:
-        """Return the writes that replace a row's entries ``before`` with ``after``, in each copy of the index."""
-        moves: list[tuple[bytes, bytes | None]] = [*zip(before, repeat(None)), *zip(after, repeat(key))]
-        if frame.layout.version > 1 and self._source(frame) == COPY:
-            moves += [(COPY + entry, value) for entry, value in moves]
-        return moves
+    def _in_each_copy(self, frame: Frame, moves: list[tuple[bytes, bytes | None]]) -> list[tuple[bytes, bytes | None]]:
+        """Return writes of entries, followed by the same writes to the second copy if the index has one."""
+        return moves + [(COPY + entry, key) for entry, key in moves] if self._source(frame) == COPY else moves

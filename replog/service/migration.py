@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from .class_members import Layout
 from .context import Frame
-from .index import CHANGED, COPY, Index, write_entries
+from .index import CHANGED, COPY, Index
 from .table import Table
-from .upcoming_indexes import UpcomingIndexes
+from .upcoming_indexes import REFUSED, UpcomingIndexes
 
 STEP_KEYS_MAX: Final = 256
 STEP_BYTES_MAX: Final = 4 * 2**20
@@ -30,12 +30,19 @@ because a cursor identifies its range by number."""
 
 
 def preparation_step(frame: Frame, upcoming: UpcomingIndexes, cursor: bytes) -> bytes | None:
-    """Run one step of the preparation. Return the cursor for the next step, or None after the last step."""
+    """Run one step of the preparation. Return the cursor for the next step, or None after the last step.
+
+    The cursor begins with the checksum of the indexes, so the preparation starts again if a deploy adds or removes one.
+    """
     ranges = _deletions(frame, [COPY, *sorted(upcoming.added)])  # an earlier attempt may have left entries
     for name in sorted(upcoming.by_table):
         ranges.append((frame.layout.tables[name]._prefix, partial(upcoming.visit, frame, name)))
-    next_cursor = _step(frame, ranges, cursor)
-    return b"" if upcoming.take_restart(frame) else next_cursor
+    ranges.append((REFUSED, partial(upcoming.report, frame)))
+    checksum = upcoming.checksum
+    position = _step(frame, ranges, cursor[len(checksum) :] if cursor.startswith(checksum) else b"")
+    if upcoming.take_restart(frame):
+        return b""
+    return None if position is None else checksum + position
 
 
 def migrate_step(frame: Frame, old: int, cursor: bytes) -> bytes | None:
@@ -115,6 +122,10 @@ def _rewrite(
         returned, row = row, table._decode_row(converted)
         for index in maintained:
             if (before := index._entry(key, returned)) != (after := index._entry(key, row)):
-                write_entries(frame, index._moves(frame, key, [before], [after]))
+                for entry, value in index._in_each_copy(frame, [(before, None), (after, key)]):
+                    if value is None:
+                        frame.state.delete(entry)
+                    else:
+                        frame.state.put(entry, value)
     for index in built:
         frame.state.put(index._entry(key, row), key)

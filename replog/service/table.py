@@ -19,7 +19,7 @@ from . import keys
 from .annotations import Resolver
 from .context import Frame, current_frame, running
 from .index import Duplicate as Duplicate  # release 0.2 defined it here
-from .index import Index, write_entries
+from .index import Index
 from .record_codecs import Keyed, Record
 from .row_loans import check_overwrite
 from .value_codecs import ANY, Mismatch, Shape, pack, unpack
@@ -280,7 +280,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
         is_indexed = self.name not in frame.layout.unindexed
         replaced = frame.state.get(stored_key) if is_indexed or frame.upcoming is not None else None
-        changes = []
+        changes = [(stored_key, data)]
         if is_indexed:
             if frame.index_scans and replaced is not None:
                 frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
@@ -288,14 +288,15 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             # can differ: it may have an int for a float, or a time zone where only the offset is stored.
             old = [] if replaced is None else [self._decode_row(replaced)]
             new = [] if data is None else [self._decode_row(data)]
-            for index in frame.layout.indexes_of(self, frame.version):
-                changes += index._changes(frame, stored_key[len(self._prefix) :], old, new)
-        if data is None:
-            frame.state.delete(stored_key)
-        else:
-            frame.state.put(stored_key, data)
-        if changes:
-            write_entries(frame, changes)
+            # ``indexes_of`` is called only to refuse a table of another service.
+            for index in frame.layout.by_table.get(self.name) or frame.layout.indexes_of(self, frame.version):
+                if index._since <= frame.version:
+                    changes += index._changes(frame, stored_key[len(self._prefix) :], old, new)
+        for key, value in changes:
+            if value is None:
+                frame.state.delete(key)
+            else:
+                frame.state.put(key, value)
         if frame.upcoming is not None:
             frame.upcoming.follow(frame, self.name, stored_key, replaced, data)
         if frame.loans:

@@ -10,10 +10,14 @@ version does the same work for its own row. What that work is depends on the ind
 
 No declaration says whether an index of the same name is kept or changed, so it counts as kept until an entry is
 missing. It is then marked as changed, and the preparation starts again.
+
+The next version's code must not fail a command of the old version. A written row that it cannot convert or index is
+therefore listed under ``REFUSED``. The last step fails if such a row is still there.
 """
 
 from __future__ import annotations
 
+import zlib
 from functools import lru_cache
 from typing import Any, Final
 
@@ -21,10 +25,12 @@ from replog.apply.deploys.versions import Versions
 
 from .class_members import Layout
 from .context import Frame
-from .index import CHANGED, COPY, Index
+from .index import CHANGED, COPY, Index, shortened
 
 _START_AGAIN: Final = CHANGED
 """This key exists if rows that the steps have already visited may lack an entry."""
+REFUSED: Final = COPY + b"?"
+"""Precedes a row's shortened key, whose value is the full key. The list is deleted together with the second copies."""
 
 
 class UpcomingIndexes:
@@ -33,11 +39,14 @@ class UpcomingIndexes:
     Attributes:
         by_table: Those indexes, by the name of their table.
         added: The prefixes of those that version ``old`` does not store.
+        checksum: Four bytes that identify the set of indexes.
     """
 
     def __init__(self, layout: Layout, old: int, new: int) -> None:
         self._layout, indexes = layout.at(new), layout.at(new).rebuilt_indexes(old, new)
         self.added = {index._prefix for index in indexes} - layout.index_prefixes(old)
+        self.checksum = zlib.crc32(b"".join(sorted(index._prefix for index in indexes))).to_bytes(4)
+        self._old, self._new = old, new
         self.by_table: dict[str, list[Index[Any, Any, Any]]] = {}
         for index in indexes:
             self.by_table.setdefault(index._table.name, []).append(index)
@@ -50,15 +59,18 @@ class UpcomingIndexes:
         """Update or check the entries after a command has replaced the row ``old`` with ``new``. None is no row."""
         if table not in self.by_table:
             return
-        try:
-            before, after = [None if data is None else self._entries(table, stored_key, data) for data in (old, new)]
-        except (MemoryError, RecursionError):
-            raise
-        except Exception:
-            # The next version's code must not fail a command of this version. A step reports the row if it stays.
-            frame.state.put(_START_AGAIN, b"")
-        else:
-            self._update(frame, table, stored_key, before, after)
+        before, after = self._entries_or_none(table, stored_key, old), self._entries_or_none(table, stored_key, new)
+        self._update(frame, table, stored_key, before, after)
+        if new is not None and after is None:
+            frame.state.put(REFUSED + shortened(stored_key), stored_key)
+        elif old is not None and before is None:
+            frame.state.delete(REFUSED + shortened(stored_key))
+
+    def report(self, frame: Frame, _listed_as: bytes, stored_key: bytes) -> None:
+        """Raise the error of a refused row. If a deploy has corrected the code meanwhile, start again instead."""
+        if (data := frame.state.get(stored_key)) is not None:
+            self._entries(stored_key.partition(b"/")[0].decode(), stored_key, data)
+        frame.state.put(_START_AGAIN, b"")
 
     def take_restart(self, frame: Frame) -> bool:
         """Return whether the preparation must start again, and forget that request."""
@@ -69,7 +81,19 @@ class UpcomingIndexes:
     def _entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes]:
         table = self._layout.tables[name]
         key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+        if self._layout.is_converted(table, self._old, self._new):
+            # A wrong conversion must fail now. Its correction changes the entries, and only a preparation starts again.
+            table._encode_row(row, self._new)
         return [index._entry(key, row) for index in self.by_table[name]]
+
+    def _entries_or_none(self, name: str, stored_key: bytes, data: bytes | None) -> list[bytes] | None:
+        """Return a row's entries, or None if there is no row or the next version's code refuses it."""
+        try:
+            return None if data is None else self._entries(name, stored_key, data)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception:
+            return None
 
     def _update(
         self, frame: Frame, table: str, stored_key: bytes, before: list[bytes] | None, after: list[bytes] | None

@@ -486,7 +486,8 @@ def scan_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> tuple[
     A bound may be longer than any key, such as one that starts just after the last key of a page. It is truncated to
     the longest key plus one byte, which selects the same keys and which every store accepts.
     """
-    last = _after_prefix(prefix)
+    trimmed = prefix.rstrip(b"\xff")
+    last = trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else None  # the lowest key above all with the prefix
     if stop is not None and (last is None or stop < last):
         last = stop
     first = max(prefix, start or b"")
@@ -505,9 +506,3 @@ def _with_stack(call: Callable[..., _T], *arguments: Any) -> _T:
             return call(*arguments)
         finally:
             set_limit(limit)
-
-
-def _after_prefix(prefix: bytes) -> bytes | None:
-    """Return the lowest key above all keys that start with ``prefix``, or None if there is none."""
-    trimmed = prefix.rstrip(b"\xff")
-    return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else None

@@ -193,3 +193,100 @@ def test_an_entry_moves_if_a_converted_row_reads_back_with_another_value():
     sandbox = with_numbers(1)
     sandbox.upgrade(Floats())
     assert (sandbox.call(Floats.find, "1.0"), sandbox.call(Floats.find, "1")) == ([0], [])
+
+
+def test_rows_that_the_new_index_refuses_only_briefly_do_not_delay_the_preparation():
+    sandbox, new = with_numbers(1, 2, 3, 4, 5), indexed(lambda number: 60 // number)
+    sandbox.restart(new())
+    for versions in steps(sandbox):
+        assert versions.migration.steps < 20
+        if versions.is_preparing:
+            for number in (0, 6 + versions.migration.steps):
+                sandbox.call(Numbers.put, 0, number)
+    assert sandbox._applier.versions.migration is None
+    assert sandbox.call(new.ordered) == [0, 4, 3, 2, 1]
+
+
+def test_an_index_that_a_deploy_replaces_during_the_preparation_is_complete():
+    class Other(Numbers, version=2):
+        descending = Numbers.numbers.index(lambda number: -number, since=2)
+
+        @replog.query(since=2)
+        def ordered(self) -> list[int]:
+            return [key for key, _ in self.descending.scan()]
+
+    sandbox = with_numbers(*range(8))
+    sandbox.restart(indexed(lambda number: number)())
+    for versions in steps(sandbox):
+        if versions.migration.steps == 4:
+            sandbox.restart(Other())
+    assert sandbox.call(Other.ordered) == [7, 6, 5, 4, 3, 2, 1, 0]
+
+
+def test_a_wrong_conversion_pauses_the_preparation_so_that_no_index_keeps_its_values():
+    def converted(up):
+        class Texts(replog.Service, version=2, previous=Numbers):
+            numbers = replog.Table[int, str]()
+            numbers.migrate(to=2, old=int, up=up)
+            by_text = numbers.index(lambda text: text)
+
+            @replog.query
+            def find(self, text: str) -> list[int]:
+                return [key for key, _ in self.by_text.find(text)]
+
+        return Texts
+
+    sandbox, corrected = with_numbers(7), converted(str)
+    with pytest.raises(replog.CommandFailed, match="must be str"):
+        sandbox.upgrade(converted(lambda number: number)())
+    sandbox.upgrade(corrected())
+    assert sandbox.call(corrected.find, "7") == [0]
+
+
+def test_a_scan_keeps_its_bounds_in_the_second_copy_of_an_index():
+    old = indexed(lambda number: number)
+
+    class Negated(Numbers, version=3, previous=old):
+        by_value = Numbers.numbers.index(lambda number: -number)
+
+        @replog.query
+        def between(self, start: int, stop: int) -> list[int]:
+            return [key for key, _ in self.by_value.scan(start=start, stop=stop)]
+
+    sandbox = with_numbers(*range(6))
+    sandbox.upgrade(old())
+    sandbox.restart(Negated())
+    found = [sandbox.call(Negated.between, -3, -1) for versions in steps(sandbox, 3) if not versions.is_preparing]
+    assert found == [[3, 2]] * len(found) != []
+
+
+def test_corrected_code_builds_the_second_copy_anew():
+    old = indexed(lambda number: number)
+
+    def changed(value_of):
+        class Changed(Numbers, version=3, previous=old):
+            by_value = Numbers.numbers.index(value_of)
+
+            @replog.query
+            def ordered(self) -> list[int]:
+                return [key for key, _ in self.by_value.scan()]
+
+        return Changed
+
+    sandbox, corrected = with_numbers(1, 2, 3, 4, 0), changed(lambda number: -number)
+    sandbox.upgrade(old())
+    with pytest.raises(replog.CommandFailed):
+        sandbox.upgrade(changed(lambda number: 60 // number)())
+    sandbox.restart(corrected())
+    found = [sandbox.call(corrected.ordered) for versions in steps(sandbox, 3) if not versions.is_preparing]
+    assert found == [[3, 2, 1, 0, 4]] * len(found) != []
+
+
+def test_a_migration_with_a_preparation_deletes_a_dropped_table():
+    class Words(replog.Service, version=2, previous=Numbers, drops=["numbers"]):
+        words = replog.Table[int, str]()
+        by_word = words.index(str.lower)
+
+    sandbox = with_numbers(1, 2)
+    sandbox.upgrade(Words())
+    assert stored(sandbox) == {}

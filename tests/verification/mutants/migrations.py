@@ -49,7 +49,10 @@ MUTANTS = (
         "\n\n",
     ),
     _mutant(
-        "a row that the next version cannot index is left out", UPCOMING, 'frame.state.put(_START_AGAIN, b"")', "pass"
+        "a row that the next version cannot index is left out",
+        UPCOMING,
+        "if new is not None and after is None:",
+        "if False:",
     ),
     _mutant("a corrected preparation continues at its cursor", GATE, 'b"" if versions.is_preparing else ', ""),
     _mutant("the second copies are deleted while lookups use them", STEPS, "[CHANGED, COPY]", "[COPY, CHANGED]"),

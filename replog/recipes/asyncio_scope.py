@@ -1,19 +1,22 @@
 """``AsyncioScope``: a cancel scope for asyncio that may be left in any order, and in another task.
 
-Like an anyio scope, it cancels every ``await`` of its block that no inner ``anyio.CancelScope`` shields. An anyio scope
-cannot take its place, because a program may hold locks hand over hand, or release one in another task.
+It is made of anyio scopes, so it cancels every ``await`` of its block that no inner ``anyio.CancelScope`` shields.
+anyio requires a task to leave its own scopes, the innermost first. To leave an outer one, the task therefore leaves the
+inner ones too, and enters them again. A scope that another task has left is disabled, and its own task leaves it when
+it next enters or leaves a scope.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from itertools import takewhile
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Self
+from weakref import WeakKeyDictionary
 
-SHIELD_POLL_S: Final = 0.01
-"""How often a cancelled scope checks whether its task has left a shield."""
+import anyio
+
+_stacks: WeakKeyDictionary[asyncio.Task[Any], list[AsyncioScope]] = WeakKeyDictionary()
+"""The scopes that each task is in, the innermost last."""
 
 
 class AsyncioScope:
@@ -22,47 +25,49 @@ class AsyncioScope:
     def __init__(self) -> None:
         task = asyncio.current_task()
         assert task is not None
-        self._task = task
-        self._cancellations_before, self._cancellations = task.cancelling(), 0
-        self._outer_scopes = set(_anyio_scopes(task))
-        self._is_left = False
+        self._task, self._stack = task, _stacks.setdefault(task, [])
+        self._is_cancelled = self._is_left = False
 
     def cancel(self) -> None:
-        """Cancel the block's current ``await`` and all later ones. Call this from another task."""
-        task = self._task
-        if self._is_left or task.done():
-            return
-        inner_scopes = takewhile(lambda scope: scope not in self._outer_scopes, _anyio_scopes(task))
-        if any(scope.shield for scope in inner_scopes):
-            task.get_loop().call_later(SHIELD_POLL_S, self.cancel)
-        else:
-            self._cancellations += task.cancel()
-            task.get_loop().call_soon(self.cancel)
+        """Cancel the block's current ``await`` and all later ones."""
+        if not self._is_left:
+            self._is_cancelled = True
+            self._scope.cancel()
 
     def __enter__(self) -> Self:
+        self._unwind(None)
+        self._push()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        self._is_left = True
-        for _ in range(self._cancellations):
-            self._task.uncancel()
-        is_only_ours = self._cancellations > 0 and self._task.cancelling() <= self._cancellations_before
-        return is_only_ours and isinstance(error, asyncio.CancelledError) and asyncio.current_task() is self._task
+        self._is_left, self._barrier.shield = True, self._is_cancelled
+        return asyncio.current_task() is self._task and self._unwind(error)
 
+    def _push(self) -> None:
+        self._scope, self._barrier = anyio.CancelScope().__enter__(), anyio.CancelScope().__enter__()
+        self._stack.append(self)
+        if self._is_cancelled:
+            self._scope.cancel()
 
-def _anyio_scopes(task: asyncio.Task[Any]) -> Iterator[Any]:
-    """Yield the anyio cancel scopes that a task is in, the innermost first.
-
-    anyio has no public way to ask this. If its internals change, no scope is found, and shields are ignored.
-    """
-    try:
-        from anyio._backends._asyncio import _task_states
-
-        scope = _task_states[task].cancel_scope
-    except (ImportError, AttributeError, KeyError):
-        return
-    while scope is not None:
-        yield scope
-        scope = getattr(scope, "_parent_scope", None)
+    def _unwind(self, error: BaseException | None) -> bool:
+        """Take the task out of all scopes that were left. Return whether this one has absorbed ``error``."""
+        is_absorbed, open_scopes = False, []
+        try:
+            while any(scope._is_left for scope in self._stack):
+                try:
+                    self._stack[-1]._barrier.__exit__(None, None, None)
+                except RuntimeError:  # the task is inside another anyio scope
+                    break
+                top = self._stack.pop()
+                if not top._is_left:
+                    open_scopes.append(top)
+                if top is self and error is not None:
+                    is_absorbed = top._scope.__exit__(type(error), error, error.__traceback__)
+                else:
+                    top._scope.__exit__(None, None, None)
+        finally:
+            for scope in reversed(open_scopes):
+                scope._push()
+        return is_absorbed

@@ -37,7 +37,7 @@ GRANTED_WITHIN: Final = 0.75
 LATE_REPLIES_MAX: Final = 10
 """After this many late replies in a row, the lease is too short to use. A failover causes only one or two."""
 RETRY_PAUSE_S: Final = 0.1
-POLL_S: Final = 0.5
+UNWATCHED_PAUSE_S: Final = 0.5
 """How often a waiter asks again while the cluster refuses its watch."""
 GIVE_BACK_TIMEOUT_S: Final = 2.0
 """How long the caller waits for the cluster to take a lease back. The attempts then continue in the background."""
@@ -217,7 +217,7 @@ class LeaseMachine:
             value = yield Watch(place.row, place.is_news, until_s)
         except _TRANSIENT as error:
             self._warn(error)
-            yield Pause(min(until_s, self._now_s() + POLL_S))
+            yield Pause(min(until_s, self._now_s() + UNWATCHED_PAUSE_S))
             return None
         return self._requests.read_row(value)
 

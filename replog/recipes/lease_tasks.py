@@ -114,7 +114,7 @@ class TaskDriver:
             case Send(request, until_s):
                 with anyio.CancelScope(deadline=until_s):
                     return (await client.submit(request)).reply
-                raise OutcomeUnknown("the cluster did not answer in time.")
+                raise OutcomeUnknown.of_request("the cluster did not answer in time.")
             case Watch(row, is_news, until_s):
                 with anyio.CancelScope(deadline=until_s):
                     async with client.watch(row) as batches:

@@ -233,13 +233,52 @@ def test_asyncio_releases_locks_out_of_order() -> None:
     async def body(client: SandboxClient, _: object) -> None:
         first, second = AsyncExitStack(), AsyncExitStack()
         await first.enter_async_context(App.locks.hold(client, "a"))
-        with anyio.fail_after(10):
+        async with asyncio.timeout(10):
             lease = await second.enter_async_context(App.locks.hold(client, "b"))
         await first.aclose()
         await anyio.sleep(30)
         assert (client.app.call(App.locks.holder, "a"), lease.is_lost) == (None, False)
         await second.aclose()
         assert not rows(client.app, App.locks._claims)
+
+    run("asyncio", body)
+
+
+@pytest.mark.parametrize("lost", ["a", "b"])
+def test_a_lost_lock_cancels_its_task_only_until_it_is_released_out_of_order(lost: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        first, second = AsyncExitStack(), AsyncExitStack()
+        await first.enter_async_context(App.locks.hold(client, "a"))
+        await second.enter_async_context(App.locks.hold(client, "b"))
+        client.app.call(App.locks.release, lost, client.app.call(App.locks.holder, lost).owner)
+        steps = []
+        for stack in (first, second):
+            try:
+                async with stack:
+                    await anyio.sleep(30)
+                    steps.append("ran on")
+            except (LeaseLost, asyncio.CancelledError) as error:
+                steps.append(type(error).__name__)
+        await anyio.sleep(30)
+        assert steps == (["LeaseLost", "ran on"] if lost == "a" else ["CancelledError", "LeaseLost"])
+        assert not rows(client.app, App.locks._claims)
+
+    run("asyncio", body)
+
+
+def test_a_lost_lock_that_another_task_releases_stops_cancelling_its_task() -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        async def hand_over() -> None:
+            lease = await App.locks.hold(client, "a").__aenter__()
+            client.app.call(App.locks.release, "a", lease._owner)
+            with suppress(asyncio.CancelledError):
+                await anyio.sleep_forever()
+            releasing = asyncio.ensure_future(lease.__aexit__(None, None, None))
+            with anyio.CancelScope(shield=True), pytest.raises(LeaseLost):
+                await releasing
+            await anyio.sleep(30)
+
+        await asyncio.ensure_future(hand_over())
 
     run("asyncio", body)
 
@@ -255,7 +294,7 @@ def test_asyncio_releases_a_lock_in_another_task(is_entered_here: bool) -> None:
         await anyio.sleep(30)
         assert (lease.is_lost, client.app.call(App.locks.holder, "a")) == (False, None)
 
-    run("asyncio", body)
+    run("asyncio", lambda *arguments: asyncio.ensure_future(body(*arguments)))
 
 
 @both_libraries

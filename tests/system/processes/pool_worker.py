@@ -1,52 +1,83 @@
-"""A service with a queue, and a worker whose class is older than the cluster's.
+"""A worker process whose class cannot decode every job, and the service that the cluster runs.
 
-python -m tests.system.processes.pool_worker ENDPOINT ...
+python -m tests.system.processes.pool_worker blocking|asyncio|trio NAME ENDPOINT...
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
+import signal
 import sys
+import time
 from datetime import timedelta
 from typing import Literal
 
-import replog
-from replog.recipes import Queue
+import anyio
 
-LIMIT = timedelta(seconds=3)
+import replog
+import replog.blocking
+from replog.recipes import Deliveries, Queue
+
+Kind = Literal["works", "hangs", "exits"]
 EXIT_CODE = 7
 
 
-class Pool(replog.Service):
-    tasks = Queue[Literal["work", "hang", "exit", "unknown"]](
-        lease=LIMIT, attempts_max=3, backoff=timedelta(milliseconds=50), time_limit=LIMIT
-    )
-    done = replog.Table[int, bool]()
+class Earlier(replog.Service):
+    jobs = Queue[Kind]()
+    runs = replog.Table[int, int]()
 
     @replog.command
-    def finish(self, id: int) -> None:
-        self.done[id] = True
+    def record(self, job: int) -> None:
+        self.runs[job] = self.runs.get(job, 0) + 1
+
+
+class App(replog.Service):
+    jobs = Queue[Literal["works", "hangs", "exits", "unknown"]](
+        lease=timedelta(seconds=2), attempts_max=2, backoff=timedelta(milliseconds=10), time_limit=timedelta(seconds=3)
+    )
+    runs = replog.Table[int, int]()
+
+    @replog.command
+    def record(self, job: int) -> None:
+        self.runs[job] = self.runs.get(job, 0) + 1
 
     @replog.query
-    def finished(self) -> list[int]:
-        return list(self.done)
+    def done(self) -> list[int]:
+        return list(self.runs)
 
 
-class EarlierPool(replog.Service):
-    tasks = Queue[Literal["work", "hang", "exit"]]()
+def stop_on_sigterm(jobs: Deliveries[Kind]) -> Deliveries[Kind]:
+    signal.signal(signal.SIGTERM, lambda *_: jobs.stop())
+    print("ready", flush=True)
+    return jobs
 
 
-async def main() -> None:
-    async with replog.connect(sys.argv[1:]) as client:
-        async for job in EarlierPool.tasks.jobs(client):
-            async with job:
-                if job.value == "hang":
-                    await asyncio.Event().wait()
-                if job.value == "exit":
+def work_blocking(name: str, endpoints: list[str]) -> None:
+    with replog.blocking.connect(endpoints) as client:
+        for job in stop_on_sigterm(Earlier.jobs.jobs(client, name=name)):
+            with job:
+                if job.value == "exits":
                     os._exit(EXIT_CODE)
-                await client.call(Pool.finish, job.id)
+                while job.value == "hangs" and not job.is_lost:
+                    time.sleep(0.05)
+                if job.value == "works":
+                    client.call(Earlier.record, job.id)
+
+
+async def work_async(name: str, endpoints: list[str]) -> None:
+    async with replog.connect(endpoints) as client:
+        async for job in stop_on_sigterm(Earlier.jobs.jobs(client, name=name)):
+            async with job:
+                if job.value == "exits":
+                    os._exit(EXIT_CODE)
+                if job.value == "hangs":
+                    await anyio.sleep_forever()
+                await client.call(Earlier.record, job.id)
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    library, name, *endpoints = sys.argv[1:]
+    if library == "blocking":
+        work_blocking(name, endpoints)
+    else:
+        anyio.run(work_async, name, endpoints, backend=library)

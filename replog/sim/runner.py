@@ -38,6 +38,8 @@ from .disk import SimDisk
 from .faults.injector import FaultInjector
 from .host.host import Host
 from .host.options import HostOptions
+from .leases import Leased
+from .leases.clients import DRAIN_LIMIT_S, LeaseClients, adapt
 from .network import Network
 from .scheduler import Scheduler, Trace
 from .shrinking import check_service, check_unfinished
@@ -122,6 +124,8 @@ class Simulation:
         self.was_cut_short = False
         """Whether the check for a timer loop ended the run. Its violation is already shrunk."""
         are_long = isinstance(workload, UsersWorkload)
+        if has_leases := isinstance(machine, Leased):  # a small cluster leaves more of the events to the leases
+            replicas, changes = replicas or 3, bool(changes)
         drawn = draw(
             self.scheduler,
             replicas,
@@ -131,6 +135,8 @@ class Simulation:
             # The oldest cluster version has no timers, and no service has ever run on it.
             may_start_old=version_range(machine)[0] == 1 and not self.is_service,
         )
+        if has_leases:
+            drawn = adapt(drawn, self.scheduler)
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
         self._is_far = drawn.faults.delay_s >= FAR_S
@@ -148,6 +154,9 @@ class Simulation:
             host.code = self._codes[0]
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
         self._create_clients(drawn.clients)
+        self.leases = (
+            LeaseClients(self.scheduler, self.hosts, self.checker, self.history, drawn.clients) if has_leases else None
+        )
         self._healed = set(self.hosts)
         self._timers_due_ms = 0
         """The log time up to which all timers must fire after the faults end."""
@@ -192,6 +201,8 @@ class Simulation:
             adversary.start()
         for follower in self.followers:
             follower.start()
+        if self.leases is not None:
+            self.leases.start()
         self.faults.start()
         self.faults.revive()
         try:
@@ -246,6 +257,8 @@ class Simulation:
             client.refresh_endpoints(self.checker.members.newest, self._healed.intersection(self._members))
         for follower in self.followers:
             follower.reach_only(self._healed.intersection(self._members))
+        if self.leases is not None:
+            self._finish_leases(self.leases)
         limit_s = PROGRESS_LIMIT_S + self._founder_wait_s()
         end_s = self.scheduler.now_s + limit_s
         self._run_events(end_s, self.scheduler.steps + PROGRESS_STEPS_MAX, is_done=self._is_settled)
@@ -262,6 +275,12 @@ class Simulation:
                     "a timer or migration is overdue, or a watcher's copy is stale",
                 )
             )
+
+    def _finish_leases(self, leases: LeaseClients) -> None:
+        leases.heal(self.checker.members.newest, self._healed.intersection(self._members))
+        end_s = self.scheduler.now_s + DRAIN_LIMIT_S + self._founder_wait_s()
+        self._run_events(end_s, self.scheduler.steps + PROGRESS_STEPS_MAX, is_done=leases.is_done)
+        leases.check_done()
 
     def _founder_wait_s(self) -> float:
         """Return how long a healed node with an empty log may still refuse to vote, as it waits for a frozen peer (P9).
@@ -319,6 +338,8 @@ class Simulation:
             if host.is_up:
                 for sentence in host.violations():
                     raise ViolationFound(Violation("state machine", f"n{host.node}: {sentence}"))
+        if self.leases is not None:
+            self.leases.check_final_state()
         behaviours = dict.fromkeys(code.behaviour for code in self._codes)
         found = judge(self.history, self.checker, self.workload, self.session_options, behaviours)
         if found:
@@ -353,6 +374,8 @@ class Simulation:
             faults += adversary.count
         for follower in self.followers:
             faults += follower.count
+        if self.leases is not None:
+            faults += self.leases.count
         faults["clock_skew"] = sum(host.clock_rate != 1.0 for host in self.hosts.values())
         faults["journal_torn"] = sum(host.disk.file.times_torn for host in self.hosts.values())
         faults["journal_damaged"] = sum(host.disk.file.times_damaged for host in self.hosts.values())
@@ -431,7 +454,7 @@ def run_seed(
         where = traceback.extract_tb(error.__traceback__)[-1]
         sentence = f"{type(error).__name__}: {error} ({os.path.basename(where.filename)}:{where.lineno})"
         return simulation.result(Violation("assertion", sentence))
-    if deploy is None and simulation.is_service and not simulation.was_cut_short:
+    if deploy is None and simulation.is_service and not simulation.was_cut_short and simulation.leases is None:
         log, random = simulation.chosen_log(), simulation.scheduler.stream("sandbox")
         with repeat_interrupts():
             violation = check_service(simulation.workload, random, simulation.session_options, log, violation)

@@ -20,11 +20,12 @@ LAYERS = (
     ("net", "cli_kit", "service"),
     ("client", "node", "pki"),
     ("testing",),
-    ("backup", "config", "joining", "sim"),
+    ("backup", "config", "joining"),
     ("bootstrap",),
     ("embedding",),
     ("blocking",),
     ("local_cluster", "recipes"),
+    ("sim",),
     ("cli", "pytest_plugin"),
     ("__main__",),
 )
@@ -43,7 +44,7 @@ INNER_LAYERS = {
     ),
     "replog.sim": (
         ("service_workload",), ("scheduler", "disk", "workload"), ("checkers", "network"), ("host", "shrinking"),
-        ("clients", "faults"), ("swarm",), ("runner",),
+        ("clients", "faults"), ("swarm",), ("leases",), ("runner",),
     ),
     "replog.cli": (("support",), ("node",), ("cluster", "data")),
     "shop_sm": (

@@ -14,6 +14,7 @@ from . import (
     fingerprint,
     held_results,
     journal,
+    leases,
     members,
     migrations,
     rate_limits,
@@ -44,6 +45,7 @@ CATALOGUE: dict[str, tuple[Mutant, ...]] = {
     "services": services.MUTANTS,
     "migrations": migrations.MUTANTS,
     "recipes": recipes.MUTANTS,
+    "leases": leases.MUTANTS,
     "timers": timers.MUTANTS,
 }
 MUTANTS = tuple(mutant for mutants in CATALOGUE.values() for mutant in mutants)

@@ -1,0 +1,156 @@
+"""``LeaseClients``: the processes of one simulation that hold locks and work on jobs, and their faults."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+import attrs
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_10
+from replog.paxos.ballot import NodeId
+from replog.paxos.membership import Membership
+from replog.sim.checkers.linearizability import History
+from replog.sim.checkers.protocol import ProtocolChecker
+from replog.sim.checkers.violations import violation
+from replog.sim.clients.client import ClientParameters
+from replog.sim.host.host import Host
+from replog.sim.scheduler import Scheduler
+from replog.sim.swarm import SwarmParameters
+
+from .checker import LeaseChecker
+from .process import Process
+from .programs import Program
+from .service import LEASE, Leased, LongLease, OldKinds
+
+FIRST_NUMBER: Final = 100
+"""The number of the first process. The other simulated clients have lower ones."""
+UNFINALIZED_RATE: Final = 0.2
+"""The share of seeds that start at cluster version 10."""
+HEALTHY_CLUSTER_S: Final = 1.5
+"""How long the processes go on failing after the cluster is healed. A failing cluster grants few leases."""
+DRAIN_LIMIT_S: Final = 40.0
+"""The virtual time in which a healed cluster's workers must finish all jobs, or move them to the dead-letter list."""
+_DRAIN_CHECK_S: Final = 0.1
+
+
+def adapt(drawn: SwarmParameters, scheduler: Scheduler) -> SwarmParameters:
+    """Leave most of a simulation's events to the leases, and start some clusters before their upgrade."""
+    hosts = drawn.hosts
+    if scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
+        upgraded = partial(attrs.evolve, founding_version=CLUSTER_VERSION_10, rollback_rate=0.02)
+        hosts = {node: upgraded(options) for node, options in hosts.items()}
+    return drawn._replace(hosts=hosts, clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0))
+
+
+class LeaseClients:
+    """Two or three processes, each with a worker and a lock holder. They pause, crash and restart until the faults end.
+
+    Attributes:
+        count: The faults and outcomes, by kind.
+    """
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        hosts: dict[NodeId, Host],
+        protocol: ProtocolChecker,
+        history: History,
+        parameters: ClientParameters,
+    ) -> None:
+        self.count: Counter[str] = Counter()
+        self._scheduler, self._hosts, self._history, self._parameters = scheduler, hosts, history, parameters
+        self._random = random = scheduler.stream("leases")
+        self._checker = LeaseChecker(scheduler, protocol, history, hosts.values())
+        self._running: dict[Process, tuple[Program, Program]] = {}
+        """The live processes, each with its worker and its holder."""
+        self._next_number = FIRST_NUMBER
+        self._mean_gap_s = random.choice((0.3, 1.0, 5.0))
+        self._fault_in_flight_rate = random.choice((0.0, 0.05, 0.2))
+        self._is_healed = False
+        # Below cluster version 11 no reply has the lease's length, so a worker must not assume a longer one.
+        self._is_unfinalized = next(iter(hosts.values())).options.founding_version == CLUSTER_VERSION_10
+        self._queues = [Leased._jobs, OldKinds._jobs, *([] if self._is_unfinalized else [LongLease._jobs])]
+
+    def start(self) -> None:
+        for _ in range(self._random.randint(2, 3)):
+            self._start_process()
+        self._schedule_fault()
+
+    def _start_process(self) -> None:
+        number, self._next_number = self._next_number, self._next_number + 1
+        random = self._scheduler.stream(f"lease process {number}")
+        process = Process(number, self._scheduler, self._hosts, self._history, self._parameters, random, self.count)
+        process.on_sent = partial(self._on_sent, process)
+        worker, holder = self._running[process] = Program(process, self._checker), Program(process, self._checker)
+        worker.work(random.choice(self._queues))
+        holder.hold_locks()
+
+    # --- faults ---
+
+    def _schedule_fault(self) -> None:
+        def inject() -> None:
+            if not self._is_healed:
+                self._inject(self._random.choice(list(self._running)))
+                self._schedule_fault()
+
+        self._scheduler.after(self._random.expovariate(1 / self._mean_gap_s), inject)
+
+    def _on_sent(self, process: Process) -> None:
+        """Aim some faults at the time between a command and its reply."""
+        if self._random.random() < self._fault_in_flight_rate:
+            self._scheduler.after(0.0, self._inject, process)
+
+    def _inject(self, process: Process) -> None:
+        if self._is_healed or process not in self._running:
+            return
+        if self._random.random() < 0.75:
+            self.count["holder_paused"] += 1
+            process.pause(LEASE.total_seconds() * self._random.choice((0.5, 0.5, 2.0)) * self._random.random())
+        else:
+            self.count["holder_killed"] += 1
+            process.kill()
+            del self._running[process]
+            self._start_process()
+
+    # --- after the faults ---
+
+    def heal(self, membership: Membership, up: Collection[NodeId]) -> None:
+        """Handle the end of the cluster's faults. Those of the processes end ``HEALTHY_CLUSTER_S`` later."""
+        for process in self._running:
+            process.io_loop.refresh_endpoints(membership, up)
+        self._scheduler.after(HEALTHY_CLUSTER_S, self._end_faults)
+
+    def _end_faults(self) -> None:
+        """Let each holder finish its attempt, and stop the workers once no job is left."""
+        self._is_healed = True
+        for process, (worker, holder) in self._running.items():
+            process.timeout_s = 10.0
+            worker.cancel_rate = holder.cancel_rate = 0.0
+            holder.is_stopped = True
+            worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
+        self._stop_workers_when_drained()
+
+    def _stop_workers_when_drained(self) -> None:
+        if self._checker.unfinished_jobs() == []:
+            for worker, _ in self._running.values():
+                worker.stop_worker()
+        else:
+            self._scheduler.after(_DRAIN_CHECK_S, self._stop_workers_when_drained)
+
+    def is_done(self) -> bool:
+        """Return whether every task of the live processes has ended."""
+        return not any(process.tasks for process in self._running)
+
+    def check_done(self) -> None:
+        """Check that no job and no waiter has starved."""
+        if jobs := [] if self.is_done() else self._checker.unfinished_jobs():
+            raise violation("no job starves", f"long after the faults ended, {jobs[0]} is neither done nor dead")
+        if numbers := [process.number for process in self._running if process.tasks]:
+            raise violation("progress", f"long after the faults ended, processes {numbers} still wait for a lease")
+
+    def check_final_state(self) -> None:
+        """Check that no command has run late and left something behind."""
+        self._checker.check_state()

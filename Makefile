@@ -50,7 +50,7 @@ sim-recipes: env  ## check the promises of the locks and the queue in the simula
 	$(BIN)/replog sim --seeds 0:40 --state-machine tests.unit.recipes.audited:Audited
 
 sim-migration: env  ## migrate a service with indexes in the simulator on 200 seeds
-	$(BIN)/replog sim --seeds 0:200 --state-machine tests.unit.service.migrating:Second
+	$(BIN)/replog sim --seeds 0:200 --steps 10000 --state-machine tests.unit.service.migrating:Second
 
 sim-leases: env  ## simulate workers and lock holders on 2,000 seeds (about 15 minutes on two cores)
 	$(BIN)/replog sim --seeds 0:2000 --state-machine replog.sim.leases:Leased

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
 from replog.service.context import current_frame, has_cluster_version
+from replog.service.methods import ADDED_ATTRIBUTE
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 
@@ -36,6 +37,8 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
                 )
             return function(*args, **kwargs)
 
+        if not keyword:
+            vars(gated)[ADDED_ATTRIBUTE] = True
         return cast("_F", gated)
 
     return decorate

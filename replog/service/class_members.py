@@ -15,7 +15,7 @@ from typing import Any, Final
 from .annotations import Resolver, type_variables
 from .index import Index
 from .method_lookup import METHOD_ATTRIBUTE
-from .methods import MARKER_ATTRIBUTE, Marker, Method
+from .methods import ADDED_ATTRIBUTE, MARKER_ATTRIBUTE, Marker, Method
 from .table import Table
 
 _RESERVED: Final = frozenset({"apply", "query", "violations", "migrate_step", "check_state", "now", "version"})
@@ -65,10 +65,12 @@ def _markers(definitions: Sequence[tuple[type, Any]]) -> list[tuple[type, Any, M
     """Select the definitions of one method that are a command, query or invariant, and add their decorator's settings.
 
     ``definitions`` holds a (class, value) pair for each class that defines the name, subclasses first. An override
-    without a decorator inherits the decorator of the method that it overrides.
+    without a decorator inherits the decorator of the method that it overrides, unless a release added that one.
     """
     marked: list[tuple[type, Any, Marker]] = []
     for owner, value in reversed(definitions):
+        if marked and hasattr(marked[0][1], ADDED_ATTRIBUTE):
+            marked = []
         if not inspect.isfunction(value):
             if hasattr(getattr(value, "__func__", None), MARKER_ATTRIBUTE):
                 raise TypeError(

@@ -28,6 +28,8 @@ _RESULT: Final = 0
 _REJECTION: Final = 1
 _NO_RESULT: Final = pack((_RESULT, None))
 MARKER_ATTRIBUTE: Final = "_replog_marker"
+ADDED_ATTRIBUTE: Final = "_replog_is_added"
+"""Marks a method that a release added to a recipe. A subclass may already have a plain method of that name."""
 
 
 class Marker(NamedTuple):

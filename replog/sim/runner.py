@@ -134,6 +134,7 @@ class Simulation:
             is_deploy_given=deployed is not None,
             # The oldest cluster version has no timers, and no service has ever run on it.
             may_start_old=version_range(machine)[0] == 1 and not self.is_service,
+            has_migration=self.is_service and len(set(version_range(machine))) > 1,
         )
         if has_leases:
             drawn = adapt(drawn, self.scheduler)

@@ -73,6 +73,7 @@ def draw(
     are_commands_long: bool = False,
     is_deploy_given: bool = False,
     may_start_old: bool = True,
+    has_migration: bool = False,
 ) -> SwarmParameters:
     """Choose all parameters of a simulation except its fault schedule.
 
@@ -82,6 +83,7 @@ def draw(
         are_commands_long: Whether commands can be large. If not, queues may fit only a few short commands.
         is_deploy_given: Whether the user has named code to deploy. If not, the seed decides whether there are deploys.
         may_start_old: Whether the state machine can run at the oldest cluster version, that is, has version 1.
+        has_migration: Whether the state machine is a service with several versions, which most seeds then upgrade.
     """
     membership = _draw_membership(scheduler, replicas)
     if are_members_changed is None:
@@ -102,7 +104,7 @@ def draw(
         node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long) for node in nodes
     }
     upgrades = scheduler.stream("has upgrades")
-    if upgrades.random() < (OLD_UPGRADE_RATE if is_old else UPGRADE_RATE) and not is_deploy_given:
+    if upgrades.random() < (OLD_UPGRADE_RATE if is_old or has_migration else UPGRADE_RATE) and not is_deploy_given:
         rollback_rate = upgrades.choice((0.02, 0.3))
         hosts = {node: attrs.evolve(options, rollback_rate=rollback_rate) for node, options in hosts.items()}
     return SwarmParameters(

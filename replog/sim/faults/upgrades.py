@@ -10,6 +10,7 @@ from collections.abc import Collection
 
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
 from replog.paxos.ballot import NodeId
+from replog.service.service import Service
 from replog.sim.host.client_connections import SimLink
 from replog.wire.client_messages import NodeMessage
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
@@ -19,6 +20,8 @@ from .targets import FaultTargets
 _WATCH_INTERVAL_S = 0.2
 _ROLLING_RESTART_RATE = 0.8
 """The probability that a request is accompanied by the restart of a node that runs outdated code."""
+_SERVICE_SLOTS_MIN = 4
+"""A service is upgraded only after this many slots, so that its first version has stored rows to migrate."""
 
 
 class UpgradeOperator:
@@ -32,6 +35,8 @@ class UpgradeOperator:
         self._mean_gap_s = self._random.choice((0.02, 0.05, 0.2))
         self._links: dict[NodeId, SimLink] = {}
         self._failures = 0
+        machine = next(iter(targets.hosts.values())).workload.machine()
+        self._slots_min = _SERVICE_SLOTS_MIN if isinstance(machine, Service) else 0
 
     def start(self) -> None:
         self._targets.after(self._random.expovariate(1 / self._mean_gap_s), self._act)
@@ -39,6 +44,8 @@ class UpgradeOperator:
     def _act(self) -> None:
         self.start()
         hosts = [self._targets.hosts[node] for node in self._targets.membership.members]
+        if not any(host.is_up and host.applied_through >= self._slots_min for host in hosts):
+            return
         outdated = [host for host in hosts if host.is_up and host.release.is_outdated]
         if outdated and self._random.random() < _ROLLING_RESTART_RATE:
             host = self._random.choice(outdated)

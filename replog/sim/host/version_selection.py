@@ -13,6 +13,7 @@ from random import Random
 
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, Records, read_versions
 from replog.apply.metadata import read_meta
+from replog.service.service import Service
 from replog.state_machine import StateMachine, version_range
 
 from .options import HostOptions
@@ -45,7 +46,8 @@ class VersionSelection:
     def choose(self, machine: StateMachine, store: Records, *, is_founder: bool) -> None:
         """Choose the release of replog and the machine versions for this node's next start, as in a rolling upgrade.
 
-        The first start uses the oldest ones, and later starts choose at random.
+        The first start uses the oldest ones, and later starts choose at random. A service keeps the oldest until its
+        cluster is founded, because a cluster that is founded at the newest version never migrates.
 
         Args:
             is_founder: Whether the node has been a member from the start. Only those ever ran the previous release.
@@ -56,7 +58,8 @@ class VersionSelection:
         has_refused, self.has_refused, self.is_previous = self.has_refused, False, False
         if has_refused or not options.rollback_rate:
             return
-        if is_first_start or random.random() < options.rollback_rate:
+        is_unfounded_service = isinstance(machine, Service) and read_versions(store).cluster == BASE_CLUSTER_VERSION
+        if is_first_start or is_unfounded_service or random.random() < options.rollback_rate:
             can_open = is_founder and read_meta(store).apply_version == BASE_CLUSTER_VERSION
             self.is_previous = can_open and options.founding_version == BASE_CLUSTER_VERSION
             self.machine_range = oldest, oldest

@@ -221,3 +221,18 @@ def test_the_longest_lease_and_backoff_work() -> None:
     app.call(Forever.mail.take)
     assert app.call(Forever.mail.fail, 1, 1)
     assert app.call(Forever.mail.counts)["delayed"] == 1
+
+
+def test_a_plain_method_of_a_subclass_stays_plain_if_a_release_adds_its_name():
+    class Mail(Queue[str]):
+        def schedule(self, texts):
+            return [self.push(text) for text in texts]
+
+    class Office(replog.Service):
+        mail = Mail()
+
+        @replog.command
+        def send(self) -> list[int]:
+            return self.mail.schedule(text for text in "ab")
+
+    assert Sandbox(Office()).call(Office.send) == [1, 2]

@@ -1,4 +1,4 @@
-"""Mutants of the client, which its tests without sockets must catch."""
+"""Mutants of the client, which its unit tests must catch."""
 
 from __future__ import annotations
 
@@ -19,7 +19,29 @@ def _mutant(name: str, path: str, old: str, new: str) -> Mutant:
     return Mutant(name, 0, (Change(path, old, new),), tests=TESTS)
 
 
+def _lending_mutant(name: str, path: str, old: str, new: str) -> Mutant:
+    return Mutant(name, 0, (Change(path, old, new),), tests=("tests/unit/client/threads/test_lender.py",))
+
+
 MUTANTS = (
+    _lending_mutant(
+        "a blocking caller's command is queued again after the protocol has adopted it",
+        "client/threads/lender.py",
+        "request.waiter.is_queued = True",
+        "pass",
+    ),
+    _lending_mutant(
+        "a blocking caller returns the error text of a failed command as its reply",
+        "client/core/fast_path.py",
+        "sequence, 1)\n            and not reply.failed",
+        "sequence, 1)",
+    ),
+    _lending_mutant(
+        "a blocking caller accepts an answer from before its min_slot",
+        "client/core/fast_path.py",
+        "reply.applied_through >= request.min_slot",
+        "True",
+    ),
     _mutant(
         "a client requeues calls that may have run when their session expires",
         SESSION,

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import select
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -43,7 +44,7 @@ RECALL_S_MAX: Final = 0.1
 
 def _readable(*descriptors: int) -> Callable[[float], object]:
     """Return a function that waits some milliseconds for data on any of the sockets. Its result is true if there is."""
-    if not hasattr(select, "poll"):  # Windows, where ``select`` takes descriptors of any number
+    if sys.platform == "win32" or not hasattr(select, "poll"):  # Only there does ``select`` take any descriptor.
         return lambda timeout_ms: select.select(descriptors, (), (), timeout_ms / 1000)[0]
     poller = select.poll()
     for descriptor in descriptors:

@@ -65,4 +65,22 @@ MUTANTS = (
         "if versions.newest_machine > self.local",
         "if versions.machine > self.local",
     ),
+    _mutant(
+        "a prepared migration keeps a dropped table", STEPS, "dropped = _dropped_tables(layout, old) |", "dropped ="
+    ),
+    _mutant("a corrected preparation keeps the second copies", STEPS, "[COPY, *sorted(", "[None, *sorted("),
+    _mutant(
+        "a scan of a second copy has the wrong bounds",
+        INDEX,
+        "start and source + start, stop and source + stop",
+        "start, stop",
+    ),
+    _mutant("a preparation continues with other indexes", STEPS, ' if cursor.startswith(checksum) else b""', ""),
+    _mutant(
+        "a version counts as in force during its preparation",
+        "node/deploys/upgrades.py",
+        "UpgradeState.PROPOSED if versions.is_preparing else ",
+        "",
+        ("tests/unit/node/deploys/test_upgrades.py",),
+    ),
 )

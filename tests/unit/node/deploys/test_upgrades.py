@@ -19,6 +19,7 @@ from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeS
 from replog.wire.version_negotiation import BASE_PROFILE, Profile
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers
+from tests.unit.service.migrating import Second
 
 OLD, NEW = BASE_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION
 
@@ -182,3 +183,19 @@ def test_a_node_stops_if_its_code_turns_out_to_be_too_new_although_no_version_ha
     node.driver.applier.refutation = Refutation(3, 3, b"", b"", "", is_explained=True, is_outdated=True)
     with pytest.raises(UnsupportedVersion):
         node.driver.upgrades.step(cluster.clock.now_s)
+
+
+def test_an_activation_counts_as_proposed_until_its_preparation_has_ended() -> None:
+    """A caller whose timeout ends takes ``MIGRATING`` to mean that the version is in force."""
+    cluster = Drivers(machine=lambda _clock: Second(), founding_version=OLD)
+    leader = cluster.leader()
+    while ask(cluster, leader).state is not UpgradeState.DONE:
+        cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
+        exchange_profiles(cluster)
+    before = len(leader.received(UpgradeAnswer))
+    for _ in range(200):
+        leader.request(UpgradeRequest(1, 2))
+        for node in cluster.nodes:
+            node.turn()
+    phases = {(answer.state, answer.machine_version) for answer in leader.received(UpgradeAnswer)[before:]}
+    assert phases == {(UpgradeState.PROPOSED, 1), (UpgradeState.MIGRATING, 2), (UpgradeState.DONE, 2)}

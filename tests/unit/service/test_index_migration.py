@@ -290,3 +290,20 @@ def test_a_migration_with_a_preparation_deletes_a_dropped_table():
     sandbox = with_numbers(1, 2)
     sandbox.upgrade(Words())
     assert stored(sandbox) == {}
+
+
+def test_a_write_to_a_table_without_an_index_reaches_the_upcoming_one():
+    class Indexed(replog.Service, version=2, previous=Numbers):
+        numbers = replog.Table[int, int]()
+        by_value = numbers.index(abs)
+
+        @replog.query
+        def find(self, number: int) -> list[int]:
+            return [key for key, _ in self.by_value.find(number)]
+
+    sandbox, last = with_numbers(1, 2, 3, 4, 5), 1
+    sandbox.restart(Indexed())
+    for versions in steps(sandbox):
+        if versions.is_preparing:
+            sandbox.call(Numbers.put, 0, last := last + 10)
+    assert sandbox.call(Indexed.find, last) == [0]

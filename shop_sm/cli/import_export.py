@@ -5,11 +5,12 @@ from __future__ import annotations
 import csv
 import io
 import sys
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
+import attrs
 from cyclopts import Parameter
 
 from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, note
@@ -20,6 +21,7 @@ from shop_sm.results import NeedsUpgrade
 from shop_sm.tools import cdnow_dataset
 from shop_sm.tools.concurrent_requests import Sender
 from shop_sm.tools.csv_files import orders, products
+from shop_sm.tools.csv_files.formula_escaping import keyword
 from shop_sm.tools.csv_files.order_spool import FileOrder, OrderSpool, open_spool
 from shop_sm.tools.csv_files.reader import Options, Reader
 from shop_sm.tools.csv_files.table import Format
@@ -38,6 +40,10 @@ Columns = Annotated[
     list[str] | None,
     Parameter(negative=(), metavar="FIELD=HEADER", help="Read a field from this column. Can be repeated."),
 ]
+Statuses = Annotated[
+    list[str] | None,
+    Parameter(negative=(), metavar="WORD=STATUS", help="Read a status of the file as this one. Can be repeated."),
+]
 DryRun = Annotated[bool, Parameter(help="Check the file and compare it with the shop, but write nothing.")]
 
 EXPORTED_PER_PAGE = 500
@@ -49,6 +55,7 @@ def import_product(
     *,
     currency: Currency = "",
     column: Columns = None,
+    status: Statuses = None,
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
     update: bool = False,
@@ -68,6 +75,7 @@ def import_product(
         update: Change the products that differ from the file.
     """
     options = options_of(products.PRODUCT_TABLE, currency, column, decimal_mark, date_order)
+    options = attrs.evolve(options, statuses=statuses_of(status, products.OWN_STATUSES))
     with reading(file):
         found = products.read_products(file, options)
     report = Report("product", found.format, found.notes, is_dry_run=dry_run)
@@ -98,6 +106,7 @@ def import_order(
     *,
     currency: Currency = "",
     column: Columns = None,
+    status: Statuses = None,
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
     skip_changed: bool = False,
@@ -119,6 +128,7 @@ def import_order(
         skip_changed: Import the new orders even if others differ from the shop. Those stay as they are.
     """
     options = options_of(orders.ORDER_TABLE, currency, column, decimal_mark, date_order)
+    options = attrs.evolve(options, statuses=statuses_of(status, orders.OWN_STATUSES))
     with reading(file), open_spool() as spool:
         with ProgressBar(None) as bar:
             if not (options.columns or skip_changed) and cdnow_dataset.is_cdnow_file(file):
@@ -175,6 +185,18 @@ def options_of(
         if mapping.setdefault(field, header) != header:
             raise ConfigError(f"--column {field} is given twice")
     return Options(currency.upper(), mapping, decimal_mark or "", date_order or "")
+
+
+def statuses_of(texts: list[str] | None, own: Collection[str]) -> dict[str, str]:
+    """Validate the ``--status`` options against the shop's ``own`` statuses. Raises ``ConfigError``."""
+    mapping: dict[str, str] = {}
+    for text in texts or ():
+        word, _, status = map(keyword, text.rpartition("="))
+        if not word or status not in own:
+            raise ConfigError(f"--status must be WORD=STATUS, not {text!r}; the statuses are {', '.join(own)}")
+        if mapping.setdefault(word, status) != status:
+            raise ConfigError(f"--status {word} is given twice")
+    return mapping
 
 
 @asynccontextmanager

@@ -36,7 +36,8 @@ from .output import counted
 
 DecimalMark = Annotated[Literal[".", ","] | None, Parameter(help="Needed only if the file does not show it.")]
 DateOrder = Annotated[
-    Literal["dmy", "mdy"] | None, Parameter(help="Day first or month first. Needed only if the file does not show it.")
+    Literal["dmy", "mdy", "ymd"] | None,
+    Parameter(help="Day, month or year first. Needed only if the file does not show it."),
 ]
 
 NAME_CHARS_MAX = 40

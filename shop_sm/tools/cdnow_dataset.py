@@ -40,7 +40,8 @@ from shop_sm.limits import DAY_MAX
 from shop_sm.model.money import format_money
 from shop_sm.results import AdjustmentDiffers
 
-from .csv_files.formula_escaping import read_id
+from .csv_files.currency_names import currencies_of
+from .csv_files.formula_escaping import read_id, without_zero_fraction
 from .csv_files.import_diagnostics import FileError, Findings
 from .csv_files.number_and_date_parsing import DAY_MS, EPOCH
 from .csv_files.reader import Options, Reader, note_leading_zeros
@@ -114,6 +115,11 @@ def read_purchases(path: Path, reader: Reader | None = None) -> list[Purchase]:
     """
     reader = reader or Reader(Options())
     with open_table(path, [FORMAT], {}, reader.findings) as table:
+        for header, unit in table.units.items():
+            if CURRENCY not in currencies_of(unit):
+                raise FileError(
+                    f"{header!r} is not in {CURRENCY}; add an order and a sku column for `shop order import`"
+                )
         rows = list(table.rows)
     if table.ignored not in ([], ["number_in_sample"]):
         reader.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")
@@ -132,7 +138,7 @@ def read_purchases(path: Path, reader: Reader | None = None) -> list[Purchase]:
 
 
 def read_purchase(row: Row, reader: Reader) -> Purchase:
-    customer = read_id("customer_id", row["customer_id"])
+    customer = read_id("customer_id", without_zero_fraction(row["customer_id"]))
     if not (customer.isascii() and customer.isdigit() and len(customer) <= CUSTOMER_DIGITS_MAX):
         raise ValueError(f"customer_id {customer[:40]!r} is not a number of up to {CUSTOMER_DIGITS_MAX} digits")
     day = reader.notation.moment(row["date"]).day

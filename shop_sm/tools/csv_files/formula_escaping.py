@@ -6,6 +6,7 @@ put an apostrophe before such a cell, as WooCommerce does, and imports remove it
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import re
 import unicodedata
@@ -22,6 +23,7 @@ FLOAT_ID = re.compile(r"([0-9]+)[.,]0+")
 ROUNDED_ID = re.compile(r"[0-9]([.,][0-9]+)?[Ee]\+[0-9]+")
 ESCAPED = re.compile(rf"'+({FORMULA}|[0-9][0-9.,Ee+-]*$)")
 NEEDS_ESCAPE = re.compile(rf"{FORMULA}|{ESCAPED.pattern}|({FLOAT_ID.pattern}|{ROUNDED_ID.pattern})$")
+CACHED_KEYWORDS_MAX = 256
 NO_VALUE = ("", "null", "nan", "n/a", "#n/a", "none")
 
 
@@ -47,20 +49,32 @@ def read_text(cell: str) -> str:
 
 
 def read_id(field: str, cell: str) -> str:
-    """Read an ID. ``501.0``, as written for a numeric column with gaps, is ``501``. Raises ``ValueError``."""
+    """Read an ID as it is written. Raises ``ValueError`` if a spreadsheet has dropped some of its digits."""
     if ROUNDED_ID.fullmatch(cell):
         raise ValueError(f"{field} {cell!r} was rounded by a spreadsheet; export the column as text")
+    return read_text(cell)
+
+
+def without_zero_fraction(cell: str) -> str:
+    """Return ``501`` for ``501.0``, and any other cell unchanged."""
     whole = FLOAT_ID.fullmatch(cell)
-    return whole[1] if whole else read_text(cell)
+    return whole[1] if whole else cell
+
+
+@functools.lru_cache(CACHED_KEYWORDS_MAX)
+def keyword(cell: str) -> str:
+    """Reduce a keyword to lower-case words without accents, and drop WooCommerce's prefix ``wc-``."""
+    letters = unicodedata.normalize("NFKD", without_zero_fraction(read_text(cell)).casefold())
+    plain = "".join(one for one in letters if not unicodedata.combining(one))
+    return re.sub("(?<=[a-z])[ _-]", " ", plain).removeprefix("wc ")
 
 
 def read_choice(field: str, cell: str, choices: Mapping[str, Choice]) -> Choice:
-    """Look up a keyword in any letter case. Raises ``ValueError`` if it is unknown."""
+    """Look up a keyword in any spelling. Raises ``ValueError`` if it is unknown."""
     try:
-        return choices[re.sub("(?<=[a-z])[ _-]", " ", read_id(field, cell).casefold())]
+        return choices[keyword(cell)]
     except KeyError:
-        advice = "; --column status= ignores the column" if field == "status" else ""
-        raise ValueError(f"{field} {cell[:40]!r} is not one of {', '.join(filter(None, choices))}{advice}") from None
+        raise ValueError(f"{field} {cell[:40]!r} is not one of {', '.join(filter(None, choices))}") from None
 
 
 def shortened(text: str, bytes_max: int) -> str:

@@ -10,11 +10,13 @@ import datetime
 import functools
 import re
 import unicodedata
+from collections.abc import Callable
 from decimal import Decimal
 from typing import NamedTuple
 
 from shop_sm.model.currencies import DECIMALS
 
+from .currency_names import currencies_of
 from .formula_escaping import unescaped
 from .import_diagnostics import FileError
 
@@ -29,11 +31,6 @@ NUMBER = re.compile(
     rf"(?P<exponent>[eE][-+]?[0-9]{{1,2}})? ?(?P<after>{UNIT})?(?P<c>[-)])?"
 )
 GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:([.,' ])(?:[0-9]{2,3}\1)*)[0-9]{3}")
-SYMBOLS = {
-    "$": "USD CAD AUD NZD SGD HKD MXN ARS CLP COP TWD", "US$": "USD", "C$": "CAD", "CA$": "CAD", "A$": "AUD",
-    "AU$": "AUD", "NZ$": "NZD", "R$": "BRL", "€": "EUR", "£": "GBP", "¥": "JPY CNY", "₹": "INR", "₩": "KRW",
-    "KR": "SEK NOK DKK ISK", "ZŁ": "PLN",
-}  # fmt: skip
 
 MONTHS = "january february march april may june july august september october november december".split()  # noqa: SIM905
 TIME = (
@@ -52,6 +49,7 @@ DATES = [
         r"(?P<month>[a-z]{3,9})\.? (?P<day>\d{1,2}),? (?P<year>\d{4})",
     )
 ]
+YEAR_FIRST = re.compile(r"(\d\d)([-/.]) ?(\d{1,2}|[a-z]{3})\2 ?(\d{1,2})(?!\d)(.*)", re.IGNORECASE | re.ASCII)
 
 
 class Moment(NamedTuple):
@@ -70,10 +68,12 @@ class Notation:
 
     Args:
         decimal_mark: ``.`` or ``,`` if the user gave it.
-        date_order: ``dmy`` or ``mdy`` if the user gave it.
+        date_order: ``dmy``, ``mdy`` or ``ymd`` if the user gave it.
+        note: Receives a warning about a cell that has a second, less usual reading.
     """
 
-    def __init__(self, decimal_mark: str = "", date_order: str = "") -> None:
+    def __init__(self, decimal_mark: str = "", date_order: str = "", note: Callable[[str], None] | None = None) -> None:
+        self._note = note
         self._given_mark, self._given_order = decimal_mark, date_order
         self._marks: set[str] = set()
         self._orders: set[str] = set()
@@ -100,7 +100,7 @@ class Notation:
     def money(self, field: str, cell: str, currency: str) -> Decimal:
         """Read an amount in minor units, which may have a fraction. Floating-point noise is rounded away."""
         readings, unit = _number(cell)
-        if unit and currency not in SYMBOLS.get(unit, unit).split():
+        if unit and currency not in currencies_of(unit):
             raise ValueError(f"{field} {cell!r} is not an amount of {currency}; pass the file's --currency")
         is_usual = DECIMALS[currency] == 3 or (DECIMALS[currency] == 0 and "," in cell)  # 1.200 KWD, 1,200 JPY
         if is_usual and "." in readings and "," not in (self._given_mark, *self._marks):
@@ -123,6 +123,23 @@ class Notation:
 
     def moment(self, cell: str) -> Moment:
         """Read a date with an optional time and time zone."""
+        year_first = _year_first(cell)
+        if self._given_order == "ymd" and YEAR_FIRST.fullmatch(_plain(cell)):
+            if year_first is None:
+                raise ValueError(f"date {cell!r} is not valid in the file's date format, ymd")
+            return year_first
+        if year_first is None or self._given_order:
+            return self._usual_moment(cell)
+        advice = "if the year comes first, pass --date-order ymd"
+        try:
+            moment = self._usual_moment(cell)
+        except (ValueError, FileError) as error:
+            raise type(error)(f"{error}; {advice}") from None
+        if moment != year_first and self._note:
+            self._note(f"the last two digits of the date are read as its year; {advice}")
+        return moment
+
+    def _usual_moment(self, cell: str) -> Moment:
         readings = _date(cell)
         if "" in readings:
             return readings[""]
@@ -195,6 +212,17 @@ def _date(cell: str) -> dict[str, Moment]:
         dates = {"dmy": (parts["first"], parts["other"]), "mdy": (parts["other"], parts["first"])}
     moments = {order: _moment(parts, day, month) for order, (day, month) in dates.items()}
     return {order: moment for order, moment in moments.items() if moment is not None}
+
+
+@functools.lru_cache(CACHED_CELLS_MAX)
+def _year_first(cell: str) -> Moment | None:
+    """Parse a date that starts with a year of two digits, such as ``26/01/15``."""
+    match = YEAR_FIRST.fullmatch(_plain(cell))
+    if match is None:
+        return None
+    year, _, month, day, time = match.groups()
+    parts = re.fullmatch(TIME, time, re.IGNORECASE | re.ASCII)
+    return _moment(parts.groupdict("") | {"year": year}, day, month) if parts else None
 
 
 def _moment(parts: dict[str, str], day: str, month: str) -> Moment | None:

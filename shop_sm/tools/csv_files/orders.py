@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import datetime
+import itertools
+import shlex
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -16,11 +19,24 @@ from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_order
 from shop_sm.order_status import Status
 
-from .formula_escaping import clean, customer_id, derived_id, escaped, read_choice, read_id, shortened, unescaped
+from .formula_escaping import (
+    clean,
+    customer_id,
+    derived_id,
+    escaped,
+    keyword,
+    read_choice,
+    read_id,
+    shortened,
+    unescaped,
+    without_zero_fraction,
+)
+from .import_diagnostics import FileError
 from .number_and_date_parsing import DAY_MS
 from .order_spool import FileOrder, OrderSpool
 from .reader import Options, Reader, Watch, note_leading_zeros
-from .table import Format, Row, open_table
+from .table import Format, Row, Table, key_of, open_table
+from .translations import CURRENCY_HEADERS, ORDER_HEADERS, ORDER_STATUSES, translated
 
 CHARGES = ("order_shipping", "order_tax", "order_discount", "order_refunded")
 """Amounts of the whole order. Without the prefix, a file's ``tax`` of one line would be taken for one of them."""
@@ -28,20 +44,27 @@ ADDRESS = ("Name", "Company", "Address1", "Address2", "Zip", "City", "Province",
 
 ORDER_TABLE = Format(
     "CSV",
-    {
-        "order": "order|order id|order number|order no|invoice|invoice no|invoice number",
-        "date": "date|order date|invoice date",
-        "customer": "customer|customer id|customer email|email",
-        "sku": "sku|stock code|product code|product id",
-        "quantity": "quantity|qty",
-        "price": "price|unit price",
-        "total": "total|line total",
-        "currency": "currency",
-        "status": "status|order status",
-        "product_name": "product_name|description",
-        **{field: field for field in (*CHARGES, "ship_to")},
-    },
-    required=("order", "date", "sku", "quantity", "price|total"),
+    translated(
+        {
+            "order": "order|order id|order number|order no|invoice|invoice no|invoice number",
+            "date": "date|order date|invoice date",
+            "customer": "customer id|customer number|customer no|customer nr|customer code|customer ref|client id"
+            "|customer|customer email|email",
+            "email": "customer email|email",
+            "sku": "sku|stock code|product code|product id",
+            "quantity": "quantity|qty",
+            "price": "price|unit price",
+            "total": "total",
+            "line_total": "line total",
+            "order_total": "",
+            "currency": CURRENCY_HEADERS,
+            "status": "status|order status|post status",
+            "product_name": "product_name|description",
+            **{field: field for field in (*CHARGES, "ship_to")},
+        },
+        ORDER_HEADERS,
+    ),
+    required=("order", "date", "sku", "quantity", "price|total|line_total|order_total"),
     foreign=dict.fromkeys(("Handle+Title", "Regular price+Type"), "the file has products; use `shop product import`"),
 )
 SHOPIFY_ORDERS = Format(
@@ -68,14 +91,18 @@ SHOPIFY_ORDERS = Format(
     required=("order", "date", "quantity", "price", "payment"),
 )
 WATCHED_EVERY = 1_024
-EXPORTED = [field for field in ORDER_TABLE.columns if field != "total"]
-OF_LINE = ("sku", "quantity", "price", "total", "product_name")
-NUMBERS = ("quantity", "price", "total", "order_total", *CHARGES)
+EXPORTED = [field for field in ORDER_TABLE.columns if field not in ("email", "total", "line_total", "order_total")]
+LINE_AMOUNTS = ("price", "total", "line_total")
+OF_LINE = ("sku", "quantity", *LINE_AMOUNTS, "product_name", "email")
+NUMBERS = ("quantity", *LINE_AMOUNTS, "order_total", *CHARGES)
 
-STATUSES = {status.name.lower().replace("_", " "): status for status in Status} | {
+OWN_STATUSES = {keyword(status.name): status for status in Status}
+STATUSES = OWN_STATUSES | {
     "pending": Status.PLACED, "unpaid": Status.PLACED, "on hold": Status.PLACED, "processing": Status.PAID,
     "fulfilled": Status.SHIPPED, "completed": Status.DELIVERED, "complete": Status.DELIVERED,
-    "canceled": Status.CANCELLED, "failed": Status.CANCELLED,
+    "canceled": Status.CANCELLED, "failed": Status.CANCELLED, "pending payment": Status.PLACED,
+    **dict.fromkeys(("draft", "checkout draft", "auto draft", "trash"), Status.CANCELLED),
+    **{keyword(word): status for status, words in ORDER_STATUSES.items() for word in words.split("|")},
 }  # fmt: skip
 PAYMENTS = {
     **dict.fromkeys(("paid", "partially refunded"), Status.PAID),
@@ -96,24 +123,62 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
     """
     reader = Reader(options)
     columns = dict(options.columns)
-    if columns.get("price") or columns.get("total"):
-        columns = {"price": "", "total": "", **columns}  # choosing one of the two excludes the other
+    if any(map(columns.get, LINE_AMOUNTS)):
+        columns = dict.fromkeys(LINE_AMOUNTS, "") | columns  # choosing one excludes the others
     with open_table(path, (SHOPIFY_ORDERS, ORDER_TABLE), columns, reader.findings) as table:
         if table.format is ORDER_TABLE:
             reader.note_columns(table)
         if "customer" not in table.headers:
             reader.findings.note("no column was recognised for customer, so all orders are those of guests")
+        if table.format is ORDER_TABLE and "status" not in table.headers and table.ignored:
+            reader.findings.note("no column was recognised for status, so all orders are delivered, and are revenue")
+        reader.units = table.units
         spool.add_rows(observed(table.rows, reader, watch))
     customers: dict[str, int] = {}
-    for name, rows in spool.rows_by_order():
+    emails: dict[str, str] = {}
+    totals = RepeatedTotals()
+    is_export = all(key_of(table.headers.get(field, "")) == key_of(field) for field in EXPORTED)
+    for _, rows in spool.rows_by_order():
         with reader.reading(rows[0][0]):
-            one = read_order(name, rows, reader)
-            customers.setdefault(one.order.customer, one.lines[0])
+            one = read_order(reader.id("order", rows[0][1]["order"]), rows, reader, is_export=is_export)
+            customer, email = one.order.customer, rows[0][1].get("email", "").lower()
+            customers.setdefault(customer, one.lines[0])
+            if customer and email and emails.setdefault(customer, email) != email:
+                reader.note("the customer has another e-mail address too; to tell them apart, see --column customer=")
+            totals.observe(rows, one.order.currency, reader)
             spool.add_order(one)
         watch("checking orders", 1)
     reader.findings.check()
+    totals.check(table)
     note_leading_zeros(customers, reader.findings)
     return table.format.name, reader.findings.notes()
+
+
+class RepeatedTotals:
+    """Detects that a column such as ``Total`` has the total of the order, and not that of the line, on each row."""
+
+    def __init__(self) -> None:
+        self._orders: Counter[bool] = Counter()  # by whether all rows have the same total
+        self._first_line = 0
+
+    def observe(self, rows: Sequence[tuple[int, Row]], currency: str, reader: Reader) -> None:
+        if len(rows) > 1 and not any(row.get("price") or "line_total" in row or "total" not in row for _, row in rows):
+            totals = {reader.notation.money("total", row["total"], currency) for _, row in rows}
+            if any(totals):
+                self._orders[len(totals) == 1] += 1
+            if any(totals) and len(totals) == 1:
+                self._first_line = self._first_line or rows[0][0]
+                reader.note("all rows of the order have the same total, and they are added up")
+
+    def check(self, table: Table) -> None:
+        """Raise ``FileError`` if most orders of several rows have the same total on all of them."""
+        if self._orders[True] > self._orders[False]:
+            header = table.headers["total"]
+            of_order, of_line = (shlex.quote(f"{field}={header}") for field in ("order_total", "line_total"))
+            raise FileError(
+                f"line {self._first_line}: {header!r} is the same on all rows of the order, so it may be the order's "
+                f"total; pass --column {of_order} if it is, or --column {of_line} to add the rows up"
+            )
 
 
 def observed(rows: Iterator[tuple[int, Row]], reader: Reader, watch: Watch) -> Iterator[tuple[str, int, Row]]:
@@ -126,6 +191,7 @@ def observed(rows: Iterator[tuple[int, Row]], reader: Reader, watch: Watch) -> I
             if field in row:
                 reader.notation.observe_number(row[field])
         reader.notation.observe_date(row["date"])
+        reader.observe_ids(row)
         if not count % WATCHED_EVERY:
             watch("reading rows", WATCHED_EVERY)
         try:
@@ -134,7 +200,8 @@ def observed(rows: Iterator[tuple[int, Row]], reader: Reader, watch: Watch) -> I
             reader.findings.errors.add(line, str(error))
 
 
-def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> FileOrder:
+def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader, *, is_export: bool) -> FileOrder:
+    """Convert the rows of one order. ``is_export`` says that the file has the columns of ``shop order export``."""
     first_line, head = rows[0][0], order_cells(rows, reader)
     if not (name and head["date"]):
         raise ValueError(
@@ -145,16 +212,27 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> Fi
         reader.note("the date is in the future")
     check_repeats(name, rows, reader)
     shipping, tax, discount, refunded = (reader.money(head, one, currency) if head.get(one) else 0 for one in CHARGES)
+    shares: Sequence[int | None] = [None] * len(rows)
+    if "order_total" in head and head.keys().isdisjoint(LINE_AMOUNTS):
+        total_minor = reader.money(head, "order_total", currency)
+        reductions = discount if total_minor < 0 else abs(discount)
+        shares = shares_of(total_minor - shipping - tax + reductions, rows, reader)
     merged: dict[tuple[str, int], tuple[int, ImportedLine]] = {}
-    for reader.line, row in rows:
-        for line in read_lines(row, currency, reader):
+    for (reader.line, row), share in zip(rows, shares, strict=True):
+        for line in read_lines(row, currency, reader, share):
             number, known = merged.setdefault((line.sku, line.price_minor), (reader.line, line))
             if known is not line:
                 added = msgspec.structs.replace(known, quantity=known.quantity + line.quantity)
                 merged[line.sku, line.price_minor] = number, added
     reader.line = first_line
+    if min(discount, refunded) < 0 <= sum(line.quantity * line.price_minor for _, line in merged.values()):
+        if is_export:  # it writes a surcharge as a negative discount
+            reader.note("the discount or refund is negative, which in the shop's own export raises the total")
+        else:
+            reader.note("the discount or refund is negative, and is subtracted like a positive one")
+            discount, refunded = abs(discount), abs(refunded)
     address = [unescaped(head[field]) for field in ("ship_to", *ADDRESS) if head.get(field)]
-    customer = read_id("customer", head.get("customer", ""))
+    customer = reader.id("customer", head.get("customer", ""))
     if customer_id(customer).lower() not in ("", customer.lower()):
         reader.note("the customer is not a valid ID, so one is derived from it")
     order = ImportOrder(
@@ -164,7 +242,7 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> Fi
         currency,
         moment.at_ms,
         moment.utc_offset_min,
-        read_choice("status", head["status"], STATUSES) if head.get("status") else Status.DELIVERED,
+        reader.status(head["status"], STATUSES, ", ".join(OWN_STATUSES)) if head.get("status") else Status.DELIVERED,
         shipping,
         tax,
         discount,
@@ -173,6 +251,10 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader) -> Fi
     )
     if "payment" in head:
         order = from_shopify(order, head, reader)
+    if "order_total" in head:
+        order = with_total(order, reader.money(head, "order_total", currency), reader)
+    if "payment" in head and order.status is Status.REFUNDED:
+        order = msgspec.structs.replace(order, refunded_minor=0)
     if order.total_minor < 0 and order.status not in (Status.DELIVERED, Status.PLACED, Status.CANCELLED):
         order = msgspec.structs.replace(order, status=Status.DELIVERED)
     refusal = check_imported_order(order)
@@ -220,23 +302,40 @@ def value_of(field: str, cell: str, reader: Reader) -> object:
 
     A date is reduced to its day, because a cash register may give each row its own time. Text ignores letter case.
     """
-    return reader.notation.moment(cell).day if field == "date" else read_id(field, cell).casefold()
+    if field == "date":
+        return reader.notation.moment(cell).day
+    return read_id(field, without_zero_fraction(cell) if field in NUMBERS else cell).casefold()
 
 
-def read_lines(row: Row, currency: str, reader: Reader) -> list[ImportedLine]:
+def shares_of(goods_minor: int, rows: Sequence[tuple[int, Row]], reader: Reader) -> list[int]:
+    """Divide the value of an order's goods among its rows by their quantities, so that the sum stays exact."""
+    quantities = [abs(reader.notation.count("quantity", row["quantity"])) for _, row in rows]
+    if len(rows) > 1:
+        reader.note("the file has no prices, so the order's total is divided equally among its units")
+    if not any(quantities):
+        return [goods_minor, *quantities[1:]]
+    sums = [goods_minor * units // sum(quantities) for units in itertools.accumulate(quantities, initial=0)]
+    return [after - before for before, after in itertools.pairwise(sums)]
+
+
+def read_lines(row: Row, currency: str, reader: Reader, share_minor: int | None) -> list[ImportedLine]:
     """Convert a CSV row to order lines. Raises ``ValueError`` if the row is invalid.
 
     A row normally gives one line. If its total is not divisible by its quantity, it gives two lines whose unit prices
-    differ by one cent, so that the total stays exact.
+    differ by one cent, so that the total stays exact. ``share_minor`` is the total of a row without an amount.
     """
     name = reader.name(row.get("product_name", ""))
     sku = reader.sku(row.get("sku", "")) or (name and derived_id(name))
     if not sku:
         raise ValueError("sku is empty")
     quantity = reader.notation.count("quantity", row["quantity"])
-    has_price = bool(row.get("price")) or "total" not in row
+    if "line_total" in row:
+        row = row | {"total": row["line_total"]}
+    has_price = share_minor is None and (bool(row.get("price")) or "total" not in row)
     price = reader.notation.money("price", row["price"], currency) if has_price else None
-    if price is None or row.get("total"):
+    if share_minor is not None:
+        total_minor = share_minor
+    elif price is None or row.get("total"):
         total_minor = reader.money(row, "total", currency)
         if price is not None and abs(price * quantity - total_minor) > max(1, abs(quantity) / 2):
             raise ValueError(
@@ -247,7 +346,7 @@ def read_lines(row: Row, currency: str, reader: Reader) -> list[ImportedLine]:
         total_minor = reader.rounded(price * quantity)
     if quantity == 0:
         if total_minor:
-            raise ValueError(f"quantity is 0, but total is {row['total']!r}")
+            raise ValueError(f"quantity is 0, but total is {format_amount(total_minor, currency)}")
         return [ImportedLine(sku, 0, round(price or 0), name)]
     if quantity < 0 < total_minor:
         raise ValueError(
@@ -261,7 +360,7 @@ def read_lines(row: Row, currency: str, reader: Reader) -> list[ImportedLine]:
 
 
 def from_shopify(order: ImportOrder, head: Row, reader: Reader) -> ImportOrder:
-    """Set an order's status from Shopify's two statuses, and make its amounts add up to Shopify's total."""
+    """Set an order's status from Shopify's two statuses."""
     status = read_choice("Financial Status", head["payment"], PAYMENTS)
     fulfilment = head.get("fulfilment", "").casefold()
     is_shipped = read_choice("Fulfillment Status", fulfilment, IS_SHIPPED)
@@ -275,18 +374,17 @@ def from_shopify(order: ImportOrder, head: Row, reader: Reader) -> ImportOrder:
         reader.note("partly shipped, but listed to pack with all its lines")
     if "refunded" in head["payment"].casefold() and status is not Status.REFUNDED and not order.refunded_minor:
         reader.note("partly refunded, but the file has no Refunded Amount, so the full total counts as revenue")
-    tax_minor, discount_minor = order.tax_minor, order.discount_minor
-    if "order_total" in head:
-        excess_minor = order.total_minor + order.refunded_minor - reader.money(head, "order_total", order.currency)
-        if excess_minor == tax_minor:  # the prices include the tax
-            tax_minor = 0
-        elif excess_minor:
-            reader.note("the amounts do not add up to Total, which is kept; the difference is stored as a discount")
-            discount_minor += excess_minor
-    refunded_minor = 0 if status is Status.REFUNDED else order.refunded_minor
-    return msgspec.structs.replace(
-        order, status=status, tax_minor=tax_minor, discount_minor=discount_minor, refunded_minor=refunded_minor
-    )
+    return msgspec.structs.replace(order, status=status)
+
+
+def with_total(order: ImportOrder, total_minor: int, reader: Reader) -> ImportOrder:
+    """Make an order's amounts add up to the total that the file gives for it, which is before refunds."""
+    excess_minor = order.total_minor + order.refunded_minor - total_minor
+    if excess_minor == order.tax_minor:  # the prices include the tax
+        return msgspec.structs.replace(order, tax_minor=0)
+    if excess_minor:
+        reader.note("the amounts do not add up to Total, which is kept; the difference is stored as a discount")
+    return msgspec.structs.replace(order, discount_minor=order.discount_minor + excess_minor)
 
 
 def as_imported(order: OrderAnswer) -> ImportOrder:

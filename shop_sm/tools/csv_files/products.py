@@ -19,10 +19,11 @@ from shop_sm.limits import PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX
 from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_product
 
-from .formula_escaping import derived_id, escaped, read_choice, read_text, with_digest
+from .formula_escaping import derived_id, escaped, keyword, read_text, with_digest, without_zero_fraction
 from .number_and_date_parsing import DAY_MS
 from .reader import Options, Reader
-from .table import Format, Row, open_table
+from .table import Format, Row, key_of, open_table
+from .translations import CURRENCY_HEADERS, PRODUCT_HEADERS, translated
 
 Rows = list[tuple[int, Row]]
 
@@ -33,7 +34,7 @@ PRODUCT_TABLE = Format(
         "name": "name|product name|title",
         "price": "price|unit price",
         "stock": "stock|on hand|inventory|quantity|qty",
-        "currency": "currency",
+        "currency": CURRENCY_HEADERS,
         "status": "status",
         "picture_url": "picture_url",
     },
@@ -51,7 +52,9 @@ SHOPIFY_PRODUCTS = Format(
         "name": "Title",
         "price": "Variant Price|Price",
         "stock": "Variant Inventory Qty|Inventory quantity",
-        "currency": "currency",
+        "tracker": "Variant Inventory Tracker|Inventory tracker",
+        "backorders": "Variant Inventory Policy|Continue selling when out of stock|Inventory policy",
+        "currency": CURRENCY_HEADERS,
         "status": "Status",
         "published": "Published|Published on online store",
         "picture_url": "Variant Image|Variant image URL",
@@ -62,21 +65,25 @@ SHOPIFY_PRODUCTS = Format(
 )
 WOOCOMMERCE = Format(
     "WooCommerce products",
-    {
-        "id": "ID",
-        "type": "Type",
-        "sku": "SKU",
-        "name": "Name",
-        "price": "Regular price",
-        "sale_price": "Sale price",
-        "sale_starts": "Date sale price starts",
-        "sale_ends": "Date sale price ends",
-        "stock": "Stock",
-        "currency": "currency",
-        "status": "Published",
-        "picture_url": "Images",
-        "parent": "Parent",
-    },
+    translated(
+        {
+            "id": "ID",
+            "type": "Type",
+            "sku": "SKU",
+            "name": "Name",
+            "price": "Regular price",
+            "sale_price": "Sale price",
+            "sale_starts": "Date sale price starts",
+            "sale_ends": "Date sale price ends",
+            "stock": "Stock",
+            "currency": CURRENCY_HEADERS,
+            "status": "Published",
+            "picture_url": "Images",
+            "parent": "Parent",
+            "backorders": "Backorders allowed?",
+        },
+        PRODUCT_HEADERS,
+    ),
     required=("type", "name", "price", "parent|sale_price"),
 )
 IS_WITHDRAWN = {
@@ -84,6 +91,8 @@ IS_WITHDRAWN = {
     **dict.fromkeys(("withdrawn", "draft", "archived", "unlisted", "private", "inactive", "false", "no", "0"), True),
     **dict.fromkeys(("-1", "2"), True),  # WooCommerce: draft, pending review
 }
+OWN_STATUSES = ("on sale", "withdrawn")
+ALLOWS_BACKORDERS = ("continue", "true", "yes", "1", "notify")
 
 
 @attrs.frozen
@@ -111,7 +120,9 @@ def read_products(path: Path, options: Options) -> ProductFile:
     reader = Reader(options)
     with open_table(path, (SHOPIFY_PRODUCTS, WOOCOMMERCE, PRODUCT_TABLE), options.columns, reader.findings) as table:
         rows = list(table.rows)
+    reader.units = table.units
     for _, row in rows:
+        reader.observe_ids(row)
         for field in ("price", "sale_price", "stock"):
             reader.notation.observe_number(row.get(field, ""))
         for field in ("sale_starts", "sale_ends"):
@@ -119,6 +130,8 @@ def read_products(path: Path, options: Options) -> ProductFile:
     if table.format is SHOPIFY_PRODUCTS:
         rows = list(from_shopify(rows, reader))
     elif table.format is WOOCOMMERCE:
+        if not key_of(table.headers["price"]).startswith("regularprice"):
+            reader.note_columns(table)  # a translation may have headers that are not recognised
         rows = list(from_woocommerce(rows, reader))
     else:
         reader.note_columns(table)
@@ -148,6 +161,9 @@ def read_product(row: Row, reader: Reader) -> FileProduct:
     elif stock < 0:
         reader.note("the stock is negative, and is imported as 0")
         stock = 0
+    if row.get("tracker") == "" or keyword(row.get("backorders", "")) in ALLOWS_BACKORDERS:
+        when = "when its stock is used up" if stock else "until `shop stock adjust`"
+        reader.note(f"always for sale in the old shop, but this shop sells only from stock, so it is sold out {when}")
     picture_url = read_text(row.get("picture_url", ""))
     if len(picture_url.encode()) > PICTURE_URL_BYTES_MAX:
         reader.note(f"the picture is left out, because its URL is longer than {PICTURE_URL_BYTES_MAX} bytes")
@@ -156,16 +172,16 @@ def read_product(row: Row, reader: Reader) -> FileProduct:
     refusal = check_imported_product(ImportProduct(product, stock=stock))
     if refusal is not None:
         raise ValueError(str(refusal))
-    return FileProduct(reader.line, product, stock, is_withdrawn(row) if row.get("status") else None)
+    return FileProduct(reader.line, product, stock, is_withdrawn(reader, row) if row.get("status") else None)
 
 
-def is_withdrawn(*rows: Row) -> bool:
+def is_withdrawn(reader: Reader, *rows: Row) -> bool:
     cells = (row.get(field) for row in rows for field in ("status", "published"))
-    return any(read_choice("status", cell, IS_WITHDRAWN) for cell in cells if cell)
+    return any(reader.status(cell, IS_WITHDRAWN, ", ".join(OWN_STATUSES)) for cell in cells if cell)
 
 
-def status_cell(*rows: Row) -> str:
-    return "withdrawn" if is_withdrawn(*rows) else "on sale"
+def status_cell(reader: Reader, *rows: Row) -> str:
+    return "withdrawn" if is_withdrawn(reader, *rows) else "on sale"
 
 
 def from_shopify(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
@@ -198,12 +214,15 @@ def from_shopify(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
             parent = parents[row["handle"]]
             name = " - ".join(filter(None, [parent["name"], " / ".join(values)])) if parent["name"] else ""
             picture_url = row.get("picture_url") or parent.get("pictures", "")
-            yield line, row | {"sku": sku, "name": name, "picture_url": picture_url, "status": status_cell(parent)}
+            yield (
+                line,
+                row | {"sku": sku, "name": name, "picture_url": picture_url, "status": status_cell(reader, parent)},
+            )
 
 
 def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
     """Convert a WooCommerce export. A variation names its parent by SKU or as ``id:N``."""
-    parents = {name: row for _, row in rows for name in (row.get("sku"), f"id:{row.get('id')}") if name}
+    parents = {name: row for _, row in rows for name in (row.get("sku"), f"id:{post_id(row)}") if name}
     for line, row in rows:
         with reader.reading(line):
             kind = row["type"].casefold()
@@ -220,11 +239,16 @@ def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
             sku = row.get("sku", "")
             if not sku:
                 reader.note("no SKU, so one is derived from the name and the ID")
-                sku = derived_id(f"{name} {row.get('id', '')}")
+                sku = derived_id(f"{name} {post_id(row)}")
             stock = "" if row.get("stock", "").casefold() == "parent" else row.get("stock", "")
             picture_url = (row.get("picture_url") or parent.get("picture_url", "")).partition(", ")[0]
             cells = {"sku": sku, "name": name, "price": price, "stock": stock, "picture_url": picture_url}
-            yield line, row | cells | {"status": status_cell(row, parent)}
+            yield line, row | cells | {"status": status_cell(reader, row, parent)}
+
+
+def post_id(row: Row) -> str:
+    """Return a WooCommerce row's ID, which is always a whole number."""
+    return without_zero_fraction(row.get("id", ""))
 
 
 def is_sale_on(row: Row, reader: Reader) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from decimal import Decimal
@@ -9,14 +12,27 @@ from decimal import Decimal
 import attrs
 
 from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
-from shop_sm.model.currencies import DECIMALS
 
-from .formula_escaping import read_id, read_text, shortened, with_digest
+from .currency_names import currencies_of
+from .formula_escaping import (
+    FLOAT_ID,
+    NO_VALUE,
+    Choice,
+    keyword,
+    read_id,
+    read_text,
+    shortened,
+    with_digest,
+    without_zero_fraction,
+)
 from .import_diagnostics import FileError, Findings
 from .number_and_date_parsing import Notation
 from .table import Row, Table
 
 DEFAULT_CURRENCY = "USD"
+IDS = ("order", "customer", "sku")
+COUNTS = ("quantity", "stock")
+WHOLE_FLOAT = re.compile(r"(?:0|-?[1-9][0-9]*)([.,]0)")
 
 Watch = Callable[[str, int], None]
 """A progress callback. It gets the name of a pass, and the number of items that the pass has just finished."""
@@ -28,12 +44,14 @@ class Options:
 
     Attributes:
         columns: The column header to read each field from (``--column``). An empty header ignores the field.
+        statuses: The shop's status for each status of the file (``--status``), both as keywords.
     """
 
     currency: str = ""
     columns: Mapping[str, str] = attrs.Factory(dict)
     decimal_mark: str = ""
     date_order: str = ""
+    statuses: Mapping[str, str] = attrs.Factory(dict)
 
 
 class Reader:
@@ -41,9 +59,12 @@ class Reader:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.notation = Notation(options.decimal_mark, options.date_order)
+        self.notation = Notation(options.decimal_mark, options.date_order, self.note)
         self.findings = Findings()
         self.line = 0
+        self.units: Mapping[str, str] = {}  # the currency in each header that names one
+        self._fractions: defaultdict[str, set[str]] = defaultdict(set)  # by field; "" for a cell that is not like 501.0
+        self._has_gap: set[str] = set()
 
     @contextmanager
     def reading(self, line: int) -> Iterator[None]:
@@ -68,16 +89,65 @@ class Reader:
             self.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")
 
     def currency(self, row: Row) -> str:
-        currency, given = row.get("currency", "").upper(), self.options.currency
-        if currency and currency not in DECIMALS:
-            raise ValueError(f"currency {currency[:20]!r} is not an ISO 4217 code, like USD")
-        if currency and given not in ("", currency):
-            raise FileError(f"the currency is {currency}, but --currency is {given}; amounts are not converted")
-        if not currency and not given:
-            if "currency" in row:
-                raise ValueError("currency is empty; fill it in, or pass --currency")
+        """Return the one currency on which a row, the headers and ``--currency`` agree."""
+        cell, given = row.get("currency", ""), self.options.currency
+        if cell and not currencies_of(cell):
+            raise ValueError(f"currency {cell[:20]!r} is not an ISO 4217 code, like USD")
+        claims = [(f"--currency is {given}", given), (f"the currency is {cell}", cell)]
+        claims += [(f"the column {header!r} is in {unit}", unit) for header, unit in self.units.items()]
+        source, possible = "", list[str]()
+        for claim, unit in claims:
+            codes = currencies_of(unit)
+            if possible and codes and set(codes).isdisjoint(possible):
+                raise FileError(f"{claim}, but {source}; amounts are not converted")
+            if codes and len(possible) != 1:
+                source, possible = claim, [code for code in codes if code in possible or not possible]
+        if len(possible) == 1:
+            return possible[0]
+        if DEFAULT_CURRENCY in possible:
+            self.findings.note(f"{source}, which is read as {DEFAULT_CURRENCY}; see --currency")
+        elif possible or self.units:
+            raise FileError(f"{source or claims[-1][0]}, which does not identify one currency; pass --currency")
+        elif "currency" in row:
+            raise ValueError("currency is empty; fill it in, or pass --currency")
+        else:
             self.findings.note(f"the file names no currency, so it is read as {DEFAULT_CURRENCY}; see --currency")
-        return currency or given or DEFAULT_CURRENCY
+        return DEFAULT_CURRENCY
+
+    def status(self, cell: str, choices: Mapping[str, Choice], own: str) -> Choice:
+        """Look up a status, or the one that ``--status`` gives for it. ``own`` lists the shop's statuses."""
+        word = keyword(cell)
+        try:
+            return choices[self.options.statuses.get(word, word)]
+        except KeyError:
+            option = shlex.quote(f"{cell[:40]}=STATUS")
+            raise ValueError(f"status {cell[:40]!r} is unknown; pass --status {option} with one of {own}") from None
+
+    def observe_ids(self, row: Row) -> None:
+        """Record how a row writes its IDs and counts. Call this for all rows before ``id``."""
+        for field in (*IDS, *COUNTS):
+            if field in row and row[field].casefold() in NO_VALUE:
+                self._has_gap.add(field)
+            elif field in row:
+                match = WHOLE_FLOAT.fullmatch(row[field])
+                self._fractions[field].add(match[1] if match else "")
+
+    def id(self, field: str, cell: str) -> str:
+        """Read an ID as it is written, unless a program has certainly written its column as floating-point numbers.
+
+        Every ID of such a column ends in ``.0``, so no two become equal. The column also has a gap, which makes a data
+        frame convert it, or the file's counts end in ``.0`` too.
+        """
+        if FLOAT_ID.fullmatch(cell):
+            has_cause = field in self._has_gap or any(map(self._is_float, COUNTS))
+            if has_cause and self._is_float(field):
+                self.findings.note(f"the {field} column was saved as numbers, so an ID like 501.0 is read as 501")
+                return without_zero_fraction(cell)
+            self.note(f"the {field} looks like a number with decimals, and is kept as it is written")
+        return read_id(field, cell)
+
+    def _is_float(self, field: str) -> bool:
+        return self._fractions[field] in ({".0"}, {",0"})
 
     def money(self, row: Row, field: str, currency: str) -> int:
         return self.rounded(self.notation.money(field, row.get(field, ""), currency))
@@ -89,7 +159,7 @@ class Reader:
         return whole
 
     def sku(self, cell: str) -> str:
-        sku = read_id("sku", cell)
+        sku = self.id("sku", cell)
         if len(sku) > IDENTIFIER_CHARS_MAX:
             self.note(f"the SKU is shortened to {IDENTIFIER_CHARS_MAX} characters, the last of which are a digest")
             return with_digest(sku, sku)

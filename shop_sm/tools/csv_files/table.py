@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import csv
+import functools
 import io
 import itertools
 import re
 import sys
+import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
@@ -15,6 +17,7 @@ import attrs
 
 from replog.cli_kit import TextError, read_lines
 
+from .currency_names import ORDINARY_WORDS, currencies_of, split_unit
 from .import_diagnostics import FileError, Findings
 
 Row = dict[str, str]
@@ -22,6 +25,8 @@ Row = dict[str, str]
 
 SEPARATORS = ",;\t| "
 HEADER_WITHIN_LINES = 30
+HEADER_CHARS_MAX = 200
+CACHED_HEADERS_MAX = 1_024
 CELL_BYTES_MAX = 16 * 2**20
 """Product descriptions are HTML, which may have pictures embedded."""
 NOT_TEXT = {
@@ -30,6 +35,12 @@ NOT_TEXT = {
     b"\x1f\x8b": "compressed with gzip; unpack it",
     b"%PDF-": "a PDF document; export the data as CSV",
 }
+AMOUNTS = (
+    "price", "sale_price", "total", "line_total", "order_total", "order_shipping", "order_tax", "order_discount",
+    "order_refunded", "dollar_value",
+)  # fmt: skip
+"""The fields that hold money. Their headers may name a currency, as ``Price (EUR)`` does."""
+SAMPLED_ROWS = 100
 NUMBER_LIKE = re.compile(r"[0-9][0-9.,/-]*")
 
 
@@ -54,12 +65,14 @@ class Format:
         """Return the column of each field that ``header`` has. ``mapping`` overrides the format's headers."""
         keys = [key_of(cell) for cell in header]
         mapped = {key_of(name) for name in mapping.values()}
+        bare = ["" if key in mapped else bare_key_of(cell) for key, cell in zip(keys, header, strict=True)]
         found: dict[str, int] = {}
         for field, names in self.columns.items():
             wanted = [key_of(name) for name in names.split("|") if key_of(name) not in mapped]
-            for key in [key_of(mapping[field])] if field in mapping else wanted:
-                if key and key in keys:
-                    found.setdefault(field, keys.index(key))
+            wanted = [key_of(mapping[field])] if field in mapping else wanted
+            for known, key in itertools.product((keys, bare) if field in AMOUNTS else (keys,), wanted):
+                if key and key in known:
+                    found.setdefault(field, known.index(key))
         return found
 
     def missing(self, found: Mapping[str, int]) -> list[str]:
@@ -75,9 +88,23 @@ class Table:
     ignored: list[str]
     rows: Iterator[tuple[int, Row]]
 
+    @property
+    def units(self) -> dict[str, str]:
+        """The currency code or symbol in each header of an amount that has one, by header."""
+        headers = (header for field, header in self.headers.items() if field in AMOUNTS)
+        return {header: unit for header in headers if (unit := split_unit(header)[1])}
 
+
+@functools.lru_cache(CACHED_HEADERS_MAX)
 def key_of(header: str) -> str:
-    return "".join(filter(str.isalnum, header.casefold())) or header.strip()
+    """Reduce a header to its letters, digits and currency symbols, without case and accents."""
+    letters = unicodedata.normalize("NFKD", header[:HEADER_CHARS_MAX].casefold())
+    return "".join(one for one in letters if one.isalnum() or unicodedata.category(one) == "Sc") or header.strip()
+
+
+@functools.lru_cache(CACHED_HEADERS_MAX)
+def bare_key_of(header: str) -> str:
+    return key_of(split_unit(header[:HEADER_CHARS_MAX])[0])
 
 
 @contextmanager
@@ -116,10 +143,34 @@ def _table(lines: Iterator[str], formats: Sequence[Format], mapping: Mapping[str
         if not format_.missing(found):
             _check_header(header, format_, found, mapping)
             _skip_titles(above, len(header), findings)
-            rows = _rows(_cells(itertools.chain(head[first:], lines), separator, first), header, found, findings)
+            records = _cells(itertools.chain(head[first:], lines), separator, first)
+            if "currency" in format_.columns and "currency" not in found and "currency" not in mapping:
+                sample = list(itertools.islice(records, SAMPLED_ROWS))
+                records = itertools.chain(sample, records)
+                found |= _currency_column(header, [cells for _, cells in sample], found, findings)
+            rows = _rows(records, header, found, findings)
             ignored = [cell for index, cell in enumerate(header) if cell and index not in found.values()]
             return Table(format_, {field: header[index] for field, index in found.items()}, ignored, rows)
     raise _unknown_format([cells for _, separator, cells in splits if separator != " "], formats[-1], mapping)
+
+
+def _currency_column(
+    header: list[str], sample: Sequence[list[str]], found: Mapping[str, int], findings: Findings
+) -> dict[str, int]:
+    """Find a column of currencies by its cells, so that it is not ignored whatever its header is."""
+    columns = []
+    for index in sorted(set(range(len(header))) - set(found.values())):
+        cells = {row[index].strip().upper() for row in sample if len(row) > index and row[: len(header)] != header}
+        cells -= {"", "KR", "PHP", *ORDINARY_WORDS}  # also a country, a topic or a product
+        if cells and all(map(currencies_of, cells)):
+            columns.append(index)
+    if len(columns) > 1:
+        names = _listed(header[index] for index in columns)
+        raise FileError(f"the columns {names} all hold currencies; choose one with --column currency=HEADER")
+    if not columns:
+        return {}
+    findings.note(f"the column {header[columns[0]]!r} holds currencies, and is read; --column currency= ignores it")
+    return {"currency": columns[0]}
 
 
 def _numbers(cells: Sequence[str]) -> int:
@@ -153,9 +204,13 @@ def _check_header(header: Sequence[str], format_: Format, found: Mapping[str, in
     for field, name in mapping.items():
         if name and field not in found:
             raise FileError(f"--column {field}={name} matches no column; the file has {_listed(header)}")
-    for index in found.values():
+    for field, index in found.items():
         if keys.count(keys[index]) > 1:
             raise FileError(f"two columns are named {header[index]!r}; rename the one that should not be imported")
+        if field in AMOUNTS and field not in mapping and (bare := bare_key_of(header[index])) != keys[index]:
+            rivals = [cell for cell in header if bare_key_of(cell) == bare]
+            if len(rivals) > 1:
+                raise FileError(f"{_listed(rivals)} differ in currency; choose one with --column {field}=HEADER")
 
 
 def _unknown_format(candidates: list[list[str]], format_: Format, mapping: Mapping[str, str]) -> FileError:

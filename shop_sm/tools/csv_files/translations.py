@@ -1,0 +1,53 @@
+"""The headers and order statuses of WooCommerce's exports, which are in the language of the shop that wrote them.
+
+The languages are German, French, Spanish, Italian, Dutch and Portuguese. Alternatives are separated by ``|``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shop_sm.order_status import Status
+
+CURRENCY_HEADERS = "currency|currency code|order currency|price currency|Währung|Devise|Moneda|Valuta|Moeda"
+PRODUCT_HEADERS = {
+    "type": "Typ|Tipo",
+    "sku": "Artikelnummer|UGS|COD|REF",
+    "name": "Nom|Nombre|Nome|Naam",
+    "price": "Regulärer Preis|Normaler Preis|Tarif régulier|Precio normal|Prezzo di listino|Reguliere prijs"
+    "|Normale prijs|Preço|Preço normal",
+    "sale_price": "Angebotspreis|Tarif promo|Precio rebajado|Prezzo in offerta|Actieprijs|Aanbiedingsprijs"
+    "|Preço promocional",
+    "sale_starts": "Datum, an dem Angebotspreis beginnt|Date de début de promo|Día en que empieza el precio rebajado",
+    "sale_ends": "Datum, an dem Angebotspreis endet|Date de fin de promo|Día en que termina el precio rebajado",
+    "stock": "Bestand|Lager|Lagerbestand|Inventario|Magazzino|Voorraad|Estoque",
+    "status": "Veröffentlicht|Publié|Publicado|Pubblicato|Gepubliceerd",
+    "picture_url": "Bilder|Imágenes|Immagine|Immagini|Afbeeldingen|Imagens",
+    "parent": "Übergeordnetes Produkt|Superior|Genitore|Hoofd|Ascendente",
+}
+ORDER_HEADERS = {
+    "order": "Bestellnummer|Numéro de commande|Número de pedido|Número del pedido|Numero ordine|Bestelnummer"
+    "|Número do pedido",
+    "date": "Bestelldatum|Date de commande|Date de la commande|Fecha del pedido|Fecha de pedido|Data ordine"
+    "|Besteldatum|Data do pedido",
+    "sku": "Artikelnummer|UGS",
+    "quantity": "Menge|Anzahl|Quantité|Cantidad|Quantità|Aantal|Quantidade",
+    "price": "Preis|Prix|Precio|Prezzo|Prijs|Preço",
+    "status": "Bestellstatus|Statut|Statut de la commande|État de la commande|Estado del pedido|Stato ordine"
+    "|Stato dell'ordine|Bestelstatus|Status do pedido",
+}
+ORDER_STATUSES = {
+    Status.PLACED: "Zahlung ausstehend|Ausstehende Zahlung|In Wartestellung|Wartend|Attente paiement"
+    "|En attente de paiement|En attente|Pendiente de pago|En espera|In attesa di pagamento|In sospeso"
+    "|In afwachting van betaling|Wachtend op betaling|In de wacht|Pagamento pendente|Aguardando",
+    Status.PAID: "In Bearbeitung|En cours|Procesando|In lavorazione|In behandeling|Processando",
+    Status.DELIVERED: "Abgeschlossen|Fertiggestellt|Terminée|Completado|Completato|Afgerond|Voltooid|Concluído",
+    Status.CANCELLED: "Storniert|Abgebrochen|Fehlgeschlagen|Entwurf|Annulée|Échouée|Brouillon|Cancelado|Fallido"
+    "|Borrador|Annullato|Fallito|Bozza|Geannuleerd|Mislukt|Concept|Malsucedido|Rascunho",
+    Status.REFUNDED: "Rückerstattet|Erstattet|Remboursée|Reembolsado|Rimborsato|Terugbetaald",
+}
+
+
+def translated(columns: Mapping[str, str], translations: Mapping[str, str]) -> dict[str, str]:
+    """Return a format's columns, with the translated headers after the English ones."""
+    return {field: f"{names}|{translations.get(field, '')}".rstrip("|") for field, names in columns.items()}

@@ -1,0 +1,143 @@
+"""The readers of product and order files: each file gives the right values, or a message that names the cause."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shop_sm.commands import ImportOrder
+from shop_sm.order_status import Status
+from shop_sm.tools.csv_files.import_diagnostics import FileError
+from shop_sm.tools.csv_files.order_spool import open_spool
+from shop_sm.tools.csv_files.orders import EXPORTED, date_text, read_orders
+from shop_sm.tools.csv_files.products import FileProduct, read_products
+from shop_sm.tools.csv_files.reader import Options
+
+
+class Files:
+    """Reads text as a file. ``notes`` has the notes of the last one."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self.notes = path, ""
+
+    def products(self, text: str, **options: Any) -> list[FileProduct]:
+        self._path.write_text(text, encoding="utf-8")
+        found = read_products(self._path, Options(**options))
+        self.notes = "\n".join(found.notes)
+        return found.products
+
+    def orders(self, text: str, **options: Any) -> list[ImportOrder]:
+        self._path.write_text(text, encoding="utf-8")
+        with open_spool() as spool:
+            self.notes = "\n".join(read_orders(self._path, Options(**options), spool, lambda _name, _count: None)[1])
+            return [one.order for one in spool]
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> Files:
+    return Files(tmp_path / "file.csv")
+
+
+@pytest.mark.parametrize(
+    ("header", "cells"),
+    [
+        *((header, "9.50") for header in ("Price (€)", "Price in EUR", "price_eur", "€ Price", "UnitPriceEUR")),
+        ("Price in €", "9.50"),
+        ("Price,Currency Code", "9.50,eur"),
+        ("Price,Währung", "9.50,€"),
+        ("Price,Ccy", "9.50,EUR"),
+    ],
+)
+def test_a_currency_in_a_header_or_a_column_is_read(files: Files, header: str, cells: str) -> None:
+    products, orders = f"sku,name,{header}\nA,Awl,{cells}\n", f"order,date,sku,qty,{header}\n1,2026-01-05,A,1,{cells}\n"
+    assert files.products(products)[0].product.currency == files.orders(orders)[0].currency == "EUR"
+    with pytest.raises(FileError, match="--currency is USD"):
+        files.products(products, currency="USD")
+
+
+def test_an_ambiguous_currency_needs_an_option(files: Files) -> None:
+    with pytest.raises(FileError, match="--currency"):
+        files.products("sku,name,Price (¥)\nA,Awl,5\n")
+    assert files.products("sku,name,Price ($)\nA,Awl,5\n", currency="CAD")[0].product.currency == "CAD"
+    both = "sku,name,Price (€),Price (£)\nA,Awl,5,4\n"
+    with pytest.raises(FileError, match="--column price="):
+        files.products(both)
+    product = files.products(both, columns={"price": "Price (£)"})[0].product
+    assert (product.price_minor, product.currency) == (400, "GBP")
+
+
+@pytest.mark.parametrize("field", ["order_discount", "order_refunded"])
+@pytest.mark.parametrize("cell", ["5.00", "-5.00", "(5.00)"])
+def test_a_reduction_is_subtracted_whatever_its_sign(files: Files, field: str, cell: str) -> None:
+    assert files.orders(f"order,date,sku,qty,price,{field}\n1,2026-01-05,A,1,30,{cell}\n")[0].total_minor == 2_500
+
+
+def test_a_negative_discount_keeps_its_sign_in_a_credit_note_and_in_an_export(files: Files) -> None:
+    assert files.orders("order,date,sku,qty,price,order_discount\n1,2026-01-05,A,-1,30,-5\n")[0].total_minor == -2_500
+    export = ",".join(EXPORTED) + "\n1,2026-01-05,,A,1,30.00,EUR,paid,,0.00,0.00,-5.00,0.00,\n"
+    assert (files.orders(export)[0].total_minor, "line 2: the discount" in files.notes) == (3_500, True)
+
+
+@pytest.mark.parametrize("ids", [["20.00", "100.000", "100.001"], ["7", "7.0", "7.00"], ["1.0", "2.0"]])
+def test_ids_stay_as_they_are_written(files: Files, ids: list[str]) -> None:
+    rows = "".join(f"{one},2026-01-05,{one},{one},1,5\n" for one in ids)
+    orders = files.orders("order,date,customer,sku,qty,price\n" + rows)
+    assert [(one.order, one.customer, one.lines[0].sku) for one in orders] == [(one, one, one) for one in ids]
+
+
+def test_ids_that_were_saved_as_floats_are_restored(files: Files) -> None:
+    (order,) = files.orders("order,date,sku,qty,price\n501.0,2026-01-05,7.0,2.0,5.0\n")
+    assert (order.order, order.lines[0].sku) == ("501", "7")
+
+
+def test_a_note_names_the_products_that_were_always_for_sale(files: Files) -> None:
+    header = "Handle,Title,Variant Inventory Tracker,Variant Inventory Qty,Variant Inventory Policy,Variant Price\n"
+    files.products(header + "a,A,shopify,0,deny,1\nb,B,,0,deny,1\nc,C,shopify,0,continue,1\n")
+    assert "lines 3, 4: always for sale" in files.notes
+
+
+def test_statuses_are_known_translated_or_mapped(files: Files) -> None:
+    words = ("Pending payment", "wc-on-hold", "wc-cancelled", "TERMINEE", "Rückerstattet", "Packed")
+    rows = "".join(f"{number},2026-01-05,A,1,5,{word}\n" for number, word in enumerate(words))
+    text = "Bestellnummer,Bestelldatum,Artikelnummer,Menge,Preis,Bestellstatus\n" + rows
+    with pytest.raises(FileError, match=r"line 7.*--status Packed=STATUS"):
+        files.orders(text)
+    assert [one.status for one in files.orders(text, statuses={"packed": "paid"})] == [
+        Status.PLACED, Status.PLACED, Status.CANCELLED, Status.DELIVERED, Status.REFUNDED, Status.PAID,
+    ]  # fmt: skip
+
+
+def test_a_translated_woocommerce_catalogue(files: Files) -> None:
+    header = "ID,Type,UGS,Nom,Publié,Stock,Tarif promo,Tarif régulier,Parent\n"
+    (one,) = files.products(header + '1,variable,N,Filet,0,,,,\n2,variation,N-1,Filet fin,1,4,"2,50",3,N\n')
+    assert (one.product.sku, one.product.price_minor, one.stock, one.is_withdrawn) == ("N-1", 250, 4, True)
+
+
+@pytest.mark.parametrize("date", ["26/01/15", "26.01.15", "26-01-15", "26/1/15 0:00", "26-Jan-15"])
+def test_a_year_of_two_digits_may_come_first(files: Files, date: str) -> None:
+    text = f"order,date,sku,qty,price\n1,{date},A,1,5\n"
+    assert date_text(files.orders(text, date_order="ymd")[0]) == "2026-01-15"
+    try:
+        files.orders(text)
+    except FileError as error:
+        files.notes = str(error)
+    assert "--date-order ymd" in files.notes
+
+
+def test_a_total_that_is_repeated_on_each_row_needs_an_option(files: Files) -> None:
+    text = "Order,Date,SKU,Qty,Total\n1,2026-01-05,A,1,10.00\n1,2026-01-05,B,2,10\n"
+    with pytest.raises(FileError, match=r"line 2.*--column order_total=Total"):
+        files.orders(text)
+    totals = [files.orders(text, columns={field: "Total"})[0].total_minor for field in ("order_total", "line_total")]
+    assert totals == [1_000, 2_000]
+    assert files.orders(text + "2,2026-01-05,A,1,10\n2,2026-01-05,B,1,5\n")[0].total_minor == 2_000
+
+
+def test_a_customer_id_wins_over_a_name(files: Files) -> None:
+    rows = "1,2026-01-05,Cafe,17,A,1,5\n2,2026-01-05,Cafe,18,A,1,5\n"
+    orders = files.orders("Order,Date,Customer,Customer ID,SKU,Qty,Price\n" + rows)
+    assert [one.customer for one in orders] == ["17", "18"]
+    files.orders("Order,Date,Customer,Email,SKU,Qty,Price\n" + rows)
+    assert "line 3: the customer has another e-mail address" in files.notes

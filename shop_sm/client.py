@@ -261,6 +261,11 @@ class ShopClient:
         """Return whether version 2 of the shop is in force, by submitting a command that both versions refuse."""
         return not isinstance(await self.run(commands.SetAddress("", "")), NeedsUpgrade)
 
+    async def has_version_3(self) -> bool:
+        """Return whether version 3 of the shop is in force, by submitting a command that all versions refuse."""
+        invalid = commands.ReplaceOrder(commands.ImportOrder("", "", [], "", 0))
+        return not isinstance(await self.run(invalid), NeedsUpgrade)
+
     async def cart(self, customer: str) -> answers.CartAnswer | NotFound:
         """Return a customer's cart, priced with the current prices, tax and shipping."""
         return found(await self.ask(queries.CartQuery(customer)), answers.CartAnswer)

@@ -389,6 +389,16 @@ class ImportOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, f
         return (self.placed_ms + self.utc_offset_min * 60_000) // 86_400_000
 
 
+class ReplaceOrder(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False, tag=31):
+    """Import an order in place of the imported order with the same ID, if there is one. Needs version 3.
+
+    It is refused with ``OrderInUse`` if that order was not imported, or has been worked on since. A repeat changes
+    nothing.
+    """
+
+    order: ImportOrder
+
+
 Version2Command = SetAddress | RefundShipping | ImportProduct | ImportOrder
 
 SingleCommand = (
@@ -417,6 +427,7 @@ SingleCommand = (
     | TryPayment
     | FillCart
     | Version2Command
+    | ReplaceOrder
 )
 
 
@@ -451,7 +462,10 @@ def version_needed(command: Command) -> int:
     """Return the oldest state machine version that has this command and every command inside it."""
     if isinstance(command, Batch):
         return max(map(version_needed, command.commands), default=1)
-    return 2 if isinstance(command.command if isinstance(command, Once) else command, Version2Command) else 1
+    single = command.command if isinstance(command, Once) else command
+    if isinstance(single, ReplaceOrder):
+        return 3
+    return 2 if isinstance(single, Version2Command) else 1
 
 
 def encode_command(command: Command) -> bytes:

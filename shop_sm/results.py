@@ -249,6 +249,16 @@ class OrderDiffers(Refusal, frozen=True, tag=32):
         return f"order {self.order} already exists with different content; a new order needs a new id"
 
 
+class OrderInUse(Refusal, frozen=True, tag=48):
+    """A refusal: an import cannot replace the order. ``reason`` completes a sentence that starts with "because"."""
+
+    order: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"order {self.order} cannot be replaced, because {self.reason}"
+
+
 class AdjustmentDiffers(Refusal, frozen=True, tag=33):
     sku: str
     reference: str
@@ -433,6 +443,7 @@ SingleResult = (
     | NameTaken
     | CustomerDiffers
     | OrderDiffers
+    | OrderInUse
     | AdjustmentDiffers
     | WrongAmount
     | AlreadyPaid

@@ -1,7 +1,8 @@
 """The shop's state machine: decode a command, run it and encode its result.
 
 Version 2 adds imports, address changes, refunds of shipping, case-insensitive logins and the expiry timer. Until
-``replog upgrade activate 2``, every command gives the same reply and the same writes as in release 0.1.0.
+``replog upgrade activate 2``, every command gives the same reply and the same writes as in release 0.1.0. Version 3
+adds ``ReplaceOrder``.
 
 All data lives in the replicated state; ``model.keys`` describes the layout. Any payload gets a result, and no command
 raises. ``apply`` is deterministic: it uses no clock, randomness, floats, set order or ``hash()``.
@@ -43,6 +44,7 @@ from .commands import (
     RefundOrder,
     RefundShipping,
     RegisterCustomer,
+    ReplaceOrder,
     ReturnLines,
     SetAddress,
     SetCart,
@@ -82,7 +84,7 @@ from .results import (
 MALFORMED = encode_result(Malformed())
 
 
-class Shop(StateMachine, version=2, min_version=1):
+class Shop(StateMachine, version=3, min_version=1):
     """The state machine for products, stock, customers, orders and payments.
 
     Its messages are defined in ``commands``, ``results``, ``queries`` and ``answers``.
@@ -97,9 +99,9 @@ class Shop(StateMachine, version=2, min_version=1):
         except (msgspec.DecodeError, UnicodeDecodeError):
             return MALFORMED
         context = load_context(state, command.time_ms, command.version)
+        if command.version < 3 and version_needed(wanted) > command.version:
+            return MALFORMED
         if command.version == 1:
-            if version_needed(wanted) > 1:
-                return MALFORMED
             expire_orders(state, context, EXPIRED_PER_COMMAND_MAX)
         next_due = context.next_due
         result = run(state, wanted, context)
@@ -113,8 +115,10 @@ class Shop(StateMachine, version=2, min_version=1):
         """Run one step of the migration to version 2. Return the key to continue after, or None when it is finished.
 
         The migration schedules the timer that expires unpaid orders, and builds a case-insensitive index of login
-        names.
+        names. Version 3 needs no migration.
         """
+        if migration.from_version >= 2:
+            return None
         set_timer(cast("TimerState", state), load_context(state, migration.time_ms).next_due)
         return accounts.index_logins(state, migration.cursor)
 
@@ -192,6 +196,8 @@ def run_single(state: State, command: SingleCommand, context: CommandContext) ->
             return imports.import_product(state, command, context)
         case ImportOrder():
             return imports.import_order(state, command, context)
+        case ReplaceOrder():
+            return imports.replace_order(state, command.order, context)
         case MarkRead():
             return mark_read(state, command, context)
         case OpenFeed():

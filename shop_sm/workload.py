@@ -34,6 +34,7 @@ from .commands import (
     RefundOrder,
     RefundShipping,
     RegisterCustomer,
+    ReplaceOrder,
     ReturnLines,
     SetAddress,
     SetCart,
@@ -109,6 +110,8 @@ class ShopWorkload:
             steps = [WithdrawProduct(random.choice(SKUS))]
         if kind == 6:
             return on_the_web(random, client, number, order)
+        if kind == 7 and number % 3 == 0:
+            return Batch(of_version_3(random, client, number))
         if kind == 7:
             return Batch(of_version_2(random, client, number, order))
         return Batch([*steps, *goods(random.choice(SKUS), client, number)])
@@ -168,6 +171,14 @@ def of_version_2(random: random_module.Random, client: int, number: int, older: 
         ],
     ]
     return [*random.choice(choices), SetAddress(older.order, f"{number} Street {client}")]
+
+
+def of_version_3(random: random_module.Random, client: int, number: int) -> list[SingleCommand]:
+    """Return commands that replace one of a few imported orders, with another day, status or customer, and use it."""
+    name, lines = f"#replaced-{random.randrange(6)}", [ImportedLine("tea", 1 + client, number)]
+    placed_ms, status = 10**12 + random.randrange(2) * 86_400_000, random.choice(list(Status))
+    order = ImportOrder(name, random.choice(["", "old"]), lines, "USD", placed_ms, status=status)
+    return [ReplaceOrder(order), ShipOrder(name)]
 
 
 def goods(sku: str, client: int, number: int) -> list[SingleCommand]:

@@ -109,6 +109,7 @@ def import_order(
     status: Statuses = None,
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
+    update: bool = False,
     skip_changed: bool = False,
     dry_run: DryRun = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
@@ -125,6 +126,7 @@ def import_order(
     Example: `shop order import sales.csv --currency EUR --column order=Receipt --column total=Amount`
 
     Args:
+        update: Replace the imported orders that differ from the file, if nobody has touched them since.
         skip_changed: Import the new orders even if others differ from the shop. Those stay as they are.
     """
     options = options_of(orders.ORDER_TABLE, currency, column, decimal_mark, date_order)
@@ -139,13 +141,16 @@ def import_order(
         async def run(shop: ShopClient) -> None:
             with ProgressBar(len(spool)) as bar:
                 sender = Sender(shop)
-                job = OrderImport(sender, spool, bar.advance)
+                is_by_line = report.format == cdnow_dataset.FORMAT.name
+                job = OrderImport(sender, spool, bar.advance, replaces=update and not is_by_line)
                 await job.compare()
                 report.new, report.changed, report.unchanged = job.new, job.changed, job.unchanged
-                if job.changed and not skip_changed:
-                    is_by_line = report.format == cdnow_dataset.FORMAT.name
-                    report.advice = "correct the file" + ("" if is_by_line else ", or pass --skip-changed")
-                if job.new and not (dry_run or report.advice):
+                if job.changed > job.replaceable and not skip_changed:
+                    ways_out = "--skip-changed" if update else "--update to replace them or --skip-changed to keep them"
+                    report.advice = "correct the file" + ("" if is_by_line else f", or pass {ways_out}")
+                if (job.new or job.replaceable) and not (dry_run or report.advice):
+                    if job.replaceable and not await sender.retried(shop.has_version_3):
+                        raise Refused(f"nothing was imported: {NeedsUpgrade(3)}.")
                     async with writing(sender):
                         await job.write()
                 report.written, report.differences, report.refusals = job.written, job.differences, job.refusals

@@ -9,20 +9,30 @@ from __future__ import annotations
 import msgspec
 
 from replog.state_machine import State
+from shop_sm.answers import OrderAnswer
 from shop_sm.commands import ImportOrder, ImportProduct, WithdrawProduct
 from shop_sm.limits import DAY_MINOR_MAX, DAY_ORDERS_MAX, PAY_WITHIN_MS_MAX, RECEIVED_MAX
 from shop_sm.model import keys, records
 from shop_sm.model.context import CommandContext
 from shop_sm.model.pricing import ordered_minor
-from shop_sm.model.records import Customer, ExplainedAdjustment, ImportedOrder, Line, Order, Product
+from shop_sm.model.records import Customer, DayWithGaps, ExplainedAdjustment, ImportedOrder, Line, Order, Product
 from shop_sm.model.validation import check_imported_order, check_imported_product
 from shop_sm.order_status import HOLDING, Status
-from shop_sm.results import AmountTooLarge, OrderDiffers, OrderImported, ProductChanged, ProductStored, SingleResult
+from shop_sm.results import (
+    AmountTooLarge,
+    OrderDiffers,
+    OrderImported,
+    OrderInUse,
+    ProductChanged,
+    ProductStored,
+    SingleResult,
+)
 
 from . import catalogue, orders
 
 IMPORTED_PAYMENT = "(imported)"
 """The payment reference of imported orders. It is not a valid identifier, so no real payment has it."""
+NOT_IMPORTED = "it was placed in this shop"
 NOT_PAID = (Status.PLACED, Status.CANCELLED, Status.EXPIRED)
 
 
@@ -75,13 +85,57 @@ def import_order(state: State, command: ImportOrder, context: CommandContext) ->
     if known is not None:
         is_same = content_of(known) == content_of(order) and keys.currency_of(known.position) == command.currency
         return OrderImported(command.order) if is_same else OrderDiffers(command.order)
+    return enter_order(state, command, order, None, context)
+
+
+def replace_order(state: State, command: ImportOrder, context: CommandContext) -> SingleResult:
+    known = orders.find_order(state, command.order)
+    if known is None:
+        return import_order(state, command, context)
+    refusal = check_imported_order(command)
+    if refusal is not None:
+        return refusal
+    if not isinstance(known, ImportedOrder):
+        return OrderInUse(command.order, NOT_IMPORTED)
+    order = new_order(command, context)
+    is_same = content_of(known) == content_of(order) and charges_of(known) == charges_of(order)
+    if is_same and keys.currency_of(known.position) == command.currency:
+        return OrderImported(command.order)
+    if reason := obstacle_to_replacing(known, command):
+        return OrderInUse(command.order, reason)
+    return enter_order(state, command, order, known, context)
+
+
+def obstacle_to_replacing(known: ImportedOrder | OrderAnswer, command: ImportOrder) -> str:
+    """Return why ``command`` may not replace an order, or an empty string if nobody has touched the order.
+
+    An order does not record a change of its address. So an address that could have been changed must match the new one.
+    """
+    if known.imported_status is None:
+        return NOT_IMPORTED
+    if known.status is not known.imported_status or known.shipped_ms or known.delivered_ms:
+        return "its status has changed since the import"
+    if known.cancellations or known.tried:
+        return "it has had a cancellation, a return or a payment attempt since the import"
+    if known.status in (Status.PLACED, Status.PAID) and known.ship_to not in ("", command.ship_to):
+        return "its address may have been changed in the shop; make the two addresses equal first"
+    return ""
+
+
+def enter_order(
+    state: State, command: ImportOrder, order: ImportedOrder, replaced: ImportedOrder | None, context: CommandContext
+) -> SingleResult:
+    """Store an imported order with its index entries, and add it to its day. A refusal leaves ``replaced`` in place."""
     day_key = keys.day_key(order.booked_day, command.currency)
     day = records.decode_day(state.get(day_key) or orders.NO_DAY)
-    if day.placed_count >= DAY_ORDERS_MAX:
+    if day.next_number >= DAY_ORDERS_MAX:
         return AmountTooLarge("orders of one day", DAY_ORDERS_MAX)
     if abs(day.revenue_minor) + day.refund_due_minor + abs(order.total_minor) > DAY_MINOR_MAX:
         return AmountTooLarge(f"{command.currency} taken on one day", DAY_MINOR_MAX)
-    order.position = keys.position(day_key, day.placed_count)
+    if replaced is not None:
+        remove_order(state, replaced)
+        day = records.decode_day(state.get(day_key) or orders.NO_DAY)
+    order.position = keys.position(day_key, day.next_number)
     day.placed_count += 1
     day.by_status[order.status] += 1
     orders.count_goods(day, order, HOLDING[order.status], 1)
@@ -97,6 +151,26 @@ def import_order(state: State, command: ImportOrder, context: CommandContext) ->
     if order.status is Status.PLACED:
         context.next_due = min(context.next_due, keys.due(order.placed_ms + order.pay_within_ms))
     return OrderImported(command.order)
+
+
+def remove_order(state: State, order: ImportedOrder) -> None:
+    """Take an untouched order out of its indexes and its day. The caller overwrites the order's record."""
+    state.delete(orders.index_key(order))
+    if order.customer:
+        state.delete(keys.customer_orders(order.customer) + order.position)
+    day_key = keys.day_key_of(order.position)
+    day = DayWithGaps(*msgspec.structs.astuple(orders.day_of(state, order)))
+    day.placed_count -= 1
+    day.gap_count += 1
+    day.gap_sum += keys.number_of(order.position)
+    day.by_status[order.status] -= 1
+    orders.count_goods(day, order, HOLDING[order.status], -1)
+    if order.status is Status.REFUND_DUE:
+        day.refund_due_minor -= order.total_minor
+    if day.placed_count:
+        state.put(day_key, records.encode(day))
+    else:
+        state.delete(day_key)
 
 
 def new_order(command: ImportOrder, context: CommandContext) -> ImportedOrder:
@@ -134,6 +208,10 @@ def content_of(order: Order) -> tuple[object, ...]:
     """
     status = order.imported_status if isinstance(order, ImportedOrder) else None
     return order.customer, order.lines, ordered_minor(order), order.placed_ms, order.booked_day, status
+
+
+def charges_of(order: ImportedOrder) -> tuple[int, ...]:
+    return order.shipping_minor, order.tax_minor, order.discount_minor, order.refunded_minor
 
 
 def ensure_customer(state: State, customer: str, context: CommandContext) -> None:

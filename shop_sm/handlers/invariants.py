@@ -198,7 +198,8 @@ def check_day(view: StateView, key: bytes, value: bytes, books: Books) -> Iterat
     day = records.decode_day(value)
     name = key[1:]
     books.book("orders by day", name, day.placed_count)
-    books.book("order numbers by day", name, day.placed_count * (day.placed_count - 1) // 2)
+    gap_sum = day.gap_sum if isinstance(day, records.DayWithGaps) else 0
+    books.book("order numbers by day", name, day.next_number * (day.next_number - 1) // 2 - gap_sum)
     for status, count in enumerate(day.by_status):
         books.book("orders by day and status", name + bytes((status,)), count)
     books.book("reserved units by day", name, day.reserved_units)

@@ -113,10 +113,10 @@ def enter_order(state: State, name: str, order: Order, basket: Basket, context: 
     """Give a new order its day's next sequence number, then store it with its stock reservations and index entries."""
     day_key = keys.day_key(order.booked_day or min(context.now_ms // DAY_MS, DAY_MAX), basket.currency)
     day = records.decode_day(state.get(day_key) or NO_DAY)
-    number = day.placed_count
+    number = day.next_number
     if number >= DAY_ORDERS_MAX:
         return AmountTooLarge("orders of one day", DAY_ORDERS_MAX)
-    day.placed_count = number + 1
+    day.placed_count += 1
     day.by_status[PLACED] += 1
     day.reserved_units += basket.units
 

@@ -203,7 +203,7 @@ class Day(msgspec.Struct, array_like=True, gc=False, tag=1):
     """Totals of the orders booked on one day in one currency.
 
     Attributes:
-        placed_count: The number of orders placed so far, which is also the next order's sequence number.
+        placed_count: The number of orders placed so far.
         by_status: The number of orders in each status, indexed by ``Status``.
     """
 
@@ -213,6 +213,25 @@ class Day(msgspec.Struct, array_like=True, gc=False, tag=1):
     sold_units: int = 0
     revenue_minor: int = 0
     refund_due_minor: int = 0
+
+    @property
+    def next_number(self) -> int:
+        """The sequence number of the day's next order."""
+        return self.placed_count
+
+
+class DayWithGaps(Day, array_like=True, gc=False, tag=2):
+    """A day from which ``ReplaceOrder`` has removed orders. Their sequence numbers stay unused.
+
+    ``gap_sum`` is the sum of these ``gap_count`` numbers, with which the invariants check the remaining ones.
+    """
+
+    gap_count: int = 0
+    gap_sum: int = 0
+
+    @property
+    def next_number(self) -> int:
+        return self.placed_count + self.gap_count
 
 
 class Counts(msgspec.Struct, array_like=True, gc=False, tag=1):
@@ -229,7 +248,7 @@ decode_customer = msgspec.msgpack.Decoder(Customer).decode
 decode_order = msgspec.msgpack.Decoder(
     Order | ChargedOrder | LargeOrder | NamedOrder | TriedOrder | ImportedOrder
 ).decode
-decode_day = msgspec.msgpack.Decoder(Day).decode
+decode_day = msgspec.msgpack.Decoder(Day | DayWithGaps).decode
 decode_counts = msgspec.msgpack.Decoder(Counts).decode
 decode_login = msgspec.msgpack.Decoder(Login).decode
 decode_cart = msgspec.msgpack.Decoder(Cart).decode

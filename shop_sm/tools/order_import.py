@@ -1,4 +1,4 @@
-"""Import orders in three passes: compare all of them with the shop, write the new ones, and read them back.
+"""Import orders in three passes: compare all of them with the shop, write the changes, and read them back.
 
 An order is identified by its ID, so an interrupted or repeated import adds only what is missing.
 """
@@ -12,10 +12,11 @@ from functools import partial
 import attrs
 
 from shop_sm.answers import OrderAnswer
-from shop_sm.commands import ImportOrder
+from shop_sm.commands import ImportOrder, ReplaceOrder
+from shop_sm.handlers.imports import obstacle_to_replacing
 from shop_sm.model.money import format_amount, format_money
 from shop_sm.order_status import HOLDING, Holding, Status
-from shop_sm.results import Refusal
+from shop_sm.results import OrderInUse, Refusal
 
 from .concurrent_requests import Sender, batches, for_each
 from .csv_files.formula_escaping import customer_id
@@ -25,6 +26,7 @@ from .csv_files.orders import as_imported, date_text
 from .csv_files.reader import Watch
 
 LINES_PER_WEIGHT = 8
+KEEP, ADD, REPLACE = range(3)
 
 
 @attrs.define
@@ -76,14 +78,16 @@ class OrderImport:
 
     Attributes:
         new, unchanged, changed: The numbers of orders that ``compare`` found missing, equal and different.
+        replaceable: The number of changed orders that ``write`` replaces, which it does only with ``replaces``.
         written: The number of orders that ``write`` has recorded.
         differences, refusals: The lines that differ from the shop, and those that the shop refused.
     """
 
-    def __init__(self, sender: Sender, orders: Iterable[FileOrder], watch: Watch) -> None:
+    def __init__(self, sender: Sender, orders: Iterable[FileOrder], watch: Watch, *, replaces: bool = False) -> None:
+        self._replaces = replaces
         self._sender, self._orders, self._watch = sender, orders, watch
-        self._is_new: dict[int, bytes] = {}  # by batch, one byte for each order
-        self.new = self.unchanged = self.changed = self.written = 0
+        self._actions: dict[int, bytes] = {}  # by batch: KEEP, ADD or REPLACE for each order
+        self.new = self.unchanged = self.changed = self.replaceable = self.written = 0
         self.differences, self.refusals = LineMessages(), LineMessages()
 
     def _batches(self) -> Iterator[tuple[int, list[FileOrder]]]:
@@ -93,28 +97,41 @@ class OrderImport:
         async def compare_batch(item: tuple[int, list[FileOrder]]) -> None:
             number, batch = item
             known = await self._sender.orders([one.order.order for one in batch])
-            self._is_new[number] = bytes(one.order.order not in known for one in batch)
-            self.new += len(batch) - len(known)
-            for one in batch:
-                if one.order.order in known:
-                    found = list(differences(one, known[one.order.order]))
-                    self.changed += bool(found)
-                    self.unchanged += not found
-                    for line, text in found:
-                        self.differences.add(line, f"order {one.order.order}: {text}")
+            self._actions[number] = bytes(self._compare_order(one, known.get(one.order.order)) for one in batch)
             self._watch("comparing", len(batch))
 
         await for_each(self._batches(), compare_batch)
 
+    def _compare_order(self, one: FileOrder, known: OrderAnswer | None) -> int:
+        """Count an order, record its differences from the shop, and return what ``write`` does with it."""
+        if known is None:
+            self.new += 1
+            return ADD
+        found = list(differences(one, known))
+        self.changed += bool(found)
+        self.unchanged += not found
+        for line, text in found:
+            self.differences.add(line, f"order {known.order}: {text}")
+        if not (found and self._replaces):
+            return KEEP
+        if reason := obstacle_to_replacing(known, one.order):
+            self.differences.add(min(one.lines), str(OrderInUse(known.order, reason)))
+            return KEEP
+        self.replaceable += 1
+        return REPLACE
+
+    def _orders_with(self, action: int) -> Iterator[list[FileOrder]]:
+        for number, batch in self._batches():
+            if found := [one for one, its in zip(batch, self._actions[number], strict=True) if its == action]:
+                yield found
+
     def new_orders(self) -> Iterator[list[FileOrder]]:
         """Yield the orders that ``compare`` found missing, in batches."""
-        for number, batch in self._batches():
-            if new := [one for one, is_new in zip(batch, self._is_new[number], strict=True) if is_new]:
-                yield new
+        return self._orders_with(ADD)
 
     async def write(self) -> None:
-        async def write_batch(batch: list[FileOrder]) -> None:
-            results = await self._sender.run([one.order for one in batch])
+        async def write_batch(action: int, batch: list[FileOrder]) -> None:
+            results = await self._sender.run([one.order if action == ADD else ReplaceOrder(one.order) for one in batch])
             for one, result in zip(batch, results, strict=True):
                 if isinstance(result, Refusal):
                     self.refusals.add(min(one.lines), str(result))
@@ -122,7 +139,9 @@ class OrderImport:
                     self.written += 1
             self._watch("writing", len(batch))
 
-        await for_each(self.new_orders(), write_batch)
+        await for_each(self.new_orders(), partial(write_batch, ADD))
+        if self.replaceable:
+            await for_each(self._orders_with(REPLACE), partial(write_batch, REPLACE))
 
     async def read_back(self) -> Tally:
         """Read the orders with the file's IDs back from the shop, and return their totals."""

@@ -104,7 +104,7 @@ MUTANTS = [
         "put(keys.customer_orders(order.customer) + position, order_id)",
         "pass",
     ),
-    Mutant("numbers orders alike", "handlers/orders.py", "day.placed_count = number + 1", "day.placed_count = 1"),
+    Mutant("numbers orders alike", "handlers/orders.py", "day.placed_count += 1", "day.placed_count = 1"),
     Mutant("forgets the day's revenue", "handlers/orders.py", "day.revenue_minor += sign * order.total_minor", "pass"),
     Mutant(
         "gives the stock of a part back each time",

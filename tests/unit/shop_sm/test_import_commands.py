@@ -152,6 +152,20 @@ def test_a_repeat_changes_nothing_and_an_edit_is_reported_by_line(run_import: Im
     assert (done.code, done.fields["written"], done.fields["currencies"][0]["revenue_minor"]) == (0, 1, 650)
 
 
+def test_update_replaces_the_untouched_orders(run_import: Import, shop: Shop, log: MemoryLog) -> None:
+    run_import("order", SALES)
+    done = run_import("order", SALES, "--currency", "EUR", "--update")
+    assert (done.code, "replog upgrade activate 3" in done.err) == (ExitCode.REFUSED, True)
+    log.shop = ShopUnderTest(version=3)
+    run_import("order", SALES)
+    shop("order", "return", "9", "ROPE=1", "--reference", "r")
+    done = run_import("order", SALES, "--currency", "EUR", "--update")
+    assert (done.code, "line 2: order 9 cannot be replaced" in done.err) == (ExitCode.REFUSED, True)
+    assert exported(shop, "order", "currency") == ["USD"] * 3
+    assert run_import("order", SALES, "--currency", "EUR", "--update", "--skip-changed").code == 0
+    assert (exported(shop, "order", "order", "currency"), log.shop.violations()) == (["C11 EUR", "10 EUR", "9 USD"], [])
+
+
 def test_cluster_failures_neither_lose_nor_duplicate_an_order(
     run_import: Import, log: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -16,7 +16,7 @@ from .shop_under_test import ShopUnderTest
 
 def test_the_workload_covers_every_status_and_most_refusals() -> None:
     """The workload produces a wide range of statuses and results, and no malformed or duplicate command."""
-    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=2)
+    workload, rng, shop = ShopWorkload(), random.Random(3), ShopUnderTest(version=3)
     results: Counter[str] = Counter()
     seen: set[bytes] = set()
     for number in range(1, 300):

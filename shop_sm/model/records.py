@@ -7,6 +7,7 @@ are needed, so a shop that uses no new feature stores the same bytes as before.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TypeVar
 
 import msgspec
@@ -248,7 +249,7 @@ decode_customer = msgspec.msgpack.Decoder(Customer).decode
 decode_order = msgspec.msgpack.Decoder(
     Order | ChargedOrder | LargeOrder | NamedOrder | TriedOrder | ImportedOrder
 ).decode
-decode_day = msgspec.msgpack.Decoder(Day | DayWithGaps).decode
+decode_day: Callable[[bytes], Day] = msgspec.msgpack.Decoder(Day | DayWithGaps).decode
 decode_counts = msgspec.msgpack.Decoder(Counts).decode
 decode_login = msgspec.msgpack.Decoder(Login).decode
 decode_cart = msgspec.msgpack.Decoder(Cart).decode

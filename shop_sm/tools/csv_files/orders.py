@@ -336,6 +336,8 @@ def read_lines(row: Row, currency: str, reader: Reader, share_minor: int | None)
     if share_minor is not None:
         total_minor = share_minor
     elif price is None or row.get("total"):
+        if not row["total"]:
+            raise ValueError("total is empty; if the column has each order's total, pass --column order_total=HEADER")
         total_minor = reader.money(row, "total", currency)
         if price is not None and abs(price * quantity - total_minor) > max(1, abs(quantity) / 2):
             raise ValueError(

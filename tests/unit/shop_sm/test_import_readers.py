@@ -132,6 +132,8 @@ def test_a_total_that_is_repeated_on_each_row_needs_an_option(files: Files) -> N
         files.orders(text)
     totals = [files.orders(text, columns={field: "Total"})[0].total_minor for field in ("order_total", "line_total")]
     assert totals == [1_000, 2_000]
+    with pytest.raises(FileError, match=r"line 3.*--column order_total="):
+        files.orders(text.replace("B,2,10", "B,2,"))
     assert files.orders(text + "2,2026-01-05,A,1,10\n2,2026-01-05,B,1,5\n")[0].total_minor == 2_000
 
 

@@ -75,7 +75,7 @@ def import_product(
         update: Change the products that differ from the file.
     """
     options = options_of(products.PRODUCT_TABLE, currency, column, decimal_mark, date_order)
-    options = attrs.evolve(options, statuses=statuses_of(status, products.OWN_STATUSES))
+    options = attrs.evolve(options, statuses=statuses_of(status, products.PRODUCT_STATUSES))
     with reading(file):
         found = products.read_products(file, options)
     report = Report("product", found.format, found.notes, is_dry_run=dry_run)

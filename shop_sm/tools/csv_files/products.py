@@ -91,7 +91,7 @@ IS_WITHDRAWN = {
     **dict.fromkeys(("withdrawn", "draft", "archived", "unlisted", "private", "inactive", "false", "no", "0"), True),
     **dict.fromkeys(("-1", "2"), True),  # WooCommerce: draft, pending review
 }
-OWN_STATUSES = ("on sale", "withdrawn")
+PRODUCT_STATUSES = ("on sale", "withdrawn")
 ALLOWS_BACKORDERS = ("continue", "true", "yes", "1", "notify")
 
 
@@ -177,7 +177,7 @@ def read_product(row: Row, reader: Reader) -> FileProduct:
 
 def is_withdrawn(reader: Reader, *rows: Row) -> bool:
     cells = (row.get(field) for row in rows for field in ("status", "published"))
-    return any(reader.status(cell, IS_WITHDRAWN, ", ".join(OWN_STATUSES)) for cell in cells if cell)
+    return any(reader.status(cell, IS_WITHDRAWN, ", ".join(PRODUCT_STATUSES)) for cell in cells if cell)
 
 
 def status_cell(reader: Reader, *rows: Row) -> str:

@@ -30,8 +30,8 @@ from .number_and_date_parsing import Notation
 from .table import Row, Table
 
 DEFAULT_CURRENCY = "USD"
-IDS = ("order", "customer", "sku")
-COUNTS = ("quantity", "stock")
+ID_FIELDS = ("order", "customer", "sku")
+COUNT_FIELDS = ("quantity", "stock")
 WHOLE_FLOAT = re.compile(r"(?:0|-?[1-9][0-9]*)([.,]0)")
 
 Watch = Callable[[str, int], None]
@@ -125,7 +125,7 @@ class Reader:
 
     def observe_ids(self, row: Row) -> None:
         """Record how a row writes its IDs and counts. Call this for all rows before ``id``."""
-        for field in (*IDS, *COUNTS):
+        for field in (*ID_FIELDS, *COUNT_FIELDS):
             if field in row and row[field].casefold() in NO_VALUE:
                 self._has_gap.add(field)
             elif field in row:
@@ -139,7 +139,7 @@ class Reader:
         frame convert it, or the file's counts end in ``.0`` too.
         """
         if FLOAT_ID.fullmatch(cell):
-            has_cause = field in self._has_gap or any(map(self._is_float, COUNTS))
+            has_cause = field in self._has_gap or any(map(self._is_float, COUNT_FIELDS))
             if has_cause and self._is_float(field):
                 self.findings.note(f"the {field} column was saved as numbers, so an ID like 501.0 is read as 501")
                 return without_zero_fraction(cell)

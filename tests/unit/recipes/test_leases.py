@@ -335,9 +335,10 @@ def test_a_renewal_counts_from_when_it_was_sent() -> None:
         async with await anext(App.mail.jobs(client)) as job:
             client.latency_s = LEASE_S / 5
             await anyio.sleep(LEASE_S / 3 + client.latency_s)
-            assert not job.is_lost
+            seen = [job.is_lost]
             stall(LEASE_S * 0.75)
-            assert job.is_lost
+            seen.append(job.is_lost)
+        assert seen == [False, True]  # outside the block, which would suppress the error
 
     run("trio", body)
 
@@ -403,9 +404,10 @@ def test_a_worker_uses_the_lease_length_of_the_cluster() -> None:
         async with await anext(Outdated.mail.jobs(client)) as job:
             await anyio.sleep(2 * LEASE_S)
             client.catch_up()
-            assert (job.is_lost, client.job()) == (False, ("taken", 0))
+            seen = [job.is_lost, client.job()]
             stall(LEASE_S)
-            assert job.is_lost
+            seen.append(job.is_lost)
+        assert seen == [False, ("taken", 0), True]
 
     run("trio", body)
 
@@ -461,6 +463,20 @@ def test_a_worker_on_an_old_cluster_tries_the_new_commands_only_once() -> None:
             async with await anext(jobs):
                 pass
         assert client.sent == ["mail._next", *["mail.take", "mail.ack"] * 2]
+
+    run("trio", body, unfinalized)
+
+
+def test_a_worker_stops_trusting_its_own_lease_length_when_the_cluster_is_finalized() -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        client.app.call(App.mail.push, "second")
+        jobs = Outdated.mail.jobs(client)
+        async with await anext(jobs):
+            finalize(client.app)
+        async with await anext(jobs) as job:
+            stall(LEASE_S)
+            was_lost = job.is_lost
+        assert was_lost
 
     run("trio", body, unfinalized)
 

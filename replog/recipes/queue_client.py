@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import secrets
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
 
@@ -51,13 +52,16 @@ class Deliveries(Generic[T]):
         requests, machine = self._new_lease()
         if self._stop.is_set or not self._link.threads().acquire(machine, stop=self._stop):
             raise StopIteration
-        return Delivery(self._link, requests, machine)
+        return self._deliver(requests, machine)
 
     async def __anext__(self) -> Delivery[T]:
         requests, machine = self._new_lease()
         if self._stop.is_set or not await self._link.tasks().acquire(machine, stop=self._stop):
             raise StopAsyncIteration
-        return Delivery(self._link, requests, machine)
+        return self._deliver(requests, machine)
+
+    def _deliver(self, requests: JobRequests, machine: LeaseMachine) -> Delivery[T]:
+        return Delivery(requests.subject, self._link, requests, machine, partial(machine.end, Outcome.UNUSED))
 
     def _new_lease(self) -> tuple[JobRequests, LeaseMachine]:
         requests = JobRequests(self._queue, self._worker, secrets.token_hex(8), log)
@@ -81,10 +85,12 @@ class Delivery(Generic[T]):
         attempt: The number of this attempt, from 1.
     """
 
-    def __init__(self, link: Link, requests: JobRequests, machine: LeaseMachine) -> None:
-        self.id, self.attempt = requests.grant.id, requests.grant.attempt
-        self.value: T = requests.value
-        self._link, self._machine = link, machine
+    def __init__(
+        self, queue: str, link: Link, job: JobRequests, renewal: LeaseMachine, withdraw: Callable[[], None]
+    ) -> None:
+        self.id, self.attempt = job.grant.id, job.grant.attempt
+        self.value: T = job.value
+        self._queue, self._link, self._machine, self._withdraw = queue, link, renewal, withdraw
         self._is_used = False
         self._block: AbstractContextManager[None]
 
@@ -134,7 +140,7 @@ class Delivery(Generic[T]):
             raise RuntimeError("a job can be entered only once; take the next one from jobs()")
         self._is_used = True
         if self.is_lost:
-            self._machine.end(Outcome.UNUSED)
+            self._withdraw()
             return False
         self._block = self._worked_on(renewing)
         self._block.__enter__()
@@ -154,11 +160,11 @@ class Delivery(Generic[T]):
                 outcome = Outcome.FINISHED
         except Exception as error:
             outcome = error
-            log.warning("job_failed", job=self.id, attempt=self.attempt, exc_info=error)
+            log.warning("job_failed", part=self._queue, job=self.id, attempt=self.attempt, exc_info=error)
         finally:
             self._machine.end(outcome)
 
     def _check_result(self) -> None:
         self._machine.check_result()
         if self._machine.is_lost:
-            log.warning("job_lease_lost", job=self.id, attempt=self.attempt)
+            log.warning("job_lease_lost", part=self._queue, job=self.id, attempt=self.attempt)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 from collections.abc import Iterator
 
 import pytest
@@ -12,11 +13,13 @@ from .imports import ROOT, files
 PACKAGES = ("replog", "shop_sm", "bench", "examples")
 DOCUMENTED = {"_exit", "_replace", "_asdict", "_fields", "_field_defaults", "_make"}
 """Public despite the underscore: ``os._exit`` and the methods of named tuples."""
+EXPORTED = {name for name in asyncio.__all__ if name.endswith("_running_loop")}
+"""asyncio exports these for programs that run event loops of their own."""
 LOOKUPS = {"getattr", "setattr", "hasattr", "delattr", "attrgetter", "methodcaller", "import_module", "__import__"}
 
 
 def is_private(name: str) -> bool:
-    return name.startswith("_") and not name.endswith("__") and name not in DOCUMENTED
+    return name.startswith("_") and not name.endswith("__") and name not in DOCUMENTED | EXPORTED
 
 
 def defined_names(tree: ast.AST) -> Iterator[str]:

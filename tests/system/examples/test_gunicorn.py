@@ -74,7 +74,7 @@ def app(environ, start_response):
     key = environ["PATH_INFO"][1:]
     if key == "slow":  # Keep the directory until the next worker has found it locked.
         pathlib.Path("slow").touch()
-        while "waited for another worker" not in pathlib.Path("server.log").read_text():
+        while "other_worker_awaited" not in pathlib.Path("server.log").read_text():
             time.sleep(0.05)
     client.with_options(timeout=120).call(Store.kv.put, key, key)
     start_response("200 OK", [])

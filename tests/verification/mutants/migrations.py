@@ -16,6 +16,13 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = U
 
 MUTANTS = (
     _mutant(
+        "the schema that a node stores at start holds up its first slot",
+        "node/state_jobs/scheduler.py",
+        "        if self._position.applier.is_flushed:\n            return False  # a record",
+        "        if False:\n            return False  # a record",
+        SIMULATED,
+    ),
+    _mutant(
         "an index counts as complete while a migration rebuilds it",
         INDEX,
         'return COPY if self._is_changed(frame) else b""',

@@ -20,7 +20,7 @@ from replog.storage.datadir.lock import holder_of
 
 log = Logger(__name__)
 
-RELOAD_WAIT_S_MAX: Final = 40.0
+RELOAD_S_MAX: Final = 40.0
 """Longer than the 30 seconds that gunicorn gives an old worker to finish its requests."""
 _POLL_S: Final = 0.25
 
@@ -29,7 +29,7 @@ async def wait_for_previous_worker(directory: Path) -> None:
     """Return once no other worker of this server holds ``directory``.
 
     Raises:
-        Refused: The parent process holds the directory, or another worker has kept it for ``RELOAD_WAIT_S_MAX`` seconds.
+        Refused: The parent process holds the directory, or another worker has kept it for ``RELOAD_S_MAX`` seconds.
     """
     holder = _holder(directory)
     if holder == str(os.getppid()):
@@ -41,13 +41,13 @@ async def wait_for_previous_worker(directory: Path) -> None:
     if not _is_other_worker(holder):
         return
     SteadyLog(log).warning("other_worker_awaited", directory=str(directory), holder=holder)
-    with trio.move_on_after(RELOAD_WAIT_S_MAX):
+    with trio.move_on_after(RELOAD_S_MAX):
         while is_held_by_other_worker(directory):  # noqa: ASYNC110 - a file lock has no event
             await trio.sleep(_POLL_S)
         return
     raise Refused(
         f"{directory} is held by another process (id {holder}), a worker of the same server that has not exited within "
-        f"{RELOAD_WAIT_S_MAX:.0f} s. Only one worker can embed a replica. For several workers, run it with `replog serve` and "
+        f"{RELOAD_S_MAX:.0f} s. Only one worker can embed a replica. For several workers, run it with `replog serve` and "
         "use replog.connect in each."
     ).passing()
 

@@ -47,8 +47,8 @@ async def wait_for_previous_worker(directory: Path) -> None:
         return
     raise Refused(
         f"{directory} is held by another process (id {holder}), a worker of the same server that has not exited within "
-        f"{RELOAD_S_MAX:.0f} s. Only one worker can embed a replica. For several workers, run it with `replog serve` and "
-        "use replog.connect in each."
+        f"{RELOAD_S_MAX:.0f} s. Only one worker can embed a replica. For several workers, run it with `replog serve` "
+        "and use replog.connect in each."
     ).passing()
 
 

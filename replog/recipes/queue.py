@@ -44,12 +44,15 @@ from .leases import DURATION_MAX, seconds_of
 from .queue_client import Deliveries
 from .queue_client import Delivery as Delivery
 from .schedules import Schedules
+from .value_table import Undecodable, ValueTable
 
 FREE_RELEASES: Final = 3
 """How often a job can be released before that counts as a failure. A shutdown and a timeout both release a job."""
 WORKER_LENGTH_MAX: Final = 200
 JOB_BYTES_MAX: Final = REPLY_BYTES_MAX - 16 * 1024
 """The largest new job. With the fields that its attempts add, it must fit in a reply, or no worker could take it."""
+SET_ASIDE_MAX: Final = 100
+"""The most undecodable jobs that one request for a job moves to the dead-letter list."""
 _MOVED_BACK: Final = "moved back"
 """What the index by state has in place of ``"ready"`` for a job that was put behind the others."""
 
@@ -69,14 +72,14 @@ class Queue(Schedules[T], Part):
             job that hangs keeps its lease as long as its worker lives. It applies from cluster version 11 on.
     """
 
-    _jobs = Table[int, Job[T]](name="jobs")
+    _jobs = ValueTable[int, Job[T]](name="jobs")
     _by_state = _jobs.index(lambda job: job.state if job._place is None else _MOVED_BACK)
     _by_taker = _jobs.index(lambda job: job.taker)
     _counts = Table[JobState, int](name="counts")
     _last_id = Table[None, int](name="last_id")
     _moved_back = Table[tuple[int, int], int](name="moved_back")
     """The ids of the ready jobs that were put behind the others, by the last id at that time and a serial number."""
-    _keys = Table[bytes, int](name="keys")
+    _ids_by_key_hash = Table[bytes, int](name="ids_by_key_hash")
     """The ids of the jobs that have a key and are not dead, by the hash of the key."""
     _idle = IdleWorkers()
 
@@ -127,7 +130,7 @@ class Queue(Schedules[T], Part):
         Raises:
             Rejected: The job has more than about 8 MiB.
         """
-        if key is not None and (existing := self._keys.get(_hashed(key))) is not None:
+        if key is not None and (existing := self._ids_by_key_hash.get(_hashed(key))) is not None:
             return existing
         job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
@@ -217,7 +220,7 @@ class Queue(Schedules[T], Part):
         allow_on_full_disk()
         job = self._jobs.get(id)
         if job is not None and job.state == "dead":
-            if job.key is not None and (other := self._keys.get(_hashed(job.key))) is not None:
+            if job.key is not None and (other := self._ids_by_key_hash.get(_hashed(job.key))) is not None:
                 raise Rejected(f"job {id} has the same key as job {other}, which is unfinished; discard one of them")
             self._change(job, "ready", failures=0, releases=0, taker="")
         elif job is not None and job.state == "delayed" and has_cluster_version(CLUSTER_VERSION_11):
@@ -240,7 +243,8 @@ class Queue(Schedules[T], Part):
     @query
     def get(self, id: int) -> Job[T] | None:
         """Return a job, or None if it was acknowledged or discarded."""
-        return self._jobs.get(id)
+        job = self._jobs.get(id)
+        return None if job is None else _decoded(job)
 
     @query
     def counts(self) -> dict[JobState, int]:
@@ -250,7 +254,7 @@ class Queue(Schedules[T], Part):
     @query
     def dead(self, limit: int = 100) -> list[Job[T]]:
         """Return the oldest ``limit`` jobs of the dead-letter list."""
-        return [job for _, job in islice(self._by_state.find("dead"), max(0, limit))]
+        return [_decoded(job) for _, job in islice(self._by_state.find("dead"), max(0, limit))]
 
     @query
     @added_in(CLUSTER_VERSION_11)
@@ -271,28 +275,33 @@ class Queue(Schedules[T], Part):
             rows = iter(heapq.merge(self._in_state(state, start), self._in_state(_MOVED_BACK, start)))
         else:
             rows = self._in_state(state, start)
-        return [job for _, job in islice(rows, limit)]
+        return [_decoded(job) for _, job in islice(rows, limit)]
 
     # --- the protocol of ``jobs`` ---
 
     @command
     @added_in(CLUSTER_VERSION_11)
     def _next(self, taker: str, worker: str) -> Grant | None:
-        """Lease a job like ``take``. If none is ready, add the worker to the idle ones and return None."""
+        """Lease a job like ``take``, or return None. A worker that is not added to the idle ones then asks again."""
         allow_on_full_disk()
-        if (job := self._take(taker, worker[:WORKER_LENGTH_MAX], restarts=True)) is None:
+        worker = worker[:WORKER_LENGTH_MAX]
+        if type(self).take is Queue.take:
+            job = self._take(taker, worker, restarts=True)
+        elif job := self.take(taker):  # a subclass decides what its workers get
+            job = self._jobs[job.id] = attrs.evolve(self._jobs[job.id], worker=worker)
+        if job is None and not self._counts.get("ready"):
             self._idle.add(taker)
-            return None
-        self._idle.remove(taker)
-        return Grant(job.id, job.attempt, self._term(job), self._stored(job.id))
+        else:
+            self._idle.remove(taker)
+        return None if job is None else Grant(job.id, job.attempt, self._term(job), self._stored(job.id))
 
     @command
     @added_in(CLUSTER_VERSION_11)
     def _renew(self, id: int, attempt: int) -> Term | None:
         """Renew a lease like ``extend``, and return its length."""
         allow_on_full_disk()
-        job = self._taken(id, attempt)
-        return None if job is None else self._term(self._prolong(job, job.started))
+        job = self._taken(id, attempt) if self.extend(id, attempt) else None
+        return None if job is None else self._term(job)
 
     def _value_of(self, grant: Grant) -> T:
         """Decode a job's value in a worker. The value's class can raise any exception."""
@@ -313,7 +322,7 @@ class Queue(Schedules[T], Part):
             if job.state == "taken":
                 return self._prolong(job, None if restarts else job.started)
             self._undo_take(job)  # the lease of an earlier call has expired
-        if (job := self._first_ready()) is None:
+        if (job := self._first_decodable()) is None:
             return None
         started = self.now if has_cluster_version(CLUSTER_VERSION_11) else None
         until, attempt = self._lease_end(started), job.attempt + 1
@@ -392,6 +401,15 @@ class Queue(Schedules[T], Part):
         """Return the job that a ``take`` with this id has leased, unless its worker has reported on it."""
         return next((job for _, job in self._by_taker.find(taker)), None) if taker else None
 
+    def _first_decodable(self) -> Job[T] | None:
+        """Return the first ready job. Move undecodable ones before it to the dead-letter list, up to a limit."""
+        for _ in range(SET_ASIDE_MAX):
+            job = self._first_ready()
+            if job is None or type(job.value) is not Undecodable:
+                return job
+            self._change(job, "dead", failures=job.failures + 1, error="the nodes cannot decode the job", taker="")
+        return None
+
     def _first_ready(self) -> Job[T] | None:
         if not self._counts.get("ready"):
             return None
@@ -449,9 +467,9 @@ class Queue(Schedules[T], Part):
             self._recount(before, after)
         if job.key is not None and (before in (None, "dead")) != (after in (None, "dead")):
             if after in (None, "dead"):
-                del self._keys[_hashed(job.key)]
+                del self._ids_by_key_hash[_hashed(job.key)]
             else:
-                self._keys[_hashed(job.key)] = job.id
+                self._ids_by_key_hash[_hashed(job.key)] = job.id
 
     def _recount(self, before: JobState | None, after: JobState | None) -> None:
         """Count a job's change of state, and tell the idle workers how many jobs are ready."""
@@ -463,6 +481,15 @@ class Queue(Schedules[T], Part):
             count = self._counts[before] = self._counts[before] - 1
             if before == "ready" and not count:
                 self._idle.end_rounds()
+
+
+def _decoded(job: Job[T]) -> Job[T]:
+    """Return a job for a reply. Raise ``ValueError`` with its id if its value cannot be decoded."""
+    if type(job.value) is Undecodable:
+        raise ValueError(
+            f"the value of job {job.id} no longer fits its class; discard the job, or deploy code that accepts it"
+        )
+    return job
 
 
 def _hashed(key: str) -> bytes:

@@ -7,7 +7,7 @@ one job. The next time is the first one after the current log time, so all times
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Annotated, Final, Generic
 
 import attrs
@@ -17,13 +17,13 @@ from replog.errors import Rejected
 from replog.service.context import allow_on_full_disk
 from replog.service.methods import command, query
 from replog.service.service import Part
-from replog.service.table import Table
 from replog.service.time_zones import with_rules
 from replog.service.value_codecs import Mismatch, Parsed
 
 from .cluster_version_gate import added_in
 from .cron import Cron
 from .job import T
+from .value_table import Undecodable, ValueTable
 
 SCHEDULES_MAX: Final = 1000
 # The examples are rare, because a frequent timer hides a service's later timers from the simulator.
@@ -60,7 +60,7 @@ class _Row(Generic[T]):
 class Schedules(Part, Generic[T], ABC):
     """A part that calls its ``push`` at the times of cron expressions."""
 
-    _cron_schedules = Table[str, _Row[T]](name="cron_schedules")
+    _cron_schedules = ValueTable[str, _Row[T]](name="cron_schedules")
 
     @abstractmethod
     def push(self, value: T) -> int:
@@ -103,7 +103,10 @@ class Schedules(Part, Generic[T], ABC):
     @added_in(CLUSTER_VERSION_11)
     def schedules(self) -> list[Schedule[T]]:
         """Return the schedules, ordered by name."""
-        rows = self._cron_schedules.scan()
+        rows = list(self._cron_schedules.scan())
+        for name, row in rows:
+            if type(row.value) is Undecodable:
+                raise ValueError(f"the value of the schedule {name!r} no longer fits its class; replace or remove it")
         return [Schedule(name, row.cron, row.value, str(row.zone), row.due) for name, row in rows]
 
     @command
@@ -112,7 +115,10 @@ class Schedules(Part, Generic[T], ABC):
         row = self._cron_schedules.get(name)
         if row is not None and row.due <= self.now:
             self._plan_schedule(name, row.cron, row.value, row.zone)
-            self.push(row.value)
+            try:
+                self.push(row.value)
+            except Rejected:  # The schedule must go on. A timer of its own repeats the call, and reports its failure.
+                self.after(timedelta(0), self.push, row.value)
 
     def _plan_schedule(self, name: str, cron: str, value: T, zone: tzinfo) -> datetime:
         """Store a schedule, and set its timer to the first due time after now."""

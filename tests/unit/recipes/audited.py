@@ -42,7 +42,7 @@ def queue_violations(queue: Queue[Any]) -> Iterator[str]:
     if dict(queue._moved_back) != {job._place: job.id for job in jobs if job._place and job.state == "ready"}:
         yield "the line of released jobs is wrong"
     keyed = {job.id: job.key for job in jobs if job.key is not None and job.state != "dead"}
-    if sorted(queue._keys.values()) != list(keyed) or len(set(keyed.values())) < len(keyed):
+    if sorted(queue._ids_by_key_hash.values()) != list(keyed) or len(set(keyed.values())) < len(keyed):
         yield "a key is lost, shared or left behind"
     if queue.counts()["ready"] and idle._since and not idle._woken:
         yield "a job is ready, and nothing will wake the idle workers"

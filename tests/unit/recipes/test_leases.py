@@ -17,7 +17,9 @@ import structlog.testing
 
 import replog
 from replog.recipes import LeaseLost, Locks, Queue
+from replog.recipes.lease_machine import TRUSTED_FOR
 from replog.recipes.lease_requests import WAITING_TTL_MAX
+from replog.recipes.lease_stop import Stop
 from replog.testing import Sandbox
 
 from .sandbox_clients import LEASE, LEASE_S, App, SandboxClient, rows, run
@@ -432,6 +434,20 @@ def test_an_acknowledgement_whose_reply_was_lost_counts() -> None:
     run("trio", body)
 
 
+def test_a_repeated_acknowledgement_that_is_refused_after_the_lease_does_not_count() -> None:
+    async def body(client: SandboxClient, stall: Callable[[float], None]) -> None:
+        client.latency_s = 0.5
+        async with await anext(App.mail.jobs(client)) as job:
+            stall(LEASE_S * TRUSTED_FOR - 2 * client.latency_s)  # the lease lasts for one more round trip
+            client.app.call(App.mail.release, job.id, job.attempt)
+            client.replies_to_lose = 1
+            was_lost = job.is_lost
+        assert client.sent == ["mail._next", "mail.ack", "mail.ack"]
+        assert (was_lost, job.is_lost, client.job()) == (False, True, ("ready", 0))
+
+    run("trio", body)
+
+
 @both_libraries
 def test_the_time_limit_cancels_a_block_and_counts_a_failure(library: str) -> None:
     async def body(client: SandboxClient, _: object) -> None:
@@ -520,6 +536,13 @@ def test_another_thread_stops_a_waiting_worker(library: str, is_down: bool) -> N
         assert not rows(client.app, App.reports._idle._since)
 
     run(library, body)
+
+
+def test_a_stop_just_before_a_wait_begins_ends_the_wait() -> None:
+    stop, woken = Stop(), threading.Event()
+    stop.set()
+    with stop.calling(woken.set):
+        assert woken.is_set()
 
 
 def test_a_stopped_worker_finishes_its_job_and_takes_no_other() -> None:

@@ -130,6 +130,16 @@ def test_a_fenced_command_changes_all_parts_or_none(app: Sandbox) -> None:
     assert (app.call(App.mail.counts)["ready"], app.call(App.kv.get, "orders")) == (1, 1)
 
 
+def test_the_token_of_an_earlier_holder_is_fenced_while_another_holds_the_lock(app: Sandbox) -> None:
+    earlier = app.call(App.locks.acquire, "orders", "paused", SECOND)
+    app.advance(SECOND)
+    current = app.call(App.locks.acquire, "orders", "next")
+    with pytest.raises(LeaseLost):
+        app.call(App.order, earlier)
+    app.call(App.order, current)
+    assert app.call(App.mail.counts)["ready"] == 1
+
+
 def take(app: Sandbox) -> tuple[int, int] | None:
     job = app.call(App.mail.take)
     return job and (job.id, job.attempt)

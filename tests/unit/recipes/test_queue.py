@@ -120,6 +120,17 @@ def test_a_job_that_is_withdrawn_again_and_again_lets_others_pass_without_a_fail
     assert (taken, get(app, 1).failures) == ([1, 1, 1, 1, 2], 0)
 
 
+@pytest.mark.parametrize("waited", [0 * SECOND, 10 * SECOND], ids=["leased", "expired"])
+def test_a_withdrawal_keeps_the_failures_of_earlier_attempts(app: Sandbox, waited: timedelta) -> None:
+    push(app, 1)
+    app.call(mail.fail, *take(app))
+    app.advance(SECOND)
+    app.call(mail.take, "me")
+    app.advance(waited)
+    assert app.call(mail.withdraw, "me")
+    assert (get(app, 1).state, get(app, 1).failures) == ("ready", 1)
+
+
 def test_a_released_job_can_be_discarded(app: Sandbox) -> None:
     push(app, 2)
     app.call(mail.release, *take(app))

@@ -104,4 +104,12 @@ MUTANTS = (
         "pass",
         THREADS,
     ),
+    _mutant(
+        "a repeated acknowledgement counts as confirmed after the lease",
+        MACHINE,
+        "self._closings.count > 1 and self._now_s() < self.deadline_s",
+        "self._closings.count > 1",
+        TASKS,
+    ),
+    _mutant("a stop just before a wait is missed", "recipes/lease_stop.py", "if self.is_set:", "if False:", TASKS),
 )

@@ -70,4 +70,13 @@ MUTANTS = (
         "a handover writes a claim below cluster version 11", LOCKS, "successor.owner]).turn:", "successor.owner]):"
     ),
     _mutant("a waiter is told that it holds the lock", LOCKS, '"granted" if is_granted else "waiting"', '"granted"'),
+    _mutant(
+        "a withdrawal erases the failures of earlier attempts",
+        QUEUE,
+        'failures = job.failures if job.state == "taken" else job.failures - 1',
+        "failures = 0",
+    ),
+    _mutant(
+        "a fence accepts any token of a held lock", LOCKS, "holder is None or holder.token != token", "holder is None"
+    ),
 )

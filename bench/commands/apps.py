@@ -30,7 +30,7 @@ from bench.report.tables import Column, number, print_series
 from bench.rounds import Cell
 from bench.run_options import Count, Names, Numbers, RunOptions, with_own_defaults
 from bench.systems import LOOPBACK, System
-from replog.cli_kit import note, print_json
+from replog.cli_kit import note, print_json, print_line
 
 _SERVICE = "bench.apps.service:App"
 _PEERS = {Postgresql.name: "PostgreSQL", EtcdLocks.name: "etcd"}
@@ -208,8 +208,11 @@ def _show(
         print_series(series, _COLUMNS, is_json=False)
         names = [f"{_PEERS[name]} {about['version']}" if name in _PEERS else name for name, about in systems.items()]
         headings = ["Operations a second", *names, "replog's rate against the other"]
-        print(f"\n| {' | '.join(headings)} |\n{'|---' * len(headings)}|")
+        print()
+        print_line(f"| {' | '.join(headings)} |")
+        print_line(f"{'|---' * len(headings)}|")
         for each in results:
-            print(f"| {' | '.join(each.cells(list(systems)))} |")
+            print_line(f"| {' | '.join(each.cells(list(systems)))} |")
     for fact in facts:
-        print(f"\nWith {IDLE_WORKERS} idle workers, a job costs {fact['commands_per_job']:.1f} commands.")
+        print()
+        print_line(f"With {IDLE_WORKERS} idle workers, a job costs {fact['commands_per_job']:.1f} commands.")

@@ -635,6 +635,8 @@ class Applier:
 
         To account for bulk writes, every ``BYTES_A_KEY`` unflushed bytes count as one more key.
         """
+        if self.applied_through == self._store.durable_through and self._current_steps is None:
+            return 0  # the records written at start wait for the next slot's flush, so they must not hold that slot up
         return self._store.unflushed_keys + self._loop.unflushed_bytes // BYTES_A_KEY
 
     def begin_flush(self) -> bool:

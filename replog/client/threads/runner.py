@@ -295,8 +295,9 @@ class Runner:
         """
         if os.getpid() != self.process or sys.is_finalizing():
             return
-        with self._lock:
-            self._is_closed = True
+        if not self._is_closed:  # The finalizer of a closed client runs in any thread, and must not wait for the lock.
+            with self._lock:
+                self._is_closed = True
         if self._task is not None:
             with suppress(RuntimeError):  # A failure has already closed the loop.
                 self._loop.call_soon_threadsafe(self._stop, self._task)

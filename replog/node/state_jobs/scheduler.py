@@ -209,8 +209,6 @@ class StateJobs:
             return False
         if self.is_flush_withheld:
             return False  # the flush waits for a certificate, which is in a later slot
-        if self._position.applier.is_flushed:
-            return False  # a record that was written at startup is flushed only with the next slot
         if not self.is_full:
             self._flush_at_s = 0.0
         return True

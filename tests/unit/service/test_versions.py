@@ -11,8 +11,10 @@ import attrs
 import pytest
 
 import replog
+from replog.apply.applier import Applier
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.service import migration, schema_change_check
+from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
 
 Status = enum.Enum("Status", ["OPEN", "SHUT"])
@@ -364,3 +366,9 @@ def test_a_rollback_cannot_give_a_stored_number_another_meaning(kind: Any, last:
         sandbox.call(code.put)
     with pytest.raises(replog.SchemaChanged, match="'GUEST' was removed"):
         sandbox.restart(single_row(third, int)())
+
+
+def test_the_description_that_a_node_stores_at_start_causes_no_backpressure() -> None:
+    applier = Applier(V1(), MemoryStateStore())
+    assert applier.is_flushed  # so no flush would end the backpressure
+    assert applier.unflushed_keys == 0

@@ -17,10 +17,10 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = U
 MUTANTS = (
     _mutant(
         "the schema that a node stores at start holds up its first slot",
-        "node/state_jobs/scheduler.py",
-        "        if self._position.applier.is_flushed:\n            return False  # a record",
-        "        if False:\n            return False  # a record",
-        SIMULATED,
+        "apply/applier.py",
+        "return 0  # the records written at start",
+        "pass  # the records written at start",
+        ("tests/unit/service/test_versions.py",),
     ),
     _mutant(
         "an index counts as complete while a migration rebuilds it",

@@ -29,6 +29,7 @@ from replog.paxos.status import PeerStatus, ReplicaStatus
 from replog.process import operating_system
 from replog.storage.log.group_commit import GroupCommit, WriterStatistics
 from replog.wire.status import Activity
+from tests.loop_clock import pass_time
 from tests.unit.node.in_process_cluster import DEADLINE_S, Member, eventually, running_cluster
 
 LINE = re.compile(r'[a-z_]+(\{[a-z]+="[^"]*"(,le="[^"]+")?\}|\{le="[^"]+"\})? [-+0-9.e]+')
@@ -223,6 +224,7 @@ async def test_the_fsync_p99_covers_only_recent_writes(tmp_path: Path, monkeypat
             with trio.fail_after(DEADLINE_S):
                 while not holds(member.node.status().sync_p99_ms or 0.0):
                     await client.submit(b"a")
+                    await pass_time(write_s)
             return member.node.log_port.statistics().latencies_us.at(0.99) / 1000
 
         for _ in range(500):

@@ -136,7 +136,7 @@ def _early(self: Locks, delay: timedelta, *call: Any) -> None:
     ("part", "name", "bug", "message"),
     [
         (Locks, "after", _early, "overlap"),
-        (Queue, "_count_failure", lambda self, job, *_: self._remove(job), "was lost"),
+        (Queue, "_count_failure", lambda self, job, *_, **__: self._store(job, None), "was lost"),
     ],
 )
 def test_the_audit_finds_a_bug_in_a_recipe(

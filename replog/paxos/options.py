@@ -101,7 +101,8 @@ class PaxosOptions:
 
         A new leader holds the slots that it adopts in phase 1, its own first entry (the barrier), and the proposals
         that peers may choose before its own fsync. A restarted node may hold twice that, because the stored commit
-        position is one write older than the stored records.
+        position is one write older than the stored records. A leader that adopts more than ``accept_ahead_slots_max``
+        slots delays its barrier, so repeated elections add nothing.
         """
         return 2 * (self.accept_ahead_slots_max + 1 + self.undurable_slots_max)
 

@@ -470,6 +470,8 @@ class Replica:
         """End the event-loop iteration and return the work that the driver must do. Each effect is returned once."""
         proposer, outbox, now_s = self._proposer, self._outbox, self._now_s
         if proposer.is_leading:
+            if proposer.is_barrier_pending:
+                proposer.propose_pending_barrier()
             if self._waiting.queue and proposer.can_propose() and self._waiting.is_batch_ready(now_s):
                 proposer.fill_window(self._log_time.next_stamp_ms())
             if self._reads.is_busy() and not proposer.has_adopted_stop:  # M13

@@ -93,6 +93,8 @@ class Proposer:
         """The peers that were sent the Prepare, each with its ``Peer.asked_round`` at that time."""
         self.stop_slot = BEFORE_LOG
         """The slot of the membership change proposed at this ballot, if any. Nothing is proposed above it (M1)."""
+        self.is_barrier_pending = False
+        """Whether ``barrier_slot`` is reserved but not proposed yet. Nothing is proposed above it meanwhile."""
         self.inflight.reset(self.ballot)
 
     def _become(self, role: Role) -> None:
@@ -169,7 +171,7 @@ class Proposer:
         """Start phase 2: propose the values found in phase 1 again, and fill gaps with no-ops (P4).
 
         Then propose the barrier, an entry that repeats the current membership and serves like a new Raft leader's
-        no-op.
+        no-op. If too many slots are open, only reserve its slot; ``propose_pending_barrier`` proposes it later.
         """
         assert self.role is Role.CATCHING_UP, self.role
         assert learned_through >= self.catch_up_through, (learned_through, self.catch_up_through)
@@ -188,13 +190,31 @@ class Proposer:
             self.barrier_slot = self.stop_slot = Slot(self.inflight.next_slot - 1)
         else:
             self.barrier_slot = self.inflight.next_slot
-            self._propose_members(self._local_state.membership)
+            self.is_barrier_pending = True
+            self._propose_barrier_if_room()
         self._outbox.notice(
             NoticeKind.BECAME_LEADER,
             ballot=str(self.ballot),
             chosen_through=learned_through,
             adopted_count=plan.found_count,
         )
+
+    def propose_pending_barrier(self) -> None:
+        """Propose the pending barrier once enough adopted slots are chosen, unless its slot is chosen too (P8)."""
+        if not self.inflight.is_outrun():
+            self._propose_barrier_if_room()
+
+    def _propose_barrier_if_room(self) -> None:
+        """Propose the barrier unless too many slots below it are open.
+
+        Each leader adopts its predecessors' barriers. Without this limit, every election that decides nothing would
+        open one more slot.
+        """
+        assert self.inflight.next_slot == self.barrier_slot, (self.inflight.next_slot, self.barrier_slot)  # P4
+        open_count = self.barrier_slot - 1 - self._local_state.chosen_through
+        if open_count <= self._options.accept_ahead_slots_max:
+            self.is_barrier_pending = False
+            self._propose_members(self._local_state.membership)
 
     def _propose_members(self, membership: Membership) -> None:
         value = encode_value(membership)
@@ -230,6 +250,7 @@ class Proposer:
         return (
             self.is_leading
             and not self.stop_slot
+            and not self.is_barrier_pending
             and len(self.inflight.undurable) < self._options.undurable_slots_max
             and len(self.inflight.proposals) < self._options.window_slots
             and self.inflight.proposals_bytes + self._options.batch_bytes_max <= self._options.window_bytes
@@ -330,6 +351,7 @@ class Proposer:
         assert self.is_following == (role is _FOLLOWING), role
         assert self._waiting.is_open != self.is_following, role
         assert not self.stop_slot or after == self.stop_slot + 1, (self.stop_slot, after)  # M1
+        assert not self.is_barrier_pending or after == self.barrier_slot, (self.barrier_slot, after)  # P4
         if not self.is_following:
             assert self.ballot.node == self._node, self.ballot
             assert self.ballot.era == self._local_state.membership.era, self.ballot  # M2

@@ -366,6 +366,42 @@ def test_a_read_waits_for_a_quorum_and_for_the_barrier() -> None:
     assert (ready.slot, ready.read_ids) == (1, (7,))
 
 
+class UndecidedReplicas(ThreeReplicas):
+    """A ``ThreeReplicas`` that elects leaders, but loses every ``Accept`` while ``is_losing`` is set."""
+
+    is_losing = True
+
+    def take(self, node: NodeId) -> None:
+        super().take(node)
+        if self.is_losing:
+            self.under_way = deque(one for one in self.under_way if type(one[2]) is not Accept)
+
+
+def test_elections_that_decide_nothing_do_not_keep_opening_slots() -> None:
+    """P4: each leader adopts the earlier barriers, so it delays its own while too many slots are open.
+
+    Once slots are chosen again, the barrier follows them, and the read and the submission that waited for it complete.
+    """
+    trio = UndecidedReplicas(options=PaxosOptions(window_slots=4, accept_ahead_slots_max=4))
+    trio.run(1.0)
+    trio.down.add(next(node for node in THREE.voters if node != trio.leader()))
+    for _ in range(20):
+        trio.run(0.3)
+        assert trio.replicas[trio.leader()].transfer_leadership(None) is None
+    trio.run(0.3)
+    assert [kind for _, kind in trio.notices].count(NoticeKind.BECAME_LEADER) == 21
+    assert max(replica.accepted_through for replica in trio.replicas.values()) == 5
+
+    leader = trio.replicas[trio.leader()]
+    assert (leader.read(7), leader.submit(b"order")) == (None, None)
+    trio.run(0.1)
+    assert (leader.accepted_through, leader.established_at) == (5, None)
+    trio.is_losing = False
+    trio.run(2.0)
+    assert (leader.established_at, leader.chosen_through) == (6, 7)
+    assert [ready.slot for _, effects in trio.effects for ready in effects.reads] == [6]
+
+
 def test_reads_are_refused_when_leadership_is_lost() -> None:
     """No read hangs at a deposed leader (pitfall 17)."""
     trio = ThreeReplicas()

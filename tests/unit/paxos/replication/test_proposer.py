@@ -97,6 +97,37 @@ def test_gaps_are_filled_with_no_ops() -> None:
     assert [accept.value for accept in proposed(turn)] == [NO_OP, NO_OP, b"x", encode_value(THREE)]
 
 
+def with_pending_barrier() -> tuple[Proposer, Outbox]:
+    """Return a leader whose barrier in slot 3 is pending, although its own votes and N2's chose the adopted slots."""
+    role, turn = proposer(PaxosOptions(window_slots=1, accept_ahead_slots_max=1))
+    role.begin(ballot(9), Slot(1), 0.0)
+    role.on_promise(N1, promise(at=9))
+    role.on_promise(N2, promise(record(1, ballot(2)), record(2, ballot(2)), at=9))
+    role.lead(Slot(0))
+    for node in (N1, N2):
+        role.on_accepted(node, Accepted(ballot(9), Slot(1), Slot(2)))
+    assert [accept.slot for accept in proposed(turn)] == [1, 2]
+    turn.local.clear()
+    return role, turn
+
+
+def test_no_batch_takes_the_slot_of_a_pending_barrier() -> None:
+    """P4: the barrier is the leader's first value of its own, also if it waits for the adopted slots."""
+    role, turn = with_pending_barrier()
+    assert (role.can_propose(), role.can_change_members) == (False, False)
+    role._local_state.on_chosen(Slot(1))
+    role.propose_pending_barrier()
+    assert [(accept.slot, accept.value) for accept in proposed(turn)] == [(3, encode_value(THREE))]
+
+
+def test_a_pending_barrier_is_not_proposed_in_a_learned_slot() -> None:
+    """P8: a later leader has chosen the slot that this one reserved."""
+    role, turn = with_pending_barrier()
+    role._local_state.on_chosen(Slot(3))
+    role.propose_pending_barrier()
+    assert proposed(turn) == []
+
+
 def test_a_lagging_candidate_learns_chosen_slots_before_it_leads() -> None:
     """P4, pitfall 12: slots an acceptor knows chosen are not proposed; they are learned first."""
     role, turn = proposer()

@@ -114,8 +114,9 @@ class NodeOptions:
     """The chunk size for sending a snapshot to a peer. It must not exceed ``[paxos] window_bytes``."""
     image_idle_max_s: float = attrs.field(default=10.0, validator=gt(0.0))
     """An open snapshot is closed once its last chunk has been delivered and it has not been requested for this long.
-    The log after it is retained until the receiver has caught up or has stalled for six times as long, unless free
-    space falls below twice ``[log] reserve_bytes``.
+    A connected node that still needs it has at least the time of its retries, 32 s by default. The log after it is
+    retained until the receiver has caught up or has stalled for six times as long as this setting, unless free space
+    falls below twice ``[log] reserve_bytes``.
     """
     follow_credit_max: int = attrs.field(default=1024, validator=ge(1))
     """The maximum number of slots in flight to one client that follows the log."""

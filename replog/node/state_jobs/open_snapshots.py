@@ -2,7 +2,10 @@
 
 A new transfer gets a new snapshot if the state has advanced, and running transfers keep theirs; otherwise none might
 ever finish. A peer also needs the log above its snapshot, so it is never served from one below the compaction point. A
-backup client needs no log, so its snapshot may be arbitrarily old. Idle snapshots are closed.
+backup client needs no log, so its snapshot may be arbitrarily old.
+
+Idle snapshots are closed. A peer backs off after a lost message, so a snapshot that a connected peer still needs stays
+open for that peer's whole retry period. Otherwise a long transfer over a lossy connection would start over forever.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ import attrs
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.state_store_jobs import Asked
 from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.catch_up.snapshot_fetch import retry_period_s
 from replog.paxos.replica import Replica
 from replog.storage.state.interface import StateSnapshot
 
@@ -29,6 +33,8 @@ class _OpenSnapshot:
     """The last time that any reader requested or was receiving a chunk."""
     fetched_at_s: float = -math.inf
     """The last time that a peer requested or was receiving a chunk."""
+    fetchers: set[NodeId] = attrs.field(factory=set)
+    """The peers whose latest chunk came from this snapshot."""
     sent: dict[NodeId, int] = attrs.field(factory=dict)
     """The peers that may still be receiving a chunk, with ``Peer.asked_round`` when it was sent."""
     unsent: dict[ClientLink, int] = attrs.field(factory=dict)
@@ -44,12 +50,13 @@ class OpenSnapshots:
     """The snapshots that are open for peers and backup clients.
 
     Args:
-        idle_max_s: How long an unused snapshot, and the log above it, is retained.
+        idle_max_s: How long an unused snapshot, and the log above it, is retained if no connected peer needs it.
     """
 
     def __init__(self, replica: Replica, idle_max_s: float) -> None:
         self._replica = replica
         self._idle_max_s = idle_max_s
+        self._retry_period_s = retry_period_s(replica.options)
         self._kept: dict[bytes, _OpenSnapshot] = {}
         self.are_harmless = False
         """Whether the last flush ran out of space although no snapshot was open, so snapshots are not the cause."""
@@ -82,6 +89,9 @@ class OpenSnapshots:
             entry.unsent[reader] = 0
         elif (peer := self._replica.peers.get(reader)) is not None:
             entry.sent[reader] = peer.asked_round
+            for other in self._kept.values():
+                other.fetchers.discard(reader)
+            entry.fetchers.add(reader)
 
     def _check_transfers(self, now_s: float) -> None:
         """Mark snapshots with a chunk in transit as active, because a slow transfer can outlast the idle timeout.
@@ -114,7 +124,14 @@ class OpenSnapshots:
         return min([through, *fetched])
 
     def _is_fetched(self, entry: _OpenSnapshot, now_s: float) -> bool:
-        return now_s <= entry.fetched_at_s + self._idle_max_s and not self._is_below_log(entry)
+        """Return whether a peer is fetching the snapshot, or may be waiting to retry a request for it."""
+        idle_max_s = max(self._idle_max_s, self._retry_period_s) if self._is_needed(entry) else self._idle_max_s
+        return now_s <= entry.fetched_at_s + idle_max_s and not self._is_below_log(entry)
+
+    def _is_needed(self, entry: _OpenSnapshot) -> bool:
+        """Return whether a connected peer has begun to fetch the snapshot and has not reached its slot yet."""
+        replies = (peer.reply for peer in self._replica.peers.values() if peer.node in entry.fetchers)
+        return any(reply is not None and reply.applied_through < entry.snapshot.applied_through for reply in replies)
 
     def _is_below_log(self, entry: _OpenSnapshot) -> bool:
         """Return whether the log that follows the snapshot has been compacted, which makes it useless to a peer."""
@@ -125,7 +142,7 @@ class OpenSnapshots:
             return
         self._check_transfers(now_s)
         for entry in list(self._kept.values()):
-            if now_s > entry.read_at_s + self._idle_max_s:
+            if now_s > entry.read_at_s + self._idle_max_s and not self._is_fetched(entry, now_s):
                 self._close(entry)
 
     def make_space(self, now_s: float) -> None:

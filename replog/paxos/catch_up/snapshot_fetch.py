@@ -15,10 +15,16 @@ import attrs
 
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.messages import FetchSnapshot, SnapshotChunk
+from replog.paxos.options import PaxosOptions
 from replog.paxos.shared.peers import Peer
 
 WAITS_MAX: Final = 32
 """The longest timeout, as a multiple of the shortest. It is capped because a sender closes an idle snapshot."""
+
+
+def retry_period_s(options: PaxosOptions) -> float:
+    """Return the longest time for which a receiver retries one chunk before it abandons the transfer."""
+    return (options.election_rounds + 1) * WAITS_MAX * options.resend_interval_s
 
 
 @attrs.define(eq=False)

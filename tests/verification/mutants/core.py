@@ -314,6 +314,30 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "each election that decides nothing opens one more slot",
+        0,
+        (Change(PROPOSER, "if open_count <= self._options.accept_ahead_slots_max:", "if True:"),),
+        tests=("tests/unit/paxos/test_replica.py",),
+    ),
+    Mutant(
+        "a pending barrier is never proposed",
+        0,
+        (Change(REPLICA, "proposer.propose_pending_barrier()", "pass"),),
+        tests=("tests/unit/paxos/test_replica.py",),
+    ),
+    Mutant(
+        "a batch takes the slot of a pending barrier",
+        0,
+        (Change(PROPOSER, "            and not self.is_barrier_pending\n", ""),),
+        tests=("tests/unit/paxos/replication/test_proposer.py",),
+    ),
+    Mutant(
+        "a pending barrier is proposed in a learned slot",
+        0,
+        (Change(PROPOSER, "if not self.inflight.is_outrun():", "if True:"),),
+        tests=("tests/unit/paxos/replication/test_proposer.py",),
+    ),
+    Mutant(
         "a Promise reports only the last acceptance",
         12,
         (
@@ -1514,6 +1538,22 @@ MUTANTS = (
                 "node/state_jobs/open_snapshots.py", "self.are_harmless = not self._kept", "self.are_harmless = False"
             ),
         ),
+    ),
+    Mutant(
+        "a snapshot is closed while its receiver backs off",
+        0,
+        (Change("node/state_jobs/open_snapshots.py", "if self._is_needed(entry) else", "if False else"),),
+        tests=("tests/unit/node/state_jobs/test_open_snapshots.py",),
+    ),
+    Mutant(
+        "a snapshot stays open for a receiver that has installed it",
+        0,
+        (
+            Change(
+                "node/state_jobs/open_snapshots.py", "reply.applied_through < entry.snapshot.applied_through", "True"
+            ),
+        ),
+        tests=("tests/unit/node/state_jobs/test_open_snapshots.py",),
     ),
     Mutant(
         "a node waits for a stalled snapshot although a peer's log has the missing slots",

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from replog.node.interface.events import ClientMessages, Compacted
+import pytest
+
+from replog.node.interface.events import ClientMessages, Compacted, PeerClosed
 from replog.node.interface.state_store_jobs import Asked, SendPiece
 from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, OpenSnapshots
 from replog.paxos.ballot import NodeId, Slot
+from replog.paxos.catch_up.snapshot_fetch import retry_period_s
 from replog.paxos.effects import SendChunk
-from replog.paxos.messages import SnapshotChunk
+from replog.paxos.messages import FetchSnapshot, SnapshotChunk
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.wire.client_messages import FetchState, StatePiece
 from tests.unit.node.drivers import Drivers, FakeClientLink
@@ -58,6 +61,62 @@ class Source:
     @property
     def floor(self) -> Slot:
         return self.node.driver.replica.compacted_through
+
+
+class LossyTransfer:
+    """Three nodes. One has fetched the first chunk of a snapshot, and its further requests are lost."""
+
+    def __init__(self) -> None:
+        self.cluster = Drivers(state_piece_bytes=1000, flush_interval_s=0.01, image_idle_max_s=0.5, log_tail_slots=0)
+        self.leader = self.cluster.leader()
+        self.receiver = next(node for node in self.cluster.nodes if node is not self.leader)
+        for node in self.cluster.nodes:
+            node.is_compacting = True
+        self.receiver.is_partitioned = True
+        self.leader.submit(*[b"%060d" % number for number in range(100)])
+        self.write_for(5)
+        self.receiver.is_partitioned = False
+        self.receiver.drops = lambda message: isinstance(message, FetchSnapshot) and message.position > 0
+        self.cluster.until(lambda: self.receiver.driver.replica.fetched_bytes)
+        (self.sender,) = [node for node in self.cluster.nodes if node.driver.jobs.chunks_sent]
+
+    def write_for(self, seconds: int) -> None:
+        """Commit one command a second, so that a new snapshot would differ from an open one."""
+        for _ in range(seconds):
+            self.leader.submit(b"more")
+            end_s = self.cluster.clock.now_s + 1.0
+            self.cluster.until(lambda end_s=end_s: self.cluster.clock.now_s >= end_s)
+
+    @property
+    def open_count(self) -> int:
+        return len(self.sender.driver.jobs._snapshots._kept)
+
+
+def test_a_snapshot_stays_open_while_its_receiver_backs_off() -> None:
+    """A transfer resumes after a backoff that is longer than ``image_idle_max_s``, and its end closes the snapshot."""
+    transfer = LossyTransfer()
+    transfer.write_for(1)
+    transfer.receiver.drops = lambda _message: False
+    transfer.cluster.until(lambda: transfer.receiver.snapshots_installed)
+    sent = [message for node in transfer.cluster.nodes for _, message in node.sent]
+    assert len({message.snapshot for message in sent if isinstance(message, SnapshotChunk)}) == 1
+    transfer.write_for(2)
+    assert transfer.open_count == 0
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_the_snapshot_of_a_receiver_that_never_continues_is_closed(is_connected: bool) -> None:
+    """A connected receiver has its retry period, and a disconnected one only ``image_idle_max_s``."""
+    transfer = LossyTransfer()
+    transfer.receiver.drops = lambda message: isinstance(message, FetchSnapshot)
+    if is_connected:
+        transfer.write_for(int(retry_period_s(transfer.sender.driver.replica.options)) - 1)
+    else:
+        transfer.receiver.is_partitioned = True
+        transfer.sender.driver.put(PeerClosed(transfer.receiver.number))
+    assert transfer.open_count == 1
+    transfer.write_for(3)
+    assert transfer.open_count == 0
 
 
 def test_a_new_snapshot_reader_does_not_disturb_a_reader_of_an_older_one() -> None:

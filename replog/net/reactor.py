@@ -12,10 +12,13 @@ and the socket's owner waits in its own task.
 from __future__ import annotations
 
 import asyncio
+import select
 import selectors
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
-from typing import Protocol
+from typing import Final, Protocol
 
 import sniffio
 import trio
@@ -42,32 +45,75 @@ class Reactor(Protocol):
         """Call ``callback`` once, after the tasks that are ready now have run."""
 
 
+_READABLE: Final = 1
+"""The value of both ``select.EPOLLIN`` and ``selectors.EVENT_READ``."""
+
+
+class _Poller(Protocol):
+    """The methods of ``select.epoll`` that the reactor uses."""
+
+    def register(self, descriptor: int, events: int, /) -> None: ...
+    def unregister(self, descriptor: int, /) -> None: ...
+    def poll(self, timeout_s: float, count_max: int, /) -> list[tuple[int, int]]: ...
+    def fileno(self) -> int: ...
+    def close(self) -> None: ...
+
+
+class _SelectorPoller:
+    """Gives another selector that has a descriptor, such as kqueue, the interface of ``select.epoll``."""
+
+    def __init__(self, selector: selectors.BaseSelector, fileno: Callable[[], int]) -> None:
+        self._selector, self.fileno, self.close = selector, fileno, selector.close
+
+    def register(self, descriptor: int, events: int) -> None:
+        self._selector.register(descriptor, events)
+
+    def unregister(self, descriptor: int) -> None:
+        self._selector.unregister(descriptor)
+
+    def poll(self, timeout_s: float, _count_max: int) -> list[tuple[int, int]]:
+        return [(key.fd, events) for key, events in self._selector.select(timeout_s)]
+
+
+def _open_poller() -> _Poller | None:
+    """Return the platform's best poller, or None if trio cannot wait for it.
+
+    On Linux this is epoll itself. The Python code of ``selectors`` would run in every poll, five times for one command.
+    """
+    if sys.platform == "linux" and selectors.DefaultSelector is getattr(selectors, "EpollSelector", None):
+        return select.epoll()
+    selector = selectors.DefaultSelector()
+    return _SelectorPoller(selector, selector.fileno) if hasattr(selector, "fileno") else None
+
+
 class TrioReactor:
     """Runs callbacks for readable sockets under trio. Its two system tasks end when ``trio.run`` does."""
 
     def __init__(self) -> None:
-        self._selector: selectors.BaseSelector | None = None
+        self._poller = _open_poller()
+        self._readers: dict[int, Callback] = {}
         self._after_poll: list[Callback] | None = None
         """The callbacks for the end of the current poll, or None between polls."""
         self._soon: list[Callback] = []
         self._idle_caller: trio.lowlevel.Task | None = None
         """The task that runs the callbacks of ``call_soon``, while it has none."""
-        selector = selectors.DefaultSelector()
-        if hasattr(selector, "fileno"):
-            self._selector = selector
-            trio.lowlevel.spawn_system_task(self._poll_forever, selector, selector.fileno())
+        if self._poller is not None:
+            trio.lowlevel.spawn_system_task(self._poll_forever, self._poller)
         trio.lowlevel.spawn_system_task(self._call_forever)
         own(self)
 
     def add_reader(self, descriptor: int, callback: Callback) -> bool:
-        if self._selector is None:
+        if self._poller is None:
             return False
-        self._selector.register(descriptor, selectors.EVENT_READ, callback)
+        self._poller.register(descriptor, _READABLE)
+        self._readers[descriptor] = callback
         return True
 
     def remove_reader(self, descriptor: int) -> None:
-        if self._selector is not None:
-            self._selector.unregister(descriptor)
+        if self._poller is not None:
+            del self._readers[descriptor]
+            with suppress(OSError):  # the kernel has forgotten a descriptor that the program closed
+                self._poller.unregister(descriptor)
 
     @trio.lowlevel.enable_ki_protection
     def call_soon(self, callback: Callback) -> None:
@@ -87,25 +133,25 @@ class TrioReactor:
             self._after_poll.append(callback)
 
     def on_forked(self) -> None:
-        """Stop using the selector in a forked child, because the parent shares it."""
-        self._selector = None
+        """Stop using the poller in a forked child, because the parent shares it."""
+        self._poller = None
 
-    async def _poll_forever(self, selector: selectors.BaseSelector, descriptor: int) -> None:
+    async def _poll_forever(self, poller: _Poller) -> None:
+        readers, own_descriptor = self._readers, poller.fileno()
         try:
-            while self._selector is not None:
-                self._poll(selector)
-                await trio.lowlevel.wait_readable(descriptor)
+            while self._poller is not None:
+                after_poll: list[Callback] = []
+                self._after_poll = after_poll
+                for descriptor, _ in poller.poll(0, len(readers) or 1):
+                    if descriptor in readers:  # an earlier callback may have removed it
+                        readers[descriptor]()
+                self._after_poll = None
+                for callback in after_poll:
+                    callback()
+                await trio.lowlevel.wait_readable(own_descriptor)
         finally:
-            self._selector = None
-            selector.close()
-
-    def _poll(self, selector: selectors.BaseSelector) -> None:
-        after_poll = self._after_poll = []
-        for key, _ in selector.select(0):
-            key.data()
-        self._after_poll = None
-        for callback in after_poll:
-            callback()
+            self._poller = None
+            poller.close()
 
     async def _call_forever(self) -> None:
         task = trio.lowlevel.current_task()

@@ -37,11 +37,17 @@ class LoopWithoutReaders(asyncio.SelectorEventLoop):
         raise NotImplementedError
 
 
-@pytest.fixture(params=["trio", "trio with select", "asyncio", "asyncio without add_reader"])
+class OtherSelector(selectors.DefaultSelector):
+    """Has a descriptor but is not epoll, like kqueue."""
+
+
+@pytest.fixture(params=["trio", "trio with select", "trio with kqueue", "asyncio", "asyncio without add_reader"])
 def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Run:
     """Return a function that runs a test on one kind of event loop, with a deadline."""
     if request.param == "trio with select":
         monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
+    elif request.param == "trio with kqueue":
+        monkeypatch.setattr(selectors, "DefaultSelector", OtherSelector)
     options = {"loop_factory": LoopWithoutReaders} if request.param == "asyncio without add_reader" else {}
 
     async def limited(test: Callable[[], Awaitable[None]]) -> None:

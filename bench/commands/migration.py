@@ -32,7 +32,7 @@ def migration(
     rows: Count = 1_000_000,
     rate: Count = 100,
     index: Change | None = None,
-    options: RunOptions = RunOptions(),  # noqa: B008 - frozen
+    options: RunOptions = RunOptions(rounds=1),  # noqa: B008 - frozen
 ) -> int:
     """Measure the latency of calls during the migration of a table with a unique index.
 

@@ -115,11 +115,9 @@ def read_purchases(path: Path, reader: Reader | None = None) -> list[Purchase]:
     """
     reader = reader or Reader(Options())
     with open_table(path, [FORMAT], {}, reader.findings) as table:
-        for header, unit in table.units.items():
+        for place, unit in table.units.items():
             if CURRENCY not in currencies_of(unit):
-                raise FileError(
-                    f"{header!r} is not in {CURRENCY}; add an order and a sku column for `shop order import`"
-                )
+                raise FileError(f"{place} is not in {CURRENCY}; add an order and a sku column for `shop order import`")
         rows = list(table.rows)
     if table.ignored not in ([], ["number_in_sample"]):
         reader.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")

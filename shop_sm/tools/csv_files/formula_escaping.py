@@ -21,8 +21,12 @@ Choice = TypeVar("Choice")
 FORMULA = "[=+\\-@\uff1d\uff0b\uff0d\uff20]"
 FLOAT_ID = re.compile(r"([0-9]+)[.,]0+")
 ROUNDED_ID = re.compile(r"[0-9]([.,][0-9]+)?[Ee]\+[0-9]+")
-ESCAPED = re.compile(rf"'+({FORMULA}|[0-9][0-9.,Ee+-]*$)")
-NEEDS_ESCAPE = re.compile(rf"{FORMULA}|{ESCAPED.pattern}|({FLOAT_ID.pattern}|{ROUNDED_ID.pattern})$")
+ERROR_VALUE = re.compile(r"#[¡¿]?[^\W\d_]+(/0)?[!?]|#(N/[ABD]|NV)|Err:5[0-9][0-9]|###+")
+"""What a spreadsheet shows for a failed formula, in any language, or for a column that is too narrow."""
+ESCAPED = re.compile(rf"'+({FORMULA}|([0-9][0-9.,Ee+-]*|{ERROR_VALUE.pattern})$)")
+NEEDS_ESCAPE = re.compile(
+    rf"{FORMULA}|{ESCAPED.pattern}|({FLOAT_ID.pattern}|{ROUNDED_ID.pattern}|{ERROR_VALUE.pattern})$"
+)
 CACHED_KEYWORDS_MAX = 256
 NO_VALUE = ("", "null", "nan", "n/a", "#n/a", "none")
 
@@ -49,9 +53,11 @@ def read_text(cell: str) -> str:
 
 
 def read_id(field: str, cell: str) -> str:
-    """Read an ID as it is written. Raises ``ValueError`` if a spreadsheet has dropped some of its digits."""
+    """Read an ID as it is written. Raises ``ValueError`` if a spreadsheet has rounded or replaced it."""
     if ROUNDED_ID.fullmatch(cell):
         raise ValueError(f"{field} {cell!r} was rounded by a spreadsheet; export the column as text")
+    if ERROR_VALUE.fullmatch(cell) and not (field == "customer" and cell.casefold() in NO_VALUE):
+        raise ValueError(f"{field} {cell[:40]!r} is a spreadsheet's error value; restore the ID")
     return read_text(cell)
 
 

@@ -42,10 +42,10 @@ class Findings:
         self.errors = LineMessages(20)
         self._notes: dict[str, tuple[int, list[int]]] = {}
 
-    def note(self, text: str, line: int = 0) -> None:
+    def note(self, text: str, line: int = 0, lines_named_max: int = LINES_NAMED_MAX) -> None:
         """Record a warning about the imported file, or about one line. Equal warnings are reported once."""
         count, lines = self._notes.get(text, (0, []))
-        if line and len(lines) < LINES_NAMED_MAX:
+        if line and len(lines) < lines_named_max:
             bisect.insort(lines, line)
         self._notes[text] = count + 1, lines
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from shop_sm.model.currencies import DECIMALS
 
-from .currency_names import currencies_of
+from .currency_names import currencies_of_amount
 from .formula_escaping import unescaped
 from .import_diagnostics import FileError
 
@@ -25,11 +25,17 @@ DAY_MS = 86_400_000
 CACHED_CELLS_MAX = 4_096
 CELL_CHARS_MAX = 60
 
-UNIT = r"[A-Za-z]{0,3}[$€£¥₹₩]|[A-Za-z]{3}|kr\.?|zł"
+PUNCTUATION = str.maketrans("\u2010\u2012\u2013\u2014\u2212\u2019", "-----'", "\u200b\u200e\u200f\u061c")
+"""Converts typographic dashes and apostrophes, and deletes zero-width spaces and marks of the writing direction."""
+UNIT = re.compile(r"[^-+().,' 0-9]+")
+IS_NEGATIVE = {"0": False, "+0": False, "-0": True, "0-": True, "(0)": True}
+"""The valid places of signs. 0 stands for the digits."""
+AFFIX = r"(?:[^.,'0-9]|(?<=[^\W\d])\.)*"  # signs and units, such as "-Fr. "
 NUMBER = re.compile(
-    rf"(?P<a>[-+(])? ?(?P<before>{UNIT})? ?(?P<b>[-(])?(?P<digits>[.,]?[0-9](?:[0-9.,' ]*[0-9])?)"
-    rf"(?P<exponent>[eE][-+]?[0-9]{{1,2}})? ?(?P<after>{UNIT})?(?P<c>[-)])?"
+    rf"(?P<before>{AFFIX})(?P<digits>[.,]?[0-9](?:[0-9.,' ]*[0-9])?)(?P<exponent>[eE][-+]?[0-9]{{1,2}})?"
+    rf"(?:[.,]--?)?(?P<after>{AFFIX})"  # "5,-" is 5.00
 )
+ACCOUNTING_ZERO = re.compile(rf"{UNIT.pattern} ?-|- ?{UNIT.pattern}")
 GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:([.,' ])(?:[0-9]{2,3}\1)*)[0-9]{3}")
 
 MONTHS = "january february march april may june july august september october november december".split()  # noqa: SIM905
@@ -40,7 +46,7 @@ TIME = (
 DATES = [
     re.compile(date + TIME, re.IGNORECASE | re.ASCII)
     for date in (
-        r"(?P<year>\d{4})[-/.](?P<month>\d{1,2})[-/.](?P<day>\d{1,2})",
+        r"(?P<year>\d{4})[-/.年] ?(?P<month>\d{1,2})[-/.月] ?(?P<day>\d{1,2})[.日]?",
         r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
         r"(?P<first>\d{1,2})\. ?(?P<other>\d{1,2})\. ?(?P<year>\d{4}|\d\d)",
         r"(?P<first>\d{1,2})/(?P<other>\d{1,2})/(?P<year>\d{4}|\d\d)",
@@ -49,6 +55,7 @@ DATES = [
         r"(?P<month>[a-z]{3,9})\.? (?P<day>\d{1,2}),? (?P<year>\d{4})",
     )
 ]
+SHORT_WITH_HYPHENS = re.compile(r"\d\d?-\d\d?-\d\d(?!\d)")
 YEAR_FIRST = re.compile(r"(\d\d)([-/.]) ?(\d{1,2}|[a-z]{3})\2 ?(\d{1,2})(?!\d)(.*)", re.IGNORECASE | re.ASCII)
 
 
@@ -70,6 +77,9 @@ class Notation:
         decimal_mark: ``.`` or ``,`` if the user gave it.
         date_order: ``dmy``, ``mdy`` or ``ymd`` if the user gave it.
         note: Receives a warning about a cell that has a second, less usual reading.
+
+    Attributes:
+        units: The currency symbols and codes of the observed numbers.
     """
 
     def __init__(self, decimal_mark: str = "", date_order: str = "", note: Callable[[str], None] | None = None) -> None:
@@ -77,9 +87,12 @@ class Notation:
         self._given_mark, self._given_order = decimal_mark, date_order
         self._marks: set[str] = set()
         self._orders: set[str] = set()
+        self.units: set[str] = set()
 
     def observe_number(self, cell: str) -> None:
-        readings = _number(cell)[0]
+        readings, units = _number(cell)
+        if units:
+            self.units.update(filter(currencies_of_amount, units))
         if len(readings) == 1:
             self._marks.update(readings)
 
@@ -91,16 +104,16 @@ class Notation:
 
     def count(self, field: str, cell: str) -> int:
         """Read a whole number."""
-        readings, unit = _number(cell)
+        readings, units = _number(cell)
         value = self._choose_number(field, cell, readings)
-        if unit.lower() not in ("", "pcs") or value != int(value):
+        if units not in ((), ("PCS",)) or value != int(value):
             raise ValueError(f"{field} {cell!r} is not a whole number")
         return int(value)
 
     def money(self, field: str, cell: str, currency: str) -> Decimal:
         """Read an amount in minor units, which may have a fraction. Floating-point noise is rounded away."""
-        readings, unit = _number(cell)
-        if unit and currency not in currencies_of(unit):
+        readings, units = _number(cell)
+        if units and any(currency not in currencies_of_amount(unit) for unit in units):
             raise ValueError(f"{field} {cell!r} is not an amount of {currency}; pass the file's --currency")
         is_usual = DECIMALS[currency] == 3 or (DECIMALS[currency] == 0 and "," in cell)  # 1.200 KWD, 1,200 JPY
         if is_usual and "." in readings and "," not in (self._given_mark, *self._marks):
@@ -128,6 +141,13 @@ class Notation:
             if year_first is None:
                 raise ValueError(f"date {cell!r} is not valid in the file's date format, ymd")
             return year_first
+        if SHORT_WITH_HYPHENS.match(cell):
+            if not self._given_order:
+                raise ValueError(
+                    f"date {cell[:CELL_CHARS_MAX]!r} may start with the day, the month or the year; "
+                    "pass --date-order dmy, --date-order mdy or --date-order ymd"
+                )
+            return self._usual_moment(cell.replace("-", "/", 2))
         if year_first is None or self._given_order:
             return self._usual_moment(cell)
         advice = "if the year comes first, pass --date-order ymd"
@@ -164,22 +184,29 @@ def _plain(cell: str) -> str:
     """Convert full-width digits, no-break spaces and typographic signs to ASCII."""
     if len(cell) > CELL_CHARS_MAX:
         return ""
-    return (
-        " ".join(unicodedata.normalize("NFKC", unescaped(cell)).split()).replace("\u2212", "-").replace("\u2019", "'")
-    )
+    return " ".join(unicodedata.normalize("NFKC", unescaped(cell)).translate(PUNCTUATION).split())
+
+
+def number_key(cell: str) -> object:
+    """Return a value that is equal for two spellings of one number, such as ``5.5`` and ``5.50``."""
+    readings, units = _number(cell)
+    return (set(readings.values()), units) if readings else cell
 
 
 @functools.lru_cache(CACHED_CELLS_MAX)
-def _number(cell: str) -> tuple[dict[str, Decimal], str]:
+def _number(cell: str) -> tuple[dict[str, Decimal], tuple[str, ...]]:
     """Parse a CSV cell as a number, trying both ``.`` and ``,`` as the decimal mark.
 
-    Return the possible values by decimal mark, and any currency symbol or code in the cell. The key is ``""`` if both
+    Return the possible values by decimal mark, and the units before and after the number. The key is ``""`` if both
     marks give the same value.
     """
-    match = NUMBER.fullmatch(_plain(cell))
-    signs = "".join(filter(None, match.group("a", "b", "c"))) if match else ""
-    if match is None or signs not in ("", "+", "-", "()"):
-        return {}, ""
+    text = _plain(cell)
+    match = NUMBER.fullmatch(text.replace("-", "0") if ACCOUNTING_ZERO.fullmatch(text) else text)
+    affixes = f"{match['before']}0{match['after']}".upper() if match else ""
+    signs, units = "".join(re.findall("[-+()0]", affixes)), tuple(UNIT.findall(affixes))
+    is_known = all(unit == "PCS" or currencies_of_amount(unit) for unit in units)
+    if match is None or signs not in IS_NEGATIVE or not is_known:
+        return {}, ()
     readings = {}
     for mark in ".,":
         whole, _, fraction = match["digits"].partition(mark)
@@ -187,10 +214,10 @@ def _number(cell: str) -> tuple[dict[str, Decimal], str]:
         if re.fullmatch("[0-9]*", fraction) and (re.fullmatch("[0-9]*", whole) or is_grouped):
             value = Decimal(f"0{re.sub('[^0-9]', '', whole)}.{fraction}{match['exponent'] or ''}")
             if value < 10**15:
-                readings[mark] = -value if signs in ("-", "()") else value
+                readings[mark] = -value if IS_NEGATIVE[signs] else value
     if len(readings) == 2 and readings["."] == readings[","]:
         readings = {"": readings["."]}
-    return readings, (match["after"] or match["before"] or "").upper().rstrip(".")
+    return readings, units
 
 
 @functools.lru_cache(CACHED_CELLS_MAX)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import itertools
+import re
 import shlex
 import time
 from collections import Counter
@@ -20,6 +21,7 @@ from shop_sm.model.validation import check_imported_order
 from shop_sm.order_status import Status
 
 from .formula_escaping import (
+    NO_VALUE,
     clean,
     customer_id,
     derived_id,
@@ -29,17 +31,25 @@ from .formula_escaping import (
     read_id,
     shortened,
     unescaped,
-    without_zero_fraction,
 )
 from .import_diagnostics import FileError
-from .number_and_date_parsing import DAY_MS
+from .number_and_date_parsing import DAY_MS, number_key
 from .order_spool import FileOrder, OrderSpool
 from .reader import Options, Reader, Watch, note_leading_zeros
-from .table import Format, Row, Table, key_of, open_table
-from .translations import CURRENCY_HEADERS, ORDER_HEADERS, ORDER_STATUSES, translated
+from .table import Format, Row, Table, bare_key_of, key_of, open_table
+from .translations import CURRENCY_HEADERS, CUSTOMER_ID_HEADERS, ORDER_HEADERS, ORDER_STATUSES, translated
 
 CHARGES = ("order_shipping", "order_tax", "order_discount", "order_refunded")
 """Amounts of the whole order. Without the prefix, a file's ``tax`` of one line would be taken for one of them."""
+NO_CHARGE = ("", "-", "\u2013")
+AMOUNT_HEADERS = {
+    "order_discount": "discount|rabatt|remise|descuento|sconto|korting|desconto",
+    "order_refunded": "refund|refunded",
+    "order_shipping": "shipping",
+    "order_tax": "tax|taxe|vat",
+    "order_total": "total|grandtotal",
+}
+"""Patterns for the headers of ignored columns that may change an order's total."""
 ADDRESS = ("Name", "Company", "Address1", "Address2", "Zip", "City", "Province", "Country")
 
 ORDER_TABLE = Format(
@@ -48,8 +58,7 @@ ORDER_TABLE = Format(
         {
             "order": "order|order id|order number|order no|invoice|invoice no|invoice number",
             "date": "date|order date|invoice date",
-            "customer": "customer id|customer number|customer no|customer nr|customer code|customer ref|client id"
-            "|customer|customer email|email",
+            "customer": f"{CUSTOMER_ID_HEADERS}|customer|customer email|email",
             "email": "customer email|email",
             "sku": "sku|stock code|product code|product id",
             "quantity": "quantity|qty",
@@ -128,6 +137,7 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
     with open_table(path, (SHOPIFY_ORDERS, ORDER_TABLE), columns, reader.findings) as table:
         if table.format is ORDER_TABLE:
             reader.note_columns(table)
+            note_ignored_amounts(table, reader)
         if "customer" not in table.headers:
             reader.findings.note("no column was recognised for customer, so all orders are those of guests")
         if table.format is ORDER_TABLE and "status" not in table.headers and table.ignored:
@@ -145,6 +155,8 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
             customers.setdefault(customer, one.lines[0])
             if customer and email and emails.setdefault(customer, email) != email:
                 reader.note("the customer has another e-mail address too; to tell them apart, see --column customer=")
+            if customer == "0":
+                reader.note("customer 0 is imported as one customer; if 0 means a guest, empty these cells")
             totals.observe(rows, one.order.currency, reader)
             spool.add_order(one)
         watch("checking orders", 1)
@@ -152,6 +164,17 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
     totals.check(table)
     note_leading_zeros(customers, reader.findings)
     return table.format.name, reader.findings.notes()
+
+
+def note_ignored_amounts(table: Table, reader: Reader) -> None:
+    """Name the option for each ignored column that may be a discount, a charge or the total of the order."""
+    for header, (field, words) in itertools.product(table.ignored, AMOUNT_HEADERS.items()):
+        is_open = field not in table.headers and field not in reader.options.columns
+        if is_open and re.fullmatch(f"(order|cart|total)?({words})s?(amount|total|cost)?", bare_key_of(header)):
+            option = shlex.quote(f"{field}={header}")
+            reader.findings.note(
+                f"{header!r} is not in the revenue; if it is the whole order's, pass --column {option}"
+            )
 
 
 class RepeatedTotals:
@@ -210,8 +233,14 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader, *, is
     currency, moment = reader.currency(head), reader.notation.moment(head["date"])
     if moment.at_ms > time.time() * 1000 + DAY_MS:
         reader.note("the date is in the future")
+    if name.casefold() in NO_VALUE:
+        reader.note("the order is a placeholder for a missing ID, and all rows that have it are one order")
+    if head.get("status") == "":
+        reader.note("the status is empty, so the order is delivered, and is revenue")
     check_repeats(name, rows, reader)
-    shipping, tax, discount, refunded = (reader.money(head, one, currency) if head.get(one) else 0 for one in CHARGES)
+    shipping, tax, discount, refunded = (
+        reader.money(head, one, currency) if head.get(one, "") not in NO_CHARGE else 0 for one in CHARGES
+    )
     shares: Sequence[int | None] = [None] * len(rows)
     if "order_total" in head and head.keys().isdisjoint(LINE_AMOUNTS):
         total_minor = reader.money(head, "order_total", currency)
@@ -225,7 +254,9 @@ def read_order(name: str, rows: Sequence[tuple[int, Row]], reader: Reader, *, is
                 added = msgspec.structs.replace(known, quantity=known.quantity + line.quantity)
                 merged[line.sku, line.price_minor] = number, added
     reader.line = first_line
-    if min(discount, refunded) < 0 <= sum(line.quantity * line.price_minor for _, line in merged.values()):
+    if (discount or refunded) and sum(line.quantity * line.price_minor for _, line in merged.values()) < 0:
+        reader.note("a credit note keeps the sign of its discount or refund: a positive one makes the credit larger")
+    elif min(discount, refunded) < 0:
         if is_export:  # it writes a surcharge as a negative discount
             reader.note("the discount or refund is negative, which in the shop's own export raises the total")
         else:
@@ -304,7 +335,7 @@ def value_of(field: str, cell: str, reader: Reader) -> object:
     """
     if field == "date":
         return reader.notation.moment(cell).day
-    return read_id(field, without_zero_fraction(cell) if field in NUMBERS else cell).casefold()
+    return number_key(cell) if field in NUMBERS else read_id(field, cell).casefold()
 
 
 def shares_of(goods_minor: int, rows: Sequence[tuple[int, Row]], reader: Reader) -> list[int]:
@@ -342,7 +373,8 @@ def read_lines(row: Row, currency: str, reader: Reader, share_minor: int | None)
         if price is not None and abs(price * quantity - total_minor) > max(1, abs(quantity) / 2):
             raise ValueError(
                 f"total {row['total']!r} is not {quantity} x {row['price']!r}; choose the column that is right for "
-                "one line with --column price=HEADER or --column total=HEADER"
+                "one line with --column price=HEADER or --column total=HEADER, or pass --column order_total=HEADER "
+                "if it is the whole order's total"
             )
     else:
         total_minor = reader.rounded(price * quantity)

@@ -19,7 +19,7 @@ from shop_sm.limits import PICTURE_URL_BYTES_MAX, PRICE_MINOR_MAX
 from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_product
 
-from .formula_escaping import derived_id, escaped, keyword, read_text, with_digest, without_zero_fraction
+from .formula_escaping import NO_VALUE, derived_id, escaped, keyword, read_text, with_digest, without_zero_fraction
 from .number_and_date_parsing import DAY_MS
 from .reader import Options, Reader
 from .table import Format, Row, key_of, open_table
@@ -93,6 +93,8 @@ IS_WITHDRAWN = {
 }
 PRODUCT_STATUSES = ("on sale", "withdrawn")
 ALLOWS_BACKORDERS = ("continue", "true", "yes", "1", "notify")
+ALWAYS_FOR_SALE_NAMED_MAX = 200
+"""Each of these products needs a stock figure, so their note names more lines than other notes do."""
 
 
 @attrs.frozen
@@ -161,9 +163,10 @@ def read_product(row: Row, reader: Reader) -> FileProduct:
     elif stock < 0:
         reader.note("the stock is negative, and is imported as 0")
         stock = 0
-    if row.get("tracker") == "" or keyword(row.get("backorders", "")) in ALLOWS_BACKORDERS:
+    if is_always_for_sale(row):
         when = "when its stock is used up" if stock else "until `shop stock adjust`"
-        reader.note(f"always for sale in the old shop, but this shop sells only from stock, so it is sold out {when}")
+        text = f"always for sale in the old shop, but this shop sells only from stock, so it is sold out {when}"
+        reader.findings.note(text, reader.line, ALWAYS_FOR_SALE_NAMED_MAX)
     picture_url = read_text(row.get("picture_url", ""))
     if len(picture_url.encode()) > PICTURE_URL_BYTES_MAX:
         reader.note(f"the picture is left out, because its URL is longer than {PICTURE_URL_BYTES_MAX} bytes")
@@ -173,6 +176,11 @@ def read_product(row: Row, reader: Reader) -> FileProduct:
     if refusal is not None:
         raise ValueError(str(refusal))
     return FileProduct(reader.line, product, stock, is_withdrawn(reader, row) if row.get("status") else None)
+
+
+def is_always_for_sale(row: Row) -> bool:
+    is_untracked = "tracker" in row and row["tracker"].casefold() in NO_VALUE
+    return is_untracked or keyword(row.get("backorders", "")) in ALLOWS_BACKORDERS
 
 
 def is_withdrawn(reader: Reader, *rows: Row) -> bool:

@@ -13,7 +13,7 @@ import attrs
 
 from shop_sm.limits import IDENTIFIER_CHARS_MAX, NAME_BYTES_MAX
 
-from .currency_names import currencies_of
+from .currency_names import currencies_of, currencies_of_amount
 from .formula_escaping import (
     FLOAT_ID,
     NO_VALUE,
@@ -33,6 +33,9 @@ DEFAULT_CURRENCY = "USD"
 ID_FIELDS = ("order", "customer", "sku")
 COUNT_FIELDS = ("quantity", "stock")
 WHOLE_FLOAT = re.compile(r"(?:0|-?[1-9][0-9]*)([.,]0)")
+MONTH = "(?:Jan|Feb|Mar|Mär|Mrz|Apr|May|Mai|Jun|Jul|Aug|Sep|Oct|Okt|Nov|Dec|Dez)"
+DATE_LIKE = re.compile(rf"[0-9]{{1,2}}(?:-|\. ){MONTH}(?:-[0-9]{{2}})?|{MONTH}[- ][0-9]{{2}}")
+"""What a spreadsheet makes of an ID such as ``3-12``."""
 
 Watch = Callable[[str, int], None]
 """A progress callback. It gets the name of a pass, and the number of items that the pass has just finished."""
@@ -62,7 +65,7 @@ class Reader:
         self.notation = Notation(options.decimal_mark, options.date_order, self.note)
         self.findings = Findings()
         self.line = 0
-        self.units: Mapping[str, str] = {}  # the currency in each header that names one
+        self.units: Mapping[str, str] = {}  # the currency in each header and title that names one
         self._fractions: defaultdict[str, set[str]] = defaultdict(set)  # by field; "" for a cell that is not like 501.0
         self._has_gap: set[str] = set()
 
@@ -89,15 +92,20 @@ class Reader:
             self.findings.note(f"ignoring the columns {', '.join(map(repr, table.ignored))}")
 
     def currency(self, row: Row) -> str:
-        """Return the one currency on which a row, the headers and ``--currency`` agree."""
+        """Return the one currency on which a row, the headers, the titles and ``--currency`` agree.
+
+        If the file has none of these, the symbols of its amounts decide.
+        """
         cell, given = row.get("currency", ""), self.options.currency
         if cell and not currencies_of(cell):
             raise ValueError(f"currency {cell[:20]!r} is not an ISO 4217 code, like USD")
         claims = [(f"--currency is {given}", given), (f"the currency is {cell}", cell)]
-        claims += [(f"the column {header!r} is in {unit}", unit) for header, unit in self.units.items()]
+        claims += [(f"{place} is in {unit}", unit) for place, unit in self.units.items()]
+        if not (given or self.units or "currency" in row):
+            claims += [(f"an amount is in {unit}", unit) for unit in sorted(self.notation.units)]
         source, possible = "", list[str]()
         for claim, unit in claims:
-            codes = currencies_of(unit)
+            codes = currencies_of_amount(unit)
             if possible and codes and set(codes).isdisjoint(possible):
                 raise FileError(f"{claim}, but {source}; amounts are not converted")
             if codes and len(possible) != 1:
@@ -144,6 +152,10 @@ class Reader:
                 self.findings.note(f"the {field} column was saved as numbers, so an ID like 501.0 is read as 501")
                 return without_zero_fraction(cell)
             self.note(f"the {field} looks like a number with decimals, and is kept as it is written")
+        elif DATE_LIKE.fullmatch(cell):
+            self.note(
+                f"the {field} looks like a date, so a spreadsheet may have replaced it; it is kept as it is written"
+            )
         return read_id(field, cell)
 
     def _is_float(self, field: str) -> bool:

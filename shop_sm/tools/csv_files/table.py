@@ -17,7 +17,7 @@ import attrs
 
 from replog.cli_kit import TextError, read_lines
 
-from .currency_names import ORDINARY_WORDS, currencies_of, split_unit
+from .currency_names import AMBIGUOUS_CODES, currencies_of, split_unit, unit_of_title
 from .import_diagnostics import FileError, Findings
 
 Row = dict[str, str]
@@ -40,6 +40,7 @@ AMOUNTS = (
     "order_refunded", "dollar_value",
 )  # fmt: skip
 """The fields that hold money. Their headers may name a currency, as ``Price (EUR)`` does."""
+MINOR_UNITS = re.compile("(?:cents|pence|minor|minorunits)$")
 SAMPLED_ROWS = 100
 NUMBER_LIKE = re.compile(r"[0-9][0-9.,/-]*")
 
@@ -87,18 +88,22 @@ class Table:
     headers: dict[str, str]
     ignored: list[str]
     rows: Iterator[tuple[int, Row]]
+    titles: list[str]
 
     @property
     def units(self) -> dict[str, str]:
-        """The currency code or symbol in each header of an amount that has one, by header."""
+        """The currencies that the titles and the headers of amounts name, by a description of the place."""
         headers = (header for field, header in self.headers.items() if field in AMOUNTS)
-        return {header: unit for header in headers if (unit := split_unit(header)[1])}
+        units = {f"the column {header!r}": split_unit(header)[1] for header in headers}
+        units |= {f"the table under the title {title!r}": unit_of_title(title) for title in self.titles}
+        return {place: unit for place, unit in units.items() if unit}
 
 
 @functools.lru_cache(CACHED_HEADERS_MAX)
 def key_of(header: str) -> str:
     """Reduce a header to its letters, digits and currency symbols, without case and accents."""
     letters = unicodedata.normalize("NFKD", header[:HEADER_CHARS_MAX].casefold())
+    letters = re.sub(r"^(customer|cust|client)\W*#", r"\1 no", letters)  # "Customer" may be another column
     return "".join(one for one in letters if one.isalnum() or unicodedata.category(one) == "Sc") or header.strip()
 
 
@@ -150,7 +155,8 @@ def _table(lines: Iterator[str], formats: Sequence[Format], mapping: Mapping[str
                 found |= _currency_column(header, [cells for _, cells in sample], found, findings)
             rows = _rows(records, header, found, findings)
             ignored = [cell for index, cell in enumerate(header) if cell and index not in found.values()]
-            return Table(format_, {field: header[index] for field, index in found.items()}, ignored, rows)
+            titles = [" ".join(cells)[:HEADER_CHARS_MAX] for cells in above]
+            return Table(format_, {field: header[index] for field, index in found.items()}, ignored, rows, titles)
     raise _unknown_format([cells for _, separator, cells in splits if separator != " "], formats[-1], mapping)
 
 
@@ -161,7 +167,7 @@ def _currency_column(
     columns = []
     for index in sorted(set(range(len(header))) - set(found.values())):
         cells = {row[index].strip().upper() for row in sample if len(row) > index and row[: len(header)] != header}
-        cells -= {"", "KR", "PHP", *ORDINARY_WORDS}  # also a country, a topic or a product
+        cells -= {"", *AMBIGUOUS_CODES}
         if cells and all(map(currencies_of, cells)):
             columns.append(index)
     if len(columns) > 1:
@@ -207,6 +213,8 @@ def _check_header(header: Sequence[str], format_: Format, found: Mapping[str, in
     for field, index in found.items():
         if keys.count(keys[index]) > 1:
             raise FileError(f"two columns are named {header[index]!r}; rename the one that should not be imported")
+        if field in AMOUNTS and MINOR_UNITS.search(bare_key_of(header[index])):
+            raise FileError(f"{header[index]!r} is in minor units; write 9.50 instead of 950, and rename the column")
         if field in AMOUNTS and field not in mapping and (bare := bare_key_of(header[index])) != keys[index]:
             rivals = [cell for cell in header if bare_key_of(cell) == bare]
             if len(rivals) > 1:
@@ -225,7 +233,7 @@ def _unknown_format(candidates: list[list[str]], format_: Format, mapping: Mappi
     found = format_.locate(header, mapping)
     _check_header(header, format_, found, mapping)
     missing = format_.missing(found)
-    options = " ".join(f"--column {fields.partition('|')[0]}=HEADER" for fields in missing)
+    options = " ".join(" or ".join(f"--column {field}=HEADER" for field in fields.split("|")) for fields in missing)
     names = ", ".join(missing).replace("|", " or ")
     return FileError(f"no column was recognised for {names}; name them with {options}. The file has {_listed(header)}")
 

@@ -10,6 +10,11 @@ from collections.abc import Mapping
 from shop_sm.order_status import Status
 
 CURRENCY_HEADERS = "currency|currency code|order currency|price currency|Währung|Devise|Moneda|Valuta|Moeda"
+CUSTOMER_ID_HEADERS = (
+    "customer id|customer number|customer no|customer nr|customer code|customer ref|customer user id|client id"
+    "|client number|client no|client code|cust id|cust no|Kundennummer|Kunden-Nr|Kunden-ID|Numéro de client|Code client"
+    "|ID client|Número de cliente|ID de cliente|ID cliente|Codice cliente|Klantnummer|ID do cliente"
+)
 PRODUCT_HEADERS = {
     "type": "Typ|Tipo",
     "sku": "Artikelnummer|UGS|COD|REF",
@@ -24,15 +29,17 @@ PRODUCT_HEADERS = {
     "status": "Veröffentlicht|Publié|Publicado|Pubblicato|Gepubliceerd",
     "picture_url": "Bilder|Imágenes|Immagine|Immagini|Afbeeldingen|Imagens",
     "parent": "Übergeordnetes Produkt|Superior|Genitore|Hoofd|Ascendente",
+    "backorders": "Lieferrückstände erlaubt?|Autoriser les commandes de produits en rupture ?"
+    "|¿Permitir reservas de productos agotados?",
 }
 ORDER_HEADERS = {
     "order": "Bestellnummer|Numéro de commande|Número de pedido|Número del pedido|Numero ordine|Bestelnummer"
     "|Número do pedido",
     "date": "Bestelldatum|Date de commande|Date de la commande|Fecha del pedido|Fecha de pedido|Data ordine"
-    "|Besteldatum|Data do pedido",
+    "|Besteldatum|Data do pedido|Datum|Fecha",
     "sku": "Artikelnummer|UGS",
     "quantity": "Menge|Anzahl|Quantité|Cantidad|Quantità|Aantal|Quantidade",
-    "price": "Preis|Prix|Precio|Prezzo|Prijs|Preço",
+    "price": "Preis|Prix|Precio|Prezzo|Prijs|Preço|Einzelpreis|Prix unitaire|Precio unitario",
     "status": "Bestellstatus|Statut|Statut de la commande|État de la commande|Estado del pedido|Stato ordine"
     "|Stato dell'ordine|Bestelstatus|Status do pedido",
 }
@@ -41,10 +48,10 @@ ORDER_STATUSES = {
     "|En attente de paiement|En attente|Pendiente de pago|En espera|In attesa di pagamento|In sospeso"
     "|In afwachting van betaling|Wachtend op betaling|In de wacht|Pagamento pendente|Aguardando",
     Status.PAID: "In Bearbeitung|En cours|Procesando|In lavorazione|In behandeling|Processando",
-    Status.DELIVERED: "Abgeschlossen|Fertiggestellt|Terminée|Completado|Completato|Afgerond|Voltooid|Concluído",
-    Status.CANCELLED: "Storniert|Abgebrochen|Fehlgeschlagen|Entwurf|Annulée|Échouée|Brouillon|Cancelado|Fallido"
-    "|Borrador|Annullato|Fallito|Bozza|Geannuleerd|Mislukt|Concept|Malsucedido|Rascunho",
-    Status.REFUNDED: "Rückerstattet|Erstattet|Remboursée|Reembolsado|Rimborsato|Terugbetaald",
+    Status.DELIVERED: "Abgeschlossen|Fertiggestellt|Terminée|Terminé|Completado|Completato|Afgerond|Voltooid|Concluído",
+    Status.CANCELLED: "Storniert|Abgebrochen|Fehlgeschlagen|Entwurf|Annulée|Annulé|Échouée|Échoué|Brouillon"
+    "|Cancelado|Fallido|Borrador|Annullato|Fallito|Bozza|Geannuleerd|Mislukt|Concept|Malsucedido|Rascunho",
+    Status.REFUNDED: "Rückerstattet|Erstattet|Remboursée|Remboursé|Reembolsado|Rimborsato|Terugbetaald",
 }
 
 

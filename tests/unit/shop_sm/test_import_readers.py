@@ -45,6 +45,7 @@ def files(tmp_path: Path) -> Files:
     [
         *((header, "9.50") for header in ("Price (€)", "Price in EUR", "price_eur", "€ Price", "UnitPriceEUR")),
         ("Price in €", "9.50"),
+        ("Price (EUR €)", "9.50"),
         ("Price,Currency Code", "9.50,eur"),
         ("Price,Währung", "9.50,€"),
         ("Price,Ccy", "9.50,EUR"),
@@ -68,6 +69,53 @@ def test_an_ambiguous_currency_needs_an_option(files: Files) -> None:
     assert (product.price_minor, product.currency) == (400, "GBP")
 
 
+@pytest.mark.parametrize("header", ["Price (CAD $)", "Price ($ CAD)", "Price CAD$"])
+def test_a_code_in_a_header_says_which_dollar_is_meant(files: Files, header: str) -> None:
+    assert files.products(f"sku,name,{header}\nA,Awl,5\n")[0].product.currency == "CAD"
+
+
+@pytest.mark.parametrize("title", ["Prices in EUR", "Price list (€)", "Currency:,EUR"])
+def test_a_currency_in_a_title_is_read(files: Files, title: str) -> None:
+    text = f"{title}\nsku,name,price\nA,Awl,5\n"
+    assert files.products(text)[0].product.currency == "EUR"
+    with pytest.raises(FileError, match="--currency is GBP"):
+        files.products(text, currency="GBP")
+
+
+@pytest.mark.parametrize("title", ["Euro Tools Ltd", "Products (ALL)", "Gifts: £5 and under", "Made in Europe"])
+def test_other_titles_name_no_currency(files: Files, title: str) -> None:
+    assert files.products(f"{title}\nsku,name,price\nA,Awl,5\n", currency="CHF")[0].product.currency == "CHF"
+
+
+def test_the_symbols_of_the_amounts_give_the_currency_if_nothing_else_does(files: Files) -> None:
+    text = "sku,name,price\nA,Awl,4\nB,Bit,€5\n"
+    assert [one.product.currency for one in files.products(text)] == ["EUR", "EUR"]
+    with pytest.raises(FileError, match="an amount is in £"):
+        files.products(text + "C,Cog,£6\n")
+
+
+@pytest.mark.parametrize("header", ["price_cents", "Price (EUR cents)", "priceInPence"])
+def test_amounts_in_cents_are_refused(files: Files, header: str) -> None:
+    with pytest.raises(FileError, match="minor units"):
+        files.products(f"sku,name,{header}\nA,Awl,950\n", columns={"price": header})
+
+
+@pytest.mark.parametrize(
+    ("header", "field"),
+    [("Discount", "order_discount"), ("Refund Amount", "order_refunded"), ("Order Total", "order_total")],
+)
+def test_a_note_names_the_option_for_an_ignored_amount(files: Files, header: str, field: str) -> None:
+    files.orders(f"order,date,sku,qty,price,{header}\n1,2026-01-05,A,1,30,5\n")
+    assert f"{field}={header}" in files.notes
+
+
+def test_an_amount_of_an_order_may_have_two_spellings_and_a_dash_is_none(files: Files) -> None:
+    text = "order,date,sku,qty,price,order_discount,order_tax\n1,2026-01-05,A,1,30,5.5,-\n1,2026-01-05,B,1,1,5.50,-\n"
+    assert files.orders(text)[0].total_minor == 2_550
+    with pytest.raises(FileError, match="line 3: order_discount"):
+        files.orders(text.replace("5.50", "-5.50"))
+
+
 @pytest.mark.parametrize("field", ["order_discount", "order_refunded"])
 @pytest.mark.parametrize("cell", ["5.00", "-5.00", "(5.00)"])
 def test_a_reduction_is_subtracted_whatever_its_sign(files: Files, field: str, cell: str) -> None:
@@ -87,6 +135,33 @@ def test_ids_stay_as_they_are_written(files: Files, ids: list[str]) -> None:
     assert [(one.order, one.customer, one.lines[0].sku) for one in orders] == [(one, one, one) for one in ids]
 
 
+@pytest.mark.parametrize("cell", ["#REF!", "#N/A", "#NAME?", "#DIV/0!", "#WERT!", "#¡VALOR!", "Err:502", "########"])
+def test_a_spreadsheet_error_is_no_id(files: Files, cell: str) -> None:
+    for row in (f"{cell},2026-01-05,A,1,5", f"1,2026-01-05,{cell},1,5"):
+        with pytest.raises(FileError, match=r"line 2: .* spreadsheet"):
+            files.orders(f"order,date,sku,qty,price\n{row}\n")
+
+
+def test_a_customer_whose_lookup_failed_is_a_guest(files: Files) -> None:
+    assert files.orders("order,date,customer,sku,qty,price\n#A1,2026-01-05,#N/A,A,1,5\n")[0].customer == ""
+
+
+@pytest.mark.parametrize(
+    ("row", "note"),
+    [
+        ("NULL,c,A,1,paid,", "the order is a placeholder"),
+        ("1,c,03-Mar,1,paid,", "the sku looks like a date"),
+        ("1,c,Mrz 12,1,paid,", "the sku looks like a date"),
+        ("1,0,A,1,paid,", "customer 0"),
+        ("1,c,A,1,,", "the status is empty"),
+        ("1,c,A,-1,paid,5", "a credit note"),
+    ],
+)
+def test_a_cell_with_a_second_reading_gets_a_note(files: Files, row: str, note: str) -> None:
+    files.orders(f"date,price,order,customer,sku,qty,status,order_discount\n2026-01-05,30,{row}\n")
+    assert f"line 2: {note}" in files.notes
+
+
 def test_ids_that_were_saved_as_floats_are_restored(files: Files) -> None:
     (order,) = files.orders("order,date,sku,qty,price\n501.0,2026-01-05,7.0,2.0,5.0\n")
     assert (order.order, order.lines[0].sku) == ("501", "7")
@@ -96,10 +171,14 @@ def test_a_note_names_the_products_that_were_always_for_sale(files: Files) -> No
     header = "Handle,Title,Variant Inventory Tracker,Variant Inventory Qty,Variant Inventory Policy,Variant Price\n"
     files.products(header + "a,A,shopify,0,deny,1\nb,B,,0,deny,1\nc,C,shopify,0,continue,1\n")
     assert "lines 3, 4: always for sale" in files.notes
+    files.products(header + "".join(f"{name},A,NULL,0,deny,1\n" for name in "abcdefg"))
+    assert "lines 2, 3, 4, 5, 6, 7, 8: always for sale" in files.notes
+    files.products("Typ,Name,Lager,Lieferrückstände erlaubt?,Angebotspreis,Regulärer Preis\nsimple,A,0,1,,5\n")
+    assert "line 2: always for sale" in files.notes
 
 
 def test_statuses_are_known_translated_or_mapped(files: Files) -> None:
-    words = ("Pending payment", "wc-on-hold", "wc-cancelled", "TERMINEE", "Rückerstattet", "Packed")
+    words = ("Pending payment", "wc-on-hold", "wc-cancelled", "TERMINE", "Rückerstattet", "Packed")
     rows = "".join(f"{number},2026-01-05,A,1,5,{word}\n" for number, word in enumerate(words))
     text = "Bestellnummer,Bestelldatum,Artikelnummer,Menge,Preis,Bestellstatus\n" + rows
     with pytest.raises(FileError, match=r"line 7.*--status Packed=STATUS"):
@@ -126,6 +205,22 @@ def test_a_year_of_two_digits_may_come_first(files: Files, date: str) -> None:
     assert "--date-order ymd" in files.notes
 
 
+def test_a_date_of_three_short_numbers_with_hyphens_needs_an_option(files: Files) -> None:
+    text = "order,date,sku,qty,price\n1,05-01-26,A,1,5\n"
+    with pytest.raises(FileError, match="--date-order dmy"):
+        files.orders(text)
+    dates = [date_text(files.orders(text, date_order=order)[0]) for order in ("dmy", "mdy", "ymd")]
+    assert dates == ["2026-01-05", "2026-05-01", "2005-01-26"]
+
+
+@pytest.mark.parametrize(("header", "cells"), [("Order Total", "30"), ("Price,Total", "10,30")])
+def test_the_advice_for_an_unclear_amount_includes_the_total_of_the_order(
+    files: Files, header: str, cells: str
+) -> None:
+    with pytest.raises(FileError, match="--column order_total="):
+        files.orders(f"Order,Date,SKU,Qty,{header}\n1,2026-01-05,A,1,{cells}\n1,2026-01-05,B,2,{cells}\n")
+
+
 def test_a_total_that_is_repeated_on_each_row_needs_an_option(files: Files) -> None:
     text = "Order,Date,SKU,Qty,Total\n1,2026-01-05,A,1,10.00\n1,2026-01-05,B,2,10\n"
     with pytest.raises(FileError, match=r"line 2.*--column order_total=Total"):
@@ -137,9 +232,10 @@ def test_a_total_that_is_repeated_on_each_row_needs_an_option(files: Files) -> N
     assert files.orders(text + "2,2026-01-05,A,1,10\n2,2026-01-05,B,1,5\n")[0].total_minor == 2_000
 
 
-def test_a_customer_id_wins_over_a_name(files: Files) -> None:
+@pytest.mark.parametrize("header", ["Customer ID", "Customer #", "Cust. No.", "Client number", "Kunden-Nr."])
+def test_a_customer_id_wins_over_a_name(files: Files, header: str) -> None:
     rows = "1,2026-01-05,Cafe,17,A,1,5\n2,2026-01-05,Cafe,18,A,1,5\n"
-    orders = files.orders("Order,Date,Customer,Customer ID,SKU,Qty,Price\n" + rows)
+    orders = files.orders(f"Order,Date,Customer,{header},SKU,Qty,Price\n" + rows)
     assert [one.customer for one in orders] == ["17", "18"]
     files.orders("Order,Date,Customer,Email,SKU,Qty,Price\n" + rows)
     assert "line 3: the customer has another e-mail address" in files.notes

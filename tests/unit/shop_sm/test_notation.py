@@ -19,6 +19,9 @@ from shop_sm.tools.csv_files.number_and_date_parsing import Notation
     [
         *dict.fromkeys(("1234.5", "1234,5", "1,234.50", "1.234,50 €", "1\u202f234,5", "1'234.5 EUR"), 123_450).items(),
         *dict.fromkeys(("-4.25", "\u22124.25", "(4.25)", "4.25-", "-€4.25", "€-4.25", "'-4.25"), -425).items(),
+        *dict.fromkeys(("\u20134.25", "\u20114.25", "\u200e-4.25", "(4.25) €", "4,25- €", "€ - 4.25"), -425).items(),
+        *dict.fromkeys(("5,-", "5.\u2013", "€ 5,--", "5,- €", "5 Euro", "€5 EUR"), 500).items(),
+        ("€ -", 0), ("-  €", 0), ("-5,-", -500),
         (".5", 50), ("0,500", 50), ("2.5499999999999998", 255), ("1.250e2", 12_500), ("\uff11\uff12", 1_200),
         ("1,234,567", 123_456_700), ("1,23,456", 12_345_600),
     ],
@@ -28,11 +31,46 @@ def test_amounts(cell: str, minor: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "cell", ["", "NaN", "inf", "#N/A", "$5", "5 USD", "1,2,3", "1.2.3", "12 5", "--5", "(5", "1e99", "5%"]
+    "cell",
+    [
+        "",
+        "NaN",
+        "inf",
+        "#N/A",
+        "$5",
+        "5 USD",
+        "1,2,3",
+        "1.2.3",
+        "12 5",
+        "--5",
+        "(5",
+        "1e99",
+        "5%",
+        "-",
+        "$5 EUR",
+        "5k",
+        "5 CR",
+        "5-7",
+    ],
 )
 def test_a_malformed_or_foreign_currency_amount_is_refused(cell: str) -> None:
     with pytest.raises(ValueError, match="price"):
         Notation().money("price", cell, "EUR")
+
+
+@pytest.mark.parametrize("cell", ["5 (EUR)", "(€) 5", "10+"])
+def test_a_sign_in_the_wrong_place_is_refused(cell: str) -> None:
+    with pytest.raises(ValueError, match="not a number"):
+        Notation().money("price", cell, "EUR")
+
+
+@pytest.mark.parametrize(
+    ("cell", "currency"), [("5 Kč", "CZK"), ("₽5", "RUB"), ("Fr. 5.-", "CHF"), ("5 Ft", "HUF"), ("Rs.5", "INR")]
+)
+def test_a_local_symbol_fits_only_its_currency(cell: str, currency: str) -> None:
+    assert Notation().money("price", cell, currency) == 500
+    with pytest.raises(ValueError, match="not an amount of USD"):
+        Notation().money("price", cell, "USD")
 
 
 @pytest.mark.parametrize(("other", "count"), [("2.50", 2_000), ("2,50", 2), ("1.000.000", 2)])
@@ -52,6 +90,7 @@ def test_another_cell_or_an_option_decides_an_ambiguous_number(other: str, count
             ("20260131", "2026/1/31", "31.01.26", "31/01/2026", "31 Jan 2026", "31-JAN-26", "January 31, 2026"),
             "2026-01-31T00:00Z",
         ).items(),
+        *dict.fromkeys(("2026. 01. 31.", "2026年1月31日"), "2026-01-31T00:00Z").items(),
         ("2026-01-31 23:30:00 -0500", "2026-01-31T23:30-05:00"),
         ("2026-01-31T00:10:05.250+05:30", "2026-01-31T00:10:05+05:30"),
         ("1/31/2026 12:05 AM", "2026-01-31T00:05Z"),
@@ -97,6 +136,8 @@ def test_a_comma_groups_the_digits_of_a_currency_without_decimals() -> None:
 @given(st.text("='+-@ \t\"1.0E,a\uff1d"))
 @example('="1"')
 @example("1E+5")
+@example("#REF!")
+@example("'#REF!")
 def test_an_exported_cell_is_formula_escaped_and_round_trips(text: str) -> None:
     cell = escaped(text)
     assert not cell.startswith(tuple("=+-@\t \uff1d"))

@@ -58,6 +58,11 @@ def test_a_currency_in_a_header_or_a_column_is_read(files: Files, header: str, c
         files.products(products, currency="USD")
 
 
+def test_a_currency_cell_that_contradicts_a_header_is_refused(files: Files) -> None:
+    with pytest.raises(FileError, match="but the currency is GBP"):
+        files.products("sku,name,Price (€),Currency\nA,Awl,5,GBP\n")
+
+
 def test_an_ambiguous_currency_needs_an_option(files: Files) -> None:
     with pytest.raises(FileError, match="--currency"):
         files.products("sku,name,Price (¥)\nA,Awl,5\n")
@@ -122,6 +127,18 @@ def test_a_reduction_is_subtracted_whatever_its_sign(files: Files, field: str, c
     assert files.orders(f"order,date,sku,qty,price,{field}\n1,2026-01-05,A,1,30,{cell}\n")[0].total_minor == 2_500
 
 
+def test_the_charge_columns_do_not_make_a_file_an_export(files: Files) -> None:
+    header = "order,date,sku,quantity,price,order_shipping,order_tax,order_discount,order_refunded\n"
+    assert files.orders(header + "1,2026-01-05,A,1,30,0,0,-5,0\n")[0].total_minor == 2_500
+
+
+@pytest.mark.parametrize("cell", ["5", "-5"])
+def test_the_goods_are_worth_the_total_of_the_order_plus_its_discount(files: Files, cell: str) -> None:
+    text = f"order,date,sku,qty,Total,order_discount\n1,2026-01-05,A,1,25,{cell}\n"
+    (order,) = files.orders(text, columns={"order_total": "Total"})
+    assert (order.lines[0].price_minor, order.discount_minor, order.total_minor) == (3_000, 500, 2_500)
+
+
 def test_a_negative_discount_keeps_its_sign_in_a_credit_note_and_in_an_export(files: Files) -> None:
     assert files.orders("order,date,sku,qty,price,order_discount\n1,2026-01-05,A,-1,30,-5\n")[0].total_minor == -2_500
     export = ",".join(EXPORTED) + "\n1,2026-01-05,,A,1,30.00,EUR,paid,,0.00,0.00,-5.00,0.00,\n"
@@ -162,6 +179,11 @@ def test_a_cell_with_a_second_reading_gets_a_note(files: Files, row: str, note: 
     assert f"line 2: {note}" in files.notes
 
 
+def test_a_gap_in_a_column_does_not_merge_its_ids(files: Files) -> None:
+    rows = "1,2026-01-05,7,A,1,5\n2,2026-01-05,7.0,A,1,5\n3,2026-01-05,,A,1,5\n"
+    assert [one.customer for one in files.orders("order,date,customer,sku,qty,price\n" + rows)] == ["7", "7.0", ""]
+
+
 def test_ids_that_were_saved_as_floats_are_restored(files: Files) -> None:
     (order,) = files.orders("order,date,sku,qty,price\n501.0,2026-01-05,7.0,2.0,5.0\n")
     assert (order.order, order.lines[0].sku) == ("501", "7")
@@ -186,6 +208,11 @@ def test_statuses_are_known_translated_or_mapped(files: Files) -> None:
     assert [one.status for one in files.orders(text, statuses={"packed": "paid"})] == [
         Status.PLACED, Status.PLACED, Status.CANCELLED, Status.DELIVERED, Status.REFUNDED, Status.PAID,
     ]  # fmt: skip
+
+
+def test_a_mapped_status_wins_over_a_known_one(files: Files) -> None:
+    text = "order,date,sku,qty,price,status\n1,2026-01-05,A,1,5,wc-on-hold\n"
+    assert files.orders(text, statuses={"on hold": "paid"})[0].status is Status.PAID
 
 
 def test_a_translated_woocommerce_catalogue(files: Files) -> None:

@@ -48,6 +48,7 @@ def test_the_totals_are_those_of_a_shop_that_never_had_the_wrong_order(status: S
     [
         (Status.PLACED, c.PayOrder("#1", 2_598, "EUR", "p")),
         (Status.PLACED, c.TryPayment("#1", "p")),
+        (Status.PLACED, c.SetAddress("#1", "1 Street")),
         (Status.PAID, c.ShipOrder("#1")),
         (Status.PAID, c.SetAddress("#1", "1 Street")),
         (Status.DELIVERED, c.ReturnLines("#1", "r", [c.Wanted("JUG 01/W", 1)])),

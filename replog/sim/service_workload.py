@@ -62,6 +62,12 @@ def _places(methods: Sequence[Method]) -> Iterator[tuple[str, Shape]]:
                     yield from ((field.name, field.shape) for field in part.fields)
 
 
+def _favouring_own(methods: list[Method]) -> list[Method]:
+    """Repeat the service's own methods until they are at least half of the list. One queue has eleven commands."""
+    own = [method for method in methods if "." not in method.name]
+    return methods + own * ((len(methods) - len(own) - 1) // len(own)) if own else methods
+
+
 def _fits(value: object, shape: Shape) -> bool:
     try:
         shape.unstructure(value)
@@ -108,8 +114,9 @@ def _constrained_pool(shape: Shape) -> Sequence[Any]:
 class ServiceWorkload:
     """Random calls of a service's commands and queries. It skips methods and parts named with a leading underscore.
 
-    The simulator uses it for every ``Service``. To choose the values, return one from ``sim_workload()`` in the
-    service's module.
+    At least half of the calls go to the service's own methods, and the rest to those of its parts. The simulator uses
+    this workload for every ``Service``. To choose the values, return one from ``sim_workload()`` in the service's
+    module.
 
     Args:
         service: The class of the service.
@@ -125,8 +132,8 @@ class ServiceWorkload:
         self._service = service
         methods = service._replog_layout.methods
         public = [method for method in methods.values() if method.is_public]
-        self._commands = [method for method in public if method.is_command]
-        self._queries = [method for method in public if not method.is_command]
+        self._commands = _favouring_own([method for method in public if method.is_command])
+        self._queries = _favouring_own([method for method in public if not method.is_command])
         if not self._commands:
             raise ConfigError(f"{self.name} has no public @replog.command, so there is nothing to simulate.")
         self._values: dict[tuple[str, Shape], Sequence[Any]] = {}

@@ -47,6 +47,13 @@ def test_a_key_with_a_method_overrides_a_bare_name() -> None:
     assert (found["order"], found["refund"], found["mails.ack"]) == ({"o-1"}, {"r-1"}, {77})
 
 
+def test_the_methods_of_parts_do_not_crowd_out_those_of_the_service() -> None:
+    workload, random = ServiceWorkload(Orders), Random(0)
+    methods = [decode_request(workload.command(random, 0, number)).method for number in range(1000)]
+    assert 450 < methods.count("order") + methods.count("refund") < 650
+    assert "mails.discard" in methods
+
+
 def test_an_underscore_hides_the_methods_of_a_part() -> None:
     assert not [name for name in ids_by_method({}) if "outbox" in name]
 

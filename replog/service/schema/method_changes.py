@@ -57,7 +57,9 @@ def _successors(gone: list[str], added: list[str], old: dict[str, Facts], new: d
 def _decorator(comparison: Comparison, name: str, keywords: str) -> None:
     method = comparison.layout.methods[name]
     kind = "command" if method.is_command else "query"
-    comparison.edit(name, "add keywords", f"@replog.{kind}({keywords})\ndef {method.function.__name__}(...)")
+    is_renamed = name.rpartition(".")[2] != method.function.__name__
+    present = "..., " if method.since > 1 or method.until or method.internal or is_renamed else ""
+    comparison.edit(name, "add keywords", f"@replog.{kind}({present}{keywords})\ndef {method.function.__name__}(...)")
 
 
 def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:

@@ -303,6 +303,15 @@ def test_a_conversion_with_a_todo_is_missing(project: Project, field: str) -> No
     assert "undefined name TODO" in result.out
 
 
+def test_a_proposed_decorator_does_not_seem_to_replace_the_present_keywords(project: Project) -> None:
+    project.edit({"command\n    def _release(": "command(internal=True)\n    def _release("})
+    assert project.replog("schema", "dump", project.file, "--state-machine", "store:Shop").code == 0
+    project.edit({"_release": "_end_hold", "def held(": "def reserved("})
+    printed = project.check(project.file).out
+    assert '@replog.command(..., name="_release")' in printed
+    assert '@replog.query(name="held")' in printed
+
+
 def test_the_steps_rehearse_every_activation(project: Project) -> None:
     project.edit(NEEDING_DECLARATIONS["renamed result field"])
     steps = "\n".join(project.check("--json").fields["steps"])

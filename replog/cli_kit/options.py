@@ -95,7 +95,9 @@ def _range(_type: Any, tokens: Sequence[Any]) -> range:
 
 
 def _whole_number(_type: Any, tokens: Sequence[Any]) -> int:
-    return parse_whole(tokens[0].value)
+    text = tokens[0].value
+    is_grouped = re.fullmatch(r"[1-9][0-9]{0,2}(,[0-9]{3}){1,5}", text)  # as the commands print a slot
+    return parse_whole(text.replace(",", "") if is_grouped else text)
 
 
 Endpoints = Annotated[

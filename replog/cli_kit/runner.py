@@ -246,6 +246,10 @@ def _usage_text(error: cyclopts.CycloptsError) -> str:
             return f"unexpected argument {word!r}; put quotes around an argument that contains spaces."
         case cyclopts.UnknownOptionError(token=token) if (token.keyword or token.value) in behind:
             return f"{token.keyword or token.value} comes after --, which ends the options; move it before --."
+        case cyclopts.MissingArgumentError(argument=cyclopts.Argument(name=name), keyword=None) if (
+            name.startswith("--") and name not in words and not error.unused_tokens
+        ):
+            return f"the option {name} is required."
     error.verbose = False
     return str(error).strip()
 

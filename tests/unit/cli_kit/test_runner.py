@@ -15,6 +15,7 @@ import pytest
 
 import replog.errors
 from replog.cli_kit import ExitCode, new_app, run
+from replog.cli_kit.options import WholeNumber
 from replog.errors import Damaged, OutcomeUnknown, ReplogError, Unavailable
 from tests.unit.cli.conftest import Replog
 
@@ -176,6 +177,11 @@ def test_a_commands_return_value_is_the_exit_code(capsys: pytest.CaptureFixture[
         (["status", "--timeout", "nan"], "'nan' is not a valid duration"),
         (["dev", "--replicas", "0.6"], "'0.6' is not a whole number"),
         (["sim", "--seeds", "1", "--jobs", "1e3"], "'1e3' is not a whole number"),
+        (["log", "tail", "--from", "1,5"], "'1,5' is not a whole number"),
+        (["sim", "--seeds", "100,200"], "'100,200' is not a range"),
+        (["history", "orders", "7"], "the option --state-machine is required."),
+        (["history", "orders", "7", "--state-machine"], "requires an argument"),
+        (["history", "orders", "7", "--state-machin", "a:B"], "Did you mean --state-machine"),
         (["sim", "--seeds", "9:3"], "'9:3' is empty"),
         (["submit", "reserve", "12A"], "unexpected argument '12A'; put quotes around an argument that contains spaces"),
         (["submit", "--", "-5", "--timeout", "3"], "--timeout comes after --, which ends the options"),
@@ -192,6 +198,16 @@ def test_a_usage_error_quotes_the_argument_and_exits_with_2(replog: Replog, word
     assert done.code == 2, done
     assert mentions in done.err
     assert "Traceback" not in done.err
+
+
+def test_a_whole_number_may_be_written_as_the_commands_print_it() -> None:
+    app = new_app("words", "For this test.")
+
+    @app.command
+    def last_digit(*, slot: WholeNumber) -> int:
+        return slot - 1_000_001_000
+
+    assert run(app, ["last-digit", "--slot", "1,000,001,003"]) == 3
 
 
 def test_a_usage_error_points_to_the_help_of_its_command(replog: Replog) -> None:

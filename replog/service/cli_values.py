@@ -198,7 +198,9 @@ def render(value: Any) -> Any:
         return render(value.value) if isinstance(value.value, (int, str)) else value.name
     if is_record(type(value)):
         shape: Any = shape_of(value.__class__)
-        return {field.name: render(getattr(value, field.name)) for field in shape.fields}
+        is_recipe = type(value).__module__.startswith("replog.")
+        names = [field.name for field in shape.fields if not (is_recipe and field.name.startswith("_"))]
+        return {name: render(getattr(value, name)) for name in names}
     if isinstance(value, dict):
         keys = (key if isinstance(key, str) else json.dumps(key) for key in map(render, value))
         return dict(zip(keys, map(render, value.values()), strict=True))

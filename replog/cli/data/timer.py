@@ -27,7 +27,7 @@ def list_timers(
 
     A failed timer is shown with its arguments and error, and is not retried. A pending timer is shown with the id that
     `replog timer cancel` takes. Both lists are part of the replicated state, so they survive restarts and failovers.
-    They show user data, and need the same role as a query.
+    They show user data, and need the same role as a query. Long arguments are shortened, except with --json.
 
     Example: `replog timer list --method remind`
 
@@ -94,11 +94,15 @@ def timer_line(timer: PendingTimer) -> str:
     return "  ".join([timer.time, timer.id, _call_text(timer.method, timer.arguments)])
 
 
-def _call_text(method: str, arguments: dict[str, Any]) -> str:
-    """Format a call with its arguments in their JSON form."""
+def _call_text(method: str, arguments: dict[str, Any] | None) -> str:
+    """Format a call with the start of each argument's JSON form."""
+    from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT
+    from replog.cli.support.logged_calls import shortened
     from replog.cli.support.row_view import json_text
 
-    return " ".join([method, *(f"{name}={json_text(value)}" for name, value in arguments.items())])
+    if arguments is None:
+        return f"{method} (arguments of more than {PAYLOAD_BYTES_KEPT:,} bytes are not kept)"
+    return " ".join([method, *(f"{name}={shortened(json_text(value))}" for name, value in arguments.items())])
 
 
 def _describe(timer: FailedTimer, decoded: dict[str, Any] | None) -> dict[str, Any]:
@@ -110,13 +114,19 @@ def _describe(timer: FailedTimer, decoded: dict[str, Any] | None) -> dict[str, A
     return place | call | {"error": timer.error}
 
 
-def _stored_arguments(timer: FailedTimer) -> dict[str, Any]:
-    """Return arguments that do not fit their method as they are stored, or else the timer's name and payload."""
+def _stored_arguments(timer: FailedTimer) -> dict[str, Any] | None:
+    """Return arguments that do not fit their method as they are stored, or None if the state kept only their start.
+
+    For a plain state machine, return the timer's name and payload.
+    """
+    from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT
     from replog.client.data.data_reader import bytes_text
     from replog.service.json_form import untyped_to_json
     from replog.service.methods import decode_request
 
     try:
         return {name: untyped_to_json(value) for name, value in decode_request(timer.payload).arguments.items()}
-    except ValueError:  # a plain state machine's payload, or a truncated one
+    except ValueError:
+        if timer.method != "apply" and len(timer.payload) == PAYLOAD_BYTES_KEPT:
+            return None
         return {"name": bytes_text(timer.name), "payload": bytes_text(timer.payload)}

@@ -57,12 +57,13 @@ class LoggedCall:
 
     def __str__(self) -> str:
         texts = {name: json.dumps(data, ensure_ascii=False) for name, data in self.arguments.items()}
-        words = [f"{name:.60}={_shortened(text)}" for name, text in texts.items()]
-        key = [f"(idempotency key {_shortened(json.dumps(self.idempotency_key))})"] if self.idempotency_key else []
-        return " ".join([_shortened(self.method), *words, *key])
+        words = [f"{name:.60}={shortened(text)}" for name, text in texts.items()]
+        key = [f"(idempotency key {shortened(json.dumps(self.idempotency_key))})"] if self.idempotency_key else []
+        return " ".join([shortened(self.method), *words, *key])
 
 
-def _shortened(text: str) -> str:
+def shortened(text: str) -> str:
+    """Cut a text to ``ARGUMENT_CHARACTERS``, and mark the cut."""
     return text if len(text) <= ARGUMENT_CHARACTERS else text[: ARGUMENT_CHARACTERS - 2] + ".."
 
 

@@ -307,6 +307,12 @@ def test_timer_list_shows_a_failed_timer(endpoints: tuple[str, ...], client: rep
     assert (report["failed_count"], failed["method"], failed["call"]) == (1, "_bill", '_bill card="card\\u001b"')
     assert "no funds" in failed["error"]
     assert failed["call"] in timer_list(*cluster).stdout
+    for length in (1000, 5000):
+        client.call(App.bill_soon, "x" * length)
+        client.call(App.kv.delete, "a later slot")
+    _, whole, truncated = json.loads(timer_list(*cluster, "--json").stdout)["failed"]
+    assert (whole["arguments"], truncated["arguments"]) == ({"card": "x" * 1000}, None)
+    assert max(map(len, timer_list(*cluster).stdout.splitlines())) < 250
     assert timer_list("--endpoints=127.0.0.1:1", "--timeout=0.2").returncode == ExitCode.UNREACHABLE
 
 

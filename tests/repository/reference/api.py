@@ -145,11 +145,14 @@ def _fields(kind: type) -> Iterator[tuple[str, str]]:
 
 def _class(kind: type, name: str, documented: set[int]) -> str:
     """Describe a class, including what it inherits from classes that have no entry of their own."""
+    with_entry = [base for base in kind.__mro__[1:] if id(base) in documented]
+    covered = {ancestor for base in with_entry for ancestor in base.__mro__}
     owners = [kind] + [
-        base for base in kind.__mro__[1:] if base.__module__.startswith("replog") and id(base) not in documented
+        base for base in kind.__mro__[1:] if base.__module__.startswith("replog") and base not in covered
     ]
     members = {key: member for owner in owners[::-1] for key, member in vars(owner).items() if key[0] != "_"}
     bases = [base.__name__ for base in kind.__bases__ if id(base) in documented or base is Exception]
+    bases = bases or [base.__name__ for base in with_entry[:1]]
     head = f"class {name.rpartition('.')[2]}" + (f"({', '.join(bases)})" if bases else "")
     fields = "".join(f"\n    {key}: {hint}" for owner in owners[::-1] for key, hint in _fields(owner))
     text = f"```python\n{head}{':' if fields else ''}{fields}\n```\n\n"

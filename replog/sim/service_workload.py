@@ -116,7 +116,7 @@ class ServiceWorkload:
 
     At least half of the calls go to the service's own methods, and the rest to those of its parts. The simulator uses
     this workload for every ``Service``. To choose the values, return one from ``sim_workload()`` in the service's
-    module.
+    module. It calls a method's old form (``until=``) as a client of that version would.
 
     Args:
         service: The class of the service.
@@ -166,13 +166,17 @@ class ServiceWorkload:
 
     def command(self, random: Random, client: int, number: int) -> bytes:
         """Return an encoded call of a random command. ``client`` and ``number`` are appended to make it unique."""
-        return pack((*self._call(random, self._commands), 0, 0, client, number))
+        return pack((*self._call(random, self._commands), client, number))
 
     def query(self, random: Random, client: int) -> bytes:
         """Return a call of a random query. For a service without queries, ask for its list of methods."""
-        return pack(self._call(random, self._queries) if self._queries else ("?methods", {}))
+        if not self._queries:
+            return pack(("?methods", {}))
+        name, arguments, *versions = self._call(random, self._queries)
+        return pack((name, arguments, *filter(None, versions)))
 
-    def _call(self, random: Random, methods: Sequence[Method]) -> tuple[str, dict[str, Any]]:
+    def _call(self, random: Random, methods: Sequence[Method]) -> tuple[str, dict[str, Any], int, int]:
+        """Return a method's name, its arguments, and the caller's newest and oldest version (0 for the active one)."""
         for _ in range(_ATTEMPTS_MAX):
             method = random.choice(methods)
             try:
@@ -185,7 +189,8 @@ class ServiceWorkload:
                 failure = error
                 continue
             try:
-                return method.name, method.unstructure(given)
+                caller = method.until - 1 if method.until else 0
+                return method.name, method.unstructure(given), caller, caller
             except ValueError as error:  # a constraint
                 failure = error
             except TypeError as error:

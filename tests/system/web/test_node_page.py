@@ -6,7 +6,10 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -54,7 +57,15 @@ class User:
         return page
 
 
-def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str]:
+def check_backup_age(page: Page, endpoint: str, folder: Path) -> None:
+    fact = page.locator("#facts div", has_text="Last backup").locator("dd")
+    assert fact.inner_text() == "none reported"
+    command = [sys.executable, "-m", "replog", "backup", "create", str(folder), "--endpoints", endpoint]
+    subprocess.run(command, check=True, capture_output=True, timeout=120)
+    fact.filter(has_text=re.compile(r"^[\d.]+ (s|min) ago$")).wait_for()
+
+
+def watch(pages: dict[str, str], leader: str, cluster: LocalCluster, backups: Path) -> list[str]:
     """Kill the leader, and check the status pages of a follower and of the dead node.
 
     Return the browser errors that occurred before the kill.
@@ -72,6 +83,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
         assert page.locator("#nodes tbody tr").count() == 3
         page.get_by_text("became leader").first.wait_for()
         page.locator("figure .now", has_text="ms").first.wait_for()
+        check_backup_age(page, cluster.endpoint(leader), backups)
         shot(page, "healthy")
         complaints, visitor.complaints = visitor.complaints, []
         cluster.kill(leader)
@@ -91,7 +103,7 @@ def watch(pages: dict[str, str], leader: str, cluster: LocalCluster) -> list[str
     return complaints
 
 
-async def test_the_status_page_tracks_cluster_health() -> None:
+async def test_the_status_page_tracks_cluster_health(tmp_path: Path) -> None:
     """The page's headline tracks the cluster's health, and the healthy page logs no script or CSP error."""
     settings = {"admin": {"address": "127.0.0.1:0"}}
     async with local_cluster(
@@ -107,6 +119,6 @@ async def test_the_status_page_tracks_cluster_health() -> None:
                     await trio.sleep(0.01)
 
             nursery.start_soon(keep_busy)
-            complaints = await trio.to_thread.run_sync(watch, pages, leader, cluster)
+            complaints = await trio.to_thread.run_sync(watch, pages, leader, cluster, tmp_path)
             nursery.cancel_scope.cancel()
     assert complaints == []

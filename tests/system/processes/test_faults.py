@@ -219,13 +219,14 @@ def reformat(cluster: LocalCluster, name: str, cluster_id: bytes) -> None:
 
 @pytest.mark.long
 async def test_an_empty_directory_is_refused(tmp_path: Path) -> None:
-    """A node whose data directory is missing exits with code 4 instead of starting with an empty one."""
+    """A node whose data directory is missing does not start with an empty one. Code 3 allows for a late mount."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         async with load(cluster) as the_load:
             await cluster.stop("n2")
             shutil.rmtree(cluster.data_dir("n2"))
-            with pytest.raises(Unavailable, match="exited with code 4"):
+            with pytest.raises(Unavailable, match=r"(?s)exited with code 3.*is not formatted"):
                 await cluster.start("n2")
+            assert not cluster.data_dir("n2").exists()
             await the_load.goes_on()
         await check(cluster, the_load)
 

@@ -123,4 +123,4 @@ async def test_the_trace_of_a_snapshot_install_replays_exactly(tmp_path: Path) -
         for name in cluster.nodes:
             assert await cluster.stop(name) == 0
     story = await replay_trace(cluster.record_path(away))
-    assert any(line.startswith("    swaps in the state") for line in story)
+    assert any(line.startswith("    store.finish_install(") for line in story)

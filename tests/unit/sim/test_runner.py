@@ -57,6 +57,11 @@ FAULTS = {
     "upgrade_waiting", "upgrade_proposed", "upgrade_migrating", "upgrade_paused", "upgrade_done", "upgrade_unreached",
     "upgrade_refused", "versions_activated", "version_unsupported", "state_outdated", "migration_paused",
     "migration_finished",
+    # deploys
+    "deploy_aimed", "deploy_all", "deploy_one", "deploy_rolling", "deploy_waiting", "deploy_proceeded", "code_in_force",
+    "guard_on", "guard_off", "results_differ", "state_refuted", "slots_unverified", "rollback_to_recover",
+    # watches and timers
+    "watch_batch", "watch_page", "watch_reset", "watch_Overloaded", "watch_Unavailable", "timer_fired",
     # followers of the log
     "follower_moved", "follower_began_anew",
     # strangers

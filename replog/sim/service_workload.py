@@ -131,7 +131,8 @@ class ServiceWorkload:
         self.name = f"{service.__module__}:{service.__qualname__}"
         self._service = service
         methods = service._replog_layout.methods
-        public = [method for method in methods.values() if method.is_public]
+        forms = [form for method in methods.values() for form in method.forms() if form is method or form.until]
+        public = [form for form in forms if form.is_public]
         self._commands = _favouring_own([method for method in public if method.is_command])
         self._queries = _favouring_own([method for method in public if not method.is_command])
         if not self._commands:

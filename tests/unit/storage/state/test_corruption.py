@@ -19,6 +19,7 @@ from replog.config import NodeOptions
 from replog.errors import Damaged, StorageError
 from replog.node.state_jobs.scheduler import StateJobs
 from replog.paxos.ballot import Slot
+from replog.paxos.options import PaxosOptions
 from replog.storage.lmdb.read_only import pinned
 from replog.storage.state.environment import SCRUB_ROWS, STATE_LAYOUT
 from replog.storage.state.interface import GENESIS_KEY
@@ -218,7 +219,7 @@ def test_corruption_found_by_the_scrub_is_fatal(store: LmdbStateStore, path: Pat
     """The node must exit when the scrub finds corruption, even if no command has read the corrupt row."""
     flip_row(path, 2 * SCRUB_ROWS)
     unused: Any = None  # a scrub needs no other part of the node
-    empty_log: Any = SimpleNamespace(chosen_through=0, undecided_values=[])
+    empty_log: Any = SimpleNamespace(chosen_through=0, undecided_values=[], options=PaxosOptions())
     started: list[Any] = []
     jobs = StateJobs(
         store,

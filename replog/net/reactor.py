@@ -76,9 +76,9 @@ class _SelectorPoller:
 
 
 def _open_poller() -> _Poller | None:
-    """Return the platform's best poller, or None if trio cannot wait for it.
+    """Open the platform's selector. Return None if it has no descriptor that trio can wait for.
 
-    On Linux this is epoll itself. The Python code of ``selectors`` would run in every poll, five times for one command.
+    On Linux the reactor calls epoll directly, because the ``selectors`` module adds Python code to every poll.
     """
     if sys.platform == "linux" and selectors.DefaultSelector is getattr(selectors, "EpollSelector", None):
         return select.epoll()
@@ -112,7 +112,7 @@ class TrioReactor:
     def remove_reader(self, descriptor: int) -> None:
         if self._poller is not None:
             del self._readers[descriptor]
-            with suppress(OSError):  # the kernel has forgotten a descriptor that the program closed
+            with suppress(OSError):  # epoll has already dropped a descriptor that was closed
                 self._poller.unregister(descriptor)
 
     @trio.lowlevel.enable_ki_protection

@@ -63,7 +63,10 @@ def _places(methods: Sequence[Method]) -> Iterator[tuple[str, Shape]]:
 
 
 def _favouring_own(methods: list[Method]) -> list[Method]:
-    """Repeat the service's own methods until they are at least half of the list. One queue has eleven commands."""
+    """Repeat the service's own methods until they are at least half of the list.
+
+    A part such as a queue has many methods, which would otherwise get nearly all of the random calls.
+    """
     own = [method for method in methods if "." not in method.name]
     return methods + own * ((len(methods) - len(own) - 1) // len(own)) if own else methods
 

@@ -33,8 +33,8 @@ FAULTS = {
     "short": (WRITES, "retval=100"),
 }
 CALL = re.compile(r"\d+ +(\w+)\(")
-BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+<[^>]+>, \"(\\0)+\")")
-STAMPS_WRITE = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}>, \"(\\0){{8}}.*, (?P<offset>\d+)\) += ")
+BLOCKS_AHEAD = re.compile(r"\d+ +(fallocate\(|pwrite64\(\d+<[^>]+>, \"(\\x00)+\")")
+STAMPS_WRITE = re.compile(rf"\d+ +pwrite64\(\d+<[^>]+/{JOURNAL_FILE}>, \"(\\x00){{8}}.*, (?P<offset>\d+)\) += ")
 """A write of blank stamps or of the header's mark (J21). Both start with sequence number 0, which no record has."""
 STAMPS_FSYNC = re.compile(rf"\d+ +fsync\(\d+<[^>]+/{JOURNAL_FILE}>")
 """The workload creates its journal under another name and appends with ``O_DSYNC``, so only stamping fsyncs it."""
@@ -73,7 +73,8 @@ def traced(
 ) -> tuple[subprocess.CompletedProcess[str], list[str]]:
     """Run the workload under strace, tracing only the calls on the LMDB data files and the journal."""
     trace = directory.with_suffix(".trace")
-    strace = ["strace", "-f", "--seccomp-bpf", "-qqy", "-o", str(trace), "-e", f"trace={','.join(CALLS)}", *injection]
+    # -x prints binary data in hex. An octal escape has one to three digits, so `\0` would also match the byte `\001`.
+    strace = ["strace", "-f", "--seccomp-bpf", "-qqxy", "-o", str(trace), "-e", f"trace={','.join(CALLS)}", *injection]
     for folder in ("log", "state"):
         strace += ["-P", str(directory / folder / "data.mdb")]
     for name in (JOURNAL_FILE, f"{JOURNAL_FILE}.partial"):

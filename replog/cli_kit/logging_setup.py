@@ -21,6 +21,21 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 LogFormat = Literal["auto", "pretty", "json"]
 
 
+def import_structlog_without_rich() -> None:
+    """Import structlog as if rich were not installed. Call this only in a process that runs nothing but replog.
+
+    structlog imports rich and pygments for a traceback format that ``configure_logging`` never selects. They would take
+    4 MiB of memory in every replica. Other code can still import rich afterwards.
+    """
+    if "rich" in sys.modules:
+        return
+    sys.modules["rich"] = None  # type: ignore[assignment]  # makes ``import rich`` raise ImportError
+    try:
+        import structlog  # noqa: F401
+    finally:
+        del sys.modules["rich"]
+
+
 def configure_logging(level: LogLevel = "info", log_format: LogFormat = "auto", **facts: object) -> bool:
     """Send structlog events to stderr, and return whether they are formatted as JSON.
 

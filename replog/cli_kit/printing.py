@@ -4,7 +4,7 @@ Strings are printed literally, without markup and with control characters escape
 ``OSError`` whose filename is "stdout". Inside ``reporting_result`` it prints a note instead, because the operation has
 already taken effect. Failed writes to stderr are ignored.
 
-Most of rich is imported on first use, so that a command that prints only JSON starts faster.
+The rich package is imported on first use, so that a command that prints only JSON starts faster.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def stderr_console() -> Console:
 
 
 def _console(*, is_stderr: bool) -> Console:
-    from .console import PlainConsole
+    from .plain_console import PlainConsole
 
     columns = os.environ.get("COLUMNS", "")
     stream = sys.stderr if is_stderr else sys.stdout

@@ -18,7 +18,7 @@ from cyclopts import Parameter
 from replog.cli.support.machine_loader import configured_machine
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.log_sink import log_through_sink
-from replog.cli_kit.logging_setup import configure_logging
+from replog.cli_kit.logging_setup import configure_logging, import_structlog_without_rich
 from replog.cli_kit.options import LogFormatOption, LogLevelOption, WholeNumber
 from replog.cli_kit.runner import cause_of, is_trouble, next_step, settle_in, trouble_of, write_no_core_dumps
 from replog.command_start import end_at_once
@@ -72,6 +72,7 @@ def serve(
         record_contents: Include client requests and replies in the trace. By default, they are replaced with zeros.
         record_bytes_max: The size limit of the trace. Half holds the start of the run, and half the most recent events.
     """
+    import_structlog_without_rich()
     from replog.config import load_with_origins
     from replog.process.process_ownership import dedicate_process
 

@@ -280,6 +280,26 @@ def test_a_state_machine_in_the_working_directory_is_found(file: Path) -> None:
             process.kill()
 
 
+@pytest.mark.parametrize(("imports", "expected"), [("", []), ("import rich.console", ["rich"])])
+def test_a_node_loads_rich_only_if_its_state_machine_does(file: Path, imports: str, expected: list[str]) -> None:
+    """rich and pygments would add 4 MiB to a node's memory."""
+    format_data(file)
+    (file.parent / "probe.py").write_text(
+        f"import atexit, json, sys\n{imports}\n"
+        "from shop_sm import Shop\n"
+        "atexit.register(lambda: print(json.dumps(sorted({'rich', 'pygments'} & set(sys.modules)))))\n"
+    )
+    words = command("--config", file, "--state-machine", "probe:Shop")
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(words, **pipes, text=True, env=environment(), cwd=file.parent) as process:
+        try:
+            Serving(process).wait_for("serving")
+            process.terminate()
+            assert json.loads(process.communicate(timeout=DEADLINE_S)[0]) == expected
+        finally:
+            process.kill()
+
+
 def test_systemd_gets_ready_status_watchdog_and_stopping_notifications(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

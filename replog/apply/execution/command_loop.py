@@ -256,6 +256,7 @@ class CommandLoop:
         store, digest, writes = self._store, self._digest, self._digest.writes
         slot, number, offset = run.slot, session.number, run.offset + len(run.replies)
         replies, weight, recorded, snapshots = run.replies, run.weight, run.recorded_writes, self.snapshots.opened
+        is_observed = bool(snapshots) or observer is not None or recorded is not None  # one test for the usual case
         context, first_offset, held = self._context, offset, getrefcount(self.state)
         limit = get_limit()
         above, has_left_something = limit + 1, False
@@ -278,13 +279,14 @@ class CommandLoop:
                 has_left_something = True
             if staged:
                 writes += staged.items()
-                if snapshots:
-                    self.snapshots.before_write(staged)
-                if observer is not None:
-                    observer(Command(payload, slot, offset, number, time_ms, version), staged, bool(self.function))
+                if is_observed:
+                    if snapshots:
+                        self.snapshots.before_write(staged)
+                    if observer is not None:
+                        observer(Command(payload, slot, offset, number, time_ms, version), staged, bool(self.function))
+                    if recorded is not None and run.written_bytes < RECORDED_BYTES_MAX:
+                        recorded[offset] = staged.copy()
                 store.write(staged)
-                if recorded is not None and run.written_bytes < RECORDED_BYTES_MAX:
-                    recorded[offset] = staged.copy()
                 staged.clear()
                 if len(writes) >= FOLDED_WRITES:
                     self.unflushed_bytes += run.fold_writes()

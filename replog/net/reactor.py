@@ -45,6 +45,8 @@ class Reactor(Protocol):
         """Call ``callback`` once, after the tasks that are ready now have run."""
 
 
+POLLS_IN_A_ROW_MAX: Final = 3
+"""How many polls ``TrioReactor`` may serve before other tasks run."""
 _READABLE: Final = 1
 """The value of both ``select.EPOLLIN`` and ``selectors.EVENT_READ``."""
 
@@ -137,7 +139,12 @@ class TrioReactor:
         self._poller = None
 
     async def _poll_forever(self, poller: _Poller) -> None:
-        readers, own_descriptor = self._readers, poller.fileno()
+        """Poll whenever the selector is readable, and again at once after a poll that ended with a batch of work.
+
+        Input often arrives during that work, such as a follower's reply during the leader's fsync. Reading it at once
+        saves a pass through trio's scheduler and two system calls.
+        """
+        readers, own_descriptor, polls = self._readers, poller.fileno(), 0
         try:
             while self._poller is not None:
                 after_poll: list[Callback] = []
@@ -148,7 +155,10 @@ class TrioReactor:
                 self._after_poll = None
                 for callback in after_poll:
                     callback()
-                await trio.lowlevel.wait_readable(own_descriptor)
+                polls += 1
+                if not after_poll or self._soon or polls == POLLS_IN_A_ROW_MAX:
+                    polls = 0
+                    await trio.lowlevel.wait_readable(own_descriptor)
         finally:
             self._poller = None
             poller.close()

@@ -17,7 +17,7 @@ import trio
 import trio.testing
 
 from replog.net.link import Frames, Link, LinkClosed
-from replog.net.reactor import current_reactor, trio_reactor
+from replog.net.reactor import POLLS_IN_A_ROW_MAX, current_reactor, trio_reactor
 from replog.wire.client_messages import Ping
 from replog.wire.codec import FrameError, Kind, decode_payload, encode_frame
 from tests.certificates import cluster_certificates
@@ -206,6 +206,29 @@ async def test_ready_links_are_served_in_one_task_step_that_ends_with_the_batch(
             other_far.send(ping(2))
         assert [what for what, _ in order] == ["read", "read", "batch"]
         assert len({task for _, task in order}) == 1
+
+
+@pytest.mark.parametrize(("is_callback_waiting", "expected"), [(False, POLLS_IN_A_ROW_MAX), (True, 1)])
+async def test_input_that_arrives_during_a_batch_is_read_at_once_but_starves_no_task(
+    is_callback_waiting: bool, expected: int
+) -> None:
+    reactor, batches, has_begun = trio_reactor(), [], trio.Event()
+
+    def batch() -> None:
+        batches.append(near.recv(1))
+        has_begun.set()
+        if len(batches) < 100:
+            far.send(b"x")
+        if is_callback_waiting:
+            reactor.call_soon(lambda: None)
+
+    near, far = socket.socketpair()
+    with near, far:
+        reactor.add_reader(near.fileno(), lambda: reactor.call_after_poll(batch))
+        far.send(b"x")
+        await has_begun.wait()
+        reactor.remove_reader(near.fileno())
+    assert len(batches) in (expected, 2 * expected)  # trio may run the reactor's task once more before this one
 
 
 async def test_a_forked_child_does_not_unregister_the_links_of_its_parent() -> None:

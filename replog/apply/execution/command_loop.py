@@ -290,8 +290,9 @@ class CommandLoop:
                 staged.clear()
                 if len(writes) >= FOLDED_WRITES:
                     self.unflushed_bytes += run.fold_writes()
-            if method := state.method:
-                ended_s, state.method, counts = clock(), "", counted[method]
+            if state.method:
+                method, state.method = state.method, ""
+                ended_s, counts = clock(), counted[method]
                 took_s, began_s = ended_s - began_s, ended_s
                 counts.calls += 1
                 counts.total_s += took_s

@@ -13,7 +13,7 @@ from .position import NodePosition
 class ChangeRetention:
     """Keeps a change history while any client watches the cluster, and for ``watch_linger_s`` afterwards."""
 
-    due_s, deadline_s = -math.inf, math.inf
+    due_s = -math.inf
 
     def __init__(self, replica: Replica, position: NodePosition, options: NodeOptions) -> None:
         self._replica, self._position, self._options = replica, position, options

@@ -82,7 +82,7 @@ class LongReads:
         self._cancelled: dict[ClientLink, deque[int]] = {}
         self._numbers = itertools.count(1)
         self._is_stopped = False
-        self.due_s = self.deadline_s = math.inf
+        self.due_s = math.inf
 
     @property
     def count(self) -> int:

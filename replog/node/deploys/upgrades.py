@@ -101,7 +101,7 @@ class Upgrades:
         is_paused: Returns whether a deploy keeps the leader from changing the state, and so from migrating.
     """
 
-    due_s, deadline_s = -math.inf, math.inf
+    due_s = -math.inf
 
     def __init__(
         self,

@@ -79,7 +79,7 @@ class ClientDispatcher:
         proceed: Handles an operator's request to go on without absent members.
     """
 
-    due_s, deadline_s = -math.inf, math.inf
+    due_s = -math.inf
 
     def __init__(
         self,

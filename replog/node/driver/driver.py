@@ -74,7 +74,7 @@ from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
 from .client_dispatcher import ClientDispatcher
-from .part import Part
+from .part import Part, TimedPart
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import StageLatency
@@ -256,7 +256,8 @@ class Driver:
             TimerTicks(replica, self.position, self.verifier, self.jobs),
         )
         """The parts that run after slots were applied. Those that queue messages for clients precede the dispatcher."""
-        self._parts = (*self._parts_at_start, *self._parts_before_effects, *self._parts_at_end)
+        parts = (*self._parts_at_start, *self._parts_before_effects, *self._parts_at_end)
+        self._timed_parts = [part for part in parts if isinstance(part, TimedPart)]
         self._log_port = ports.log
         self._peers = ports.peers
         self._log = log
@@ -351,9 +352,9 @@ class Driver:
         if self.times.waits_since_s is not None and not is_client_waiting:
             self.times.on_inbox_empty()
         deadline_s = self._core_deadline_s
-        for part in self._parts:
-            if part.deadline_s < deadline_s:
-                deadline_s = part.deadline_s
+        for timed in self._timed_parts:
+            if timed.deadline_s < deadline_s:
+                deadline_s = timed.deadline_s
         self.deadline_s = deadline_s
 
     def _after_synchronous_write(self) -> None:

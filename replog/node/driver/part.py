@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 
 class Part(Protocol):
     """A feature of the driver that runs at a fixed point of a turn (one iteration of the event loop).
 
-    Both times are monotonic seconds. They are plain attributes, because the driver reads them in every turn. The part
+    Its times are monotonic seconds. They are plain attributes, because the driver reads them in every turn. The part
     may change them at any time during a turn.
     """
 
     due_s: float
     """``step`` runs in every turn from this time on: always with ``-math.inf``, and never with ``math.inf``."""
-    deadline_s: float
-    """The driver starts a turn by this time even if no event arrives. With ``math.inf``, the part needs none."""
 
     def step(self, now_s: float) -> bool:
         """Do the work that is due. Return whether another turn must follow, for this part or the Paxos core."""
+
+
+@runtime_checkable
+class TimedPart(Part, Protocol):
+    """A part that needs turns while no event arrives. It must set ``deadline_s`` in its constructor."""
+
+    deadline_s: float
+    """The driver starts a turn by this time. With ``math.inf``, the part needs none at present."""

@@ -13,7 +13,7 @@ from replog.paxos.replica import Replica
 class SubscriptionFeed:
     """Reads the log for the subscribers, as far as the turn's time budget allows (``is_over``)."""
 
-    due_s, deadline_s = -math.inf, math.inf
+    due_s = -math.inf
 
     def __init__(
         self,

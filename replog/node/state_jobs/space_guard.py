@@ -14,7 +14,6 @@ safety.
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -45,8 +44,6 @@ class SpaceGuard:
         interval_s: The time between two measurements, apart from those after each flush.
         is_state_full: Returns whether a write to the state has found no space.
     """
-
-    deadline_s = math.inf
 
     def __init__(
         self,

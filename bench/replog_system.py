@@ -10,6 +10,8 @@ from pathlib import Path
 import trio
 
 import replog
+from replog.local_cluster.certificates import Certificates
+from replog.local_cluster.workdir import CLUSTER_ID_FILE
 
 from .child_process import free_ports, python_command, started
 from .errors import ChildFailed
@@ -136,8 +138,6 @@ class Replog(System):
     @asynccontextmanager
     async def running(self, folder: Path, hosts: Sequence[Host]) -> AsyncIterator[ReplogCluster]:
         if any(host != LOOPBACK for host in hosts):
-            if self._is_secured:
-                raise ChildFailed(f"{self.name} can only be measured on loopback, not in network namespaces")
             async with self._running_on(folder, hosts) as cluster:
                 yield cluster
             return
@@ -159,11 +159,13 @@ class Replog(System):
             f"n{number}": f"{host.address}:{port}"
             for number, (host, port) in enumerate(zip(hosts, ports, strict=True), 1)
         }
+        (folder / CLUSTER_ID_FILE).write_text(_CLUSTER_ID)  # The certificates name the cluster.
+        certificates = Certificates(folder, self._settings) if self._is_secured else None
         with ExitStack() as stack:
             children = {}
             for host, name in zip(hosts, endpoints, strict=True):
                 replog.format_directory(folder / name, node=name, members=endpoints, cluster=_CLUSTER_ID)
-                config = self._write_config(folder, name, endpoints)
+                config = self._write_config(folder, name, endpoints, certificates)
                 command = [*host.enter, *self._serve, str(config)]
                 children[name] = stack.enter_context(started(command, log_path=folder / f"{name}.log"))
             cluster = ReplogCluster(
@@ -171,6 +173,7 @@ class Replog(System):
                 lambda: {name: child.pid for name, child in children.items() if child.is_running},
                 folder,
                 self.name,
+                certificates.clients if certificates else NO_TLS,
             )
             try:
                 await cluster.leader()
@@ -180,11 +183,16 @@ class Replog(System):
                 raise
             yield cluster
 
-    def _write_config(self, folder: Path, name: str, endpoints: Mapping[str, str]) -> Path:
+    def _write_config(
+        self, folder: Path, name: str, endpoints: Mapping[str, str], certificates: Certificates | None
+    ) -> Path:
         path = folder / f"{name}.toml"
         machine = json.dumps(self._state_machine)
-        lines = [f"data_dir = {json.dumps(str(folder / name))}", f"state_machine = {machine}", "insecure = true"]
-        for section, values in self._settings.items():
+        lines = [f"data_dir = {json.dumps(str(folder / name))}", f"state_machine = {machine}"]
+        if certificates is None:
+            lines.append("insecure = true")
+        settings = certificates.added_to(self._settings, name) if certificates else self._settings
+        for section, values in settings.items():
             assert isinstance(values, Mapping), section
             lines += [f"[{section}]", *(f"{key} = {json.dumps(value)}" for key, value in values.items())]
         lines += ["[members]", *(f'{each} = "{address}"' for each, address in endpoints.items())]
@@ -202,7 +210,7 @@ class ReplogDirect(Replog):
 
 
 class ReplogTls(Replog):
-    """replog with TLS on peer and client connections. It can only be measured on loopback."""
+    """replog with TLS on peer and client connections."""
 
     name = "replog-tls"
     _is_secured = True

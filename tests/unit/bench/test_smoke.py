@@ -353,6 +353,17 @@ def test_failover_measures_an_outage_and_replies_resume(fault: Any, tmp_path: Pa
     assert sum(fact["answers_per_10_ms"]) == fact["operations"]
 
 
+@pytest.mark.parametrize("peer", PEERS if IS_WHOLE else ["replog-tls"])
+def test_every_system_can_be_partitioned(peer: str, tmp_path: Path) -> None:
+    """``bench all`` partitions each installed system, so each must run in network namespaces."""
+    if reason := PEERS[peer]().missing() or missing_fault("partition"):
+        pytest.skip(reason)
+    words = ["--faults", "partition", "--peers", peer, "--clients", "4", "--connections", "2"]
+    lines, result = measured(tmp_path, "failover", *words, *SHORT)
+    assert_reproducible(result, "failover")
+    assert [line["system"] for line in lines] == ["replog", peer]
+
+
 @pytest.mark.parametrize("peer", PEERS if IS_WHOLE else ["etcd"])
 def test_another_system_is_compared_with_replog(peer: str, tmp_path: Path) -> None:
     """Each system gets one line with the documented fields. The etcd case also measures the failover gap.

@@ -134,7 +134,7 @@ def test_bench_blocking_compares_a_checkout_with_itself(tmp_path: Path) -> None:
 @whole_only
 def test_bench_against_compares_a_checkout_with_itself(tmp_path: Path) -> None:
     """``bench against`` can compare this checkout with itself."""
-    lines, result = measured(tmp_path, "against", str(ROOT), "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
+    lines, result = measured(tmp_path, "against", str(ROOT), *SHORT)
     assert_reproducible(result, "against")
     assert [line["load"] for line in lines] == [
         "one caller",
@@ -151,7 +151,7 @@ def test_bench_against_compares_a_checkout_with_itself(tmp_path: Path) -> None:
 
 @whole_only
 def test_bench_deploy_reports_rate_ratios(tmp_path: Path) -> None:
-    lines, result = measured(tmp_path, "deploy", "--rounds", "1", "--seconds", "0.2", "--warmup", "0")
+    lines, result = measured(tmp_path, "deploy", *SHORT)
     assert_reproducible(result, "deploy")
     assert len(lines) == 3
     assert all(line["rate_ratio"] > 0 for line in lines)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import math
 import os
 import subprocess
@@ -10,6 +11,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import psutil  # type: ignore[import-untyped]  # psutil ships no types
 import trio
@@ -183,3 +185,15 @@ def memory_mib(pid: int) -> tuple[float, float]:
 def python_command(module: str, *words: str) -> list[str]:
     """Return the command line that runs ``module`` with the current Python interpreter."""
     return [sys.executable, "-m", module, *words]
+
+
+async def run_replog(*words: object) -> dict[str, Any]:
+    """Run a ``replog`` command with ``--json`` and return its parsed output. Raise ``ChildFailed`` if it fails."""
+    command = python_command("replog", *map(str, words), "--json")
+    done = await trio.run_process(command, capture_stdout=True, check=False)
+    if done.returncode:
+        raise ChildFailed(
+            f"`replog {' '.join(command[3:6])}` ended with exit code {done.returncode}: {done.stdout.decode()[-500:]}"
+        )
+    fields: dict[str, Any] = json.loads(done.stdout)
+    return fields

@@ -10,10 +10,8 @@ from pathlib import Path
 import trio
 
 import replog
-from replog.local_cluster.certificates import Certificates
-from replog.local_cluster.workdir import CLUSTER_ID_FILE
 
-from .child_process import free_ports, python_command, started
+from .child_process import free_ports, python_command, run_replog, started
 from .errors import ChildFailed
 from .load.burst_runner import GeneratorCommand
 from .load.generator_events import During, follow_window
@@ -25,6 +23,7 @@ from .systems import LOOPBACK, Cluster, Host, System
 NO_TLS = replog.TlsOptions()
 _START_S_MAX = 60.0
 _CLUSTER_ID = "be" * 16
+_CLIENT = "admin"
 
 
 class ReplogCluster(Cluster):
@@ -108,6 +107,14 @@ async def _is_leading(endpoint: str, tls: replog.TlsOptions) -> bool:
         return False
 
 
+async def _issue_certificates(folder: Path, nodes: Sequence[str]) -> dict[str, replog.TlsOptions]:
+    """Create a certificate authority in ``folder``, and return the TLS options of each node and of ``_CLIENT``."""
+    await run_replog("cert", "ca", folder, "--cluster", _CLUSTER_ID)
+    await run_replog("cert", "node", folder, *nodes)
+    await run_replog("cert", "client", folder, _CLIENT)
+    return {name: replog.TlsOptions.in_folder(folder / name) for name in (*nodes, _CLIENT)}
+
+
 class Replog(System):
     """The replog of this source tree, as a system under test.
 
@@ -159,13 +166,12 @@ class Replog(System):
             f"n{number}": f"{host.address}:{port}"
             for number, (host, port) in enumerate(zip(hosts, ports, strict=True), 1)
         }
-        (folder / CLUSTER_ID_FILE).write_text(_CLUSTER_ID)  # The certificates name the cluster.
-        certificates = Certificates(folder, self._settings) if self._is_secured else None
+        tls = await _issue_certificates(folder / "certificates", list(endpoints)) if self._is_secured else {}
         with ExitStack() as stack:
             children = {}
             for host, name in zip(hosts, endpoints, strict=True):
                 replog.format_directory(folder / name, node=name, members=endpoints, cluster=_CLUSTER_ID)
-                config = self._write_config(folder, name, endpoints, certificates)
+                config = self._write_config(folder, name, endpoints, tls.get(name))
                 command = [*host.enter, *self._serve, str(config)]
                 children[name] = stack.enter_context(started(command, log_path=folder / f"{name}.log"))
             cluster = ReplogCluster(
@@ -173,7 +179,7 @@ class Replog(System):
                 lambda: {name: child.pid for name, child in children.items() if child.is_running},
                 folder,
                 self.name,
-                certificates.clients if certificates else NO_TLS,
+                tls.get(_CLIENT, NO_TLS),
             )
             try:
                 await cluster.leader()
@@ -184,14 +190,16 @@ class Replog(System):
             yield cluster
 
     def _write_config(
-        self, folder: Path, name: str, endpoints: Mapping[str, str], certificates: Certificates | None
+        self, folder: Path, name: str, endpoints: Mapping[str, str], tls: replog.TlsOptions | None
     ) -> Path:
         path = folder / f"{name}.toml"
         machine = json.dumps(self._state_machine)
         lines = [f"data_dir = {json.dumps(str(folder / name))}", f"state_machine = {machine}"]
-        if certificates is None:
+        settings = dict(self._settings)
+        if tls is None:
             lines.append("insecure = true")
-        settings = certificates.added_to(self._settings, name) if certificates else self._settings
+        else:
+            settings["tls"] = {"certificate": tls.certificate, "key": tls.key, "ca": tls.ca}
         for section, values in settings.items():
             assert isinstance(values, Mapping), section
             lines += [f"[{section}]", *(f"{key} = {json.dumps(value)}" for key, value in values.items())]

@@ -5,7 +5,6 @@ Backup, restore and archiving run through the ``replog`` command line in separat
 
 from __future__ import annotations
 
-import json
 import signal
 import subprocess
 import tempfile
@@ -18,9 +17,8 @@ import attrs
 import trio
 
 import replog
-from bench.child_process import python_command
+from bench.child_process import python_command, run_replog
 from bench.cluster_pool import wait_until_settled
-from bench.errors import ChildFailed
 from bench.load.migration_service import People
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement
@@ -48,18 +46,6 @@ class Saving:
     archive_ended_s: float = 0.0
     behind_slots: int = 0
     log_mib: float = 0.0
-
-
-async def _replog(*words: object) -> dict[str, Any]:
-    """Run a ``replog`` command with ``--json`` and return its parsed output. Raise ``ChildFailed`` if it fails."""
-    command = python_command("replog", *map(str, words), "--json")
-    done = await trio.run_process(command, capture_stdout=True, check=False)
-    if done.returncode:
-        raise ChildFailed(
-            f"`replog {' '.join(command[3:6])}` ended with exit code {done.returncode}: {done.stdout.decode()[-500:]}"
-        )
-    fields: dict[str, Any] = json.loads(done.stdout)
-    return fields
 
 
 @asynccontextmanager
@@ -102,7 +88,7 @@ async def measure_backup(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: 
             await trio.sleep(_BEFORE_S)
             found.begun_s = trio.current_time() - began_s
             where = () if is_asked else ("--directory", shop / await _a_follower(cluster))
-            facts = await _replog("backup", "create", folder / "shop.backup", "--endpoints", endpoints, *where)
+            facts = await run_replog("backup", "create", folder / "shop.backup", "--endpoints", endpoints, *where)
             found.done_s = trio.current_time() - began_s
             found.backup_mib = facts["stream_bytes"] / 2**20
             await trio.sleep(_BEHIND_S)
@@ -115,7 +101,7 @@ async def measure_backup(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: 
                 found.behind_slots = await _behind_slots(cluster)
 
         measured = await under_load.measure(attrs.evolve(plan, work="order", has_timeline=True), during=save)
-    segments = (await _replog("archive", folder / "archive", "--check"))["segments"]
+    segments = (await run_replog("archive", folder / "archive", "--check"))["segments"]
     found.log_mib = sum(one["value_bytes"] for one in segments) / 2**20
     return found, measured
 
@@ -123,7 +109,7 @@ async def measure_backup(plan: LoadPlan, shop: Path, folder: Path, *, is_asked: 
 async def measure_restore(folder: Path) -> float:
     """Restore the backup in ``folder`` into a new data directory, and return the seconds that this took."""
     began_s = trio.current_time()
-    await _replog("restore", folder / "shop.backup", folder / "n1", "--member", "n1=127.0.0.1:7101")
+    await run_replog("restore", folder / "shop.backup", folder / "n1", "--member", "n1=127.0.0.1:7101")
     return trio.current_time() - began_s
 
 
@@ -139,7 +125,7 @@ async def archive_calls(folder: Path, calls: int) -> None:
                 await client.call(People.add, number % _ROWS, number % _ROWS + 1)
 
         await client.call(People.add, 0, _ROWS)
-        await _replog("backup", "create", folder / "people.backup", "--endpoints", ",".join(cluster.endpoints))
+        await run_replog("backup", "create", folder / "people.backup", "--endpoints", ",".join(cluster.endpoints))
         async with _archiving(cluster, folder / "archive"):
             async with trio.open_nursery() as nursery:
                 for first in range(_CALLERS):
@@ -152,9 +138,9 @@ async def measure_replays(folder: Path) -> tuple[float, float]:
     """Return the seconds that a restore and the history of one row take on the files of ``archive_calls``."""
     backup, replayed = folder / "people.backup", ("--archive", folder / "archive", "--state-machine", _PEOPLE)
     began_s = trio.current_time()
-    await _replog("restore", backup, tempfile.mkdtemp(dir=folder), "--member", "n1=127.0.0.1:7101", *replayed)
+    await run_replog("restore", backup, tempfile.mkdtemp(dir=folder), "--member", "n1=127.0.0.1:7101", *replayed)
     restored_s = trio.current_time()
-    await _replog("history", "people", 7, "--backup", backup, *replayed)
+    await run_replog("history", "people", 7, "--backup", backup, *replayed)
     return restored_s - began_s, trio.current_time() - restored_s
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import hypothesis
 import pytest
 
-from tests import isolation, loop_clock
+from tests import isolation, loop_clock, ports
 from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
@@ -33,3 +35,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("trio"):
             item.add_marker(pytest.mark.trio(run=loop_clock.run), append=False)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Iterator[None]:
+    """Release the test's ports after its fixtures have stopped their servers."""
+    with ports.CURRENT_TEST:
+        return (yield)

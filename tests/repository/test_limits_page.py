@@ -26,7 +26,6 @@ from replog.node.clients.watchers import WATCH_SNAPSHOTS_MAX
 from replog.node.monitoring.event_loop_stalls import LONG_S
 from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
-from replog.ports import free_ports
 from replog.process.resource_limits import COMMAND_MEMORY_BYTES
 from replog.state_machine import (
     KEY_BYTES_MAX,
@@ -37,6 +36,7 @@ from replog.state_machine import (
     WRITES_BYTES_MAX,
     WRITES_MAX,
 )
+from tests.ports import reserved_ports
 
 from .imports import ROOT
 
@@ -152,7 +152,7 @@ class Writer(replog.StateMachine):
 
 async def test_command_limits_are_enforced_at_the_documented_values(tmp_path: Path) -> None:
     """A command at each limit succeeds. A command beyond it fails, and the replica keeps running."""
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     members = {"n1": f"127.0.0.1:{port}"}
     replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="limits")
     config = replog.ReplicaConfig(data_dir=tmp_path / "n1", members=members)

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.ports import free_ports
+from tests.ports import reserved_ports
 
 from .imports import ROOT
 from .test_operate_pages import PAGES, blocks
@@ -48,7 +48,7 @@ class Hosts:
         self.root = root
         self.processes: list[subprocess.Popen[str]] = []
         self.endpoints = "10.0.0.1:7101,10.0.0.2:7101,10.0.0.3:7101"
-        self._ports = free_ports(4)
+        self._ports = reserved_ports(4)
         for host in range(1, 5):
             (root / str(host)).mkdir()
 

@@ -10,6 +10,7 @@ import socket
 import pytest
 
 from replog.ports import free_ports, held, is_free
+from tests.unit.node.in_process_cluster import running_cluster
 
 
 def test_programs_with_the_same_seed_choose_different_ports() -> None:
@@ -57,3 +58,8 @@ def test_a_forked_child_does_not_keep_a_port_reservation() -> None:
         finally:
             os.kill(child, signal.SIGKILL)
             os.waitpid(child, 0)
+
+
+async def test_a_test_cluster_keeps_the_ports_of_its_stopped_nodes(tmp_path) -> None:
+    async with running_cluster(tmp_path, starts=False) as cluster:
+        assert [is_free(member.port) for member in cluster.members] == [False] * 3

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from replog.ports import free_ports, held
+from tests.ports import reserved_ports
 
 from .releases import PROGRAMS, Tree
 
@@ -46,8 +46,7 @@ class Cluster:
 
     def reserve_address(self) -> str:
         """Return a loopback address that no other test takes until the cluster is closed."""
-        (port,) = free_ports(1)
-        self._cleanup.enter_context(held(port))
+        (port,) = reserved_ports(1, self._cleanup)
         return f"127.0.0.1:{port}"
 
     def init(self, tree: Tree) -> list[Any]:

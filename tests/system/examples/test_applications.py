@@ -22,8 +22,8 @@ import replog
 import replog.blocking
 from examples import accounts_v2
 from examples.scheduler import Scheduler
-from replog.ports import free_ports
 from replog.testing import Sandbox
+from tests.ports import reserved_ports
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
@@ -49,7 +49,7 @@ class Deployment:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        ports = free_ports(6)
+        ports = reserved_ports(6)
         self.members = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, ports[:3], strict=True)}
         self.http_ports = dict(zip(NODES, ports[3:], strict=True))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

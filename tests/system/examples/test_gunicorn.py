@@ -17,7 +17,7 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 import replog
-from replog.ports import free_ports
+from tests.ports import reserved_ports
 
 from .test_applications import DEADLINE_S, eventually
 
@@ -145,7 +145,7 @@ def test_workers_share_a_module_level_client(
 
 @pytest.fixture
 def replica_folder(tmp_path: Path) -> Path:
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{reserved_ports(1)[0]}"
     replog.format_directory(tmp_path / "data", node="n1", cluster="web", members=["n1"])
     (tmp_path / "replica.toml").write_text(f'data_dir = "data"\nmembers = {{ n1 = "{address}" }}\n')
     return tmp_path

@@ -21,6 +21,8 @@ from typing import Any
 import psutil
 import pytest
 
+from tests.ports import reserved_ports
+
 from .servers import (
     DEADLINE_S,
     ENVIRONMENT,
@@ -30,7 +32,6 @@ from .servers import (
     Gateways,
     Json,
     eventually,
-    reserved_ports,
     running_gateways,
     spawn,
 )
@@ -167,7 +168,7 @@ def gateways(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateways]:
 def databases(gateways: Gateways, request: pytest.FixtureRequest) -> Iterator[list[Database]]:
     with ExitStack() as stack:
         installation = Installation(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="patroni-"))).resolve())
-        databases = [Database(name, installation, gateways, reserved_ports(stack, 2)) for name in ("db1", "db2")]
+        databases = [Database(name, installation, gateways, reserved_ports(2, stack)) for name in ("db1", "db2")]
         for database in databases:
             database.start()
             stack.callback(database.stop)

@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 
 import replog
 import replog.blocking
-from replog.ports import free_ports, reserve_port
 from replog.process.operating_system import parent_death_hook
+from tests.ports import reserved_ports
 
 ROOT = Path(__file__).parents[3]
 DEADLINE_S = 120.0
@@ -42,14 +42,6 @@ def eventually(look: Callable[[], _T | None]) -> _T:
 
 def b64(text: str | bytes) -> str:
     return base64.b64encode(text.encode() if isinstance(text, str) else text).decode()
-
-
-def reserved_ports(stack: ExitStack, count: int) -> list[int]:
-    """Return free ports that other tests will not take while a server is down."""
-    ports = free_ports(count)
-    for port in ports:
-        stack.enter_context(reserve_port(port))
-    return ports
 
 
 def spawn(command: list[str], log: Path, **options: Any) -> subprocess.Popen[bytes]:
@@ -154,7 +146,7 @@ class Gateways:
 @contextmanager
 def running_gateways(folder: Path) -> Iterator[Gateways]:
     with ExitStack() as stack:
-        gateways = Gateways(folder, reserved_ports(stack, 6))
+        gateways = Gateways(folder, reserved_ports(6, stack))
         try:
             gateways.start(*NODES)
             yield gateways
@@ -169,7 +161,7 @@ def running_gateways(folder: Path) -> Iterator[Gateways]:
 def running_etcd(folder: Path) -> Iterator[Endpoint]:
     """Run a one-member cluster of the etcd that ``make gateway-test`` has unpacked."""
     with ExitStack() as stack:
-        client, peer = map(Endpoint, reserved_ports(stack, 2))
+        client, peer = map(Endpoint, reserved_ports(2, stack))
         command = [str(ROOT / ".venv/etcd/usr/bin/etcd"), f"--data-dir={folder / 'etcd'}", "--name=etcd"]
         command += [f"--listen-client-urls={client.url}", f"--advertise-client-urls={client.url}"]
         command += [f"--listen-peer-urls={peer.url}", f"--initial-advertise-peer-urls={peer.url}"]

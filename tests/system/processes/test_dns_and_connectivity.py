@@ -14,8 +14,8 @@ from replog import LocalCluster, local_cluster
 from replog.client.admin.cluster_report import ClusterReport
 from replog.client.admin.status_poll import survey
 from replog.paxos.ballot import NodeId, parse_node
-from replog.ports import free_ports
 from replog.storage.datadir.layout import format_directory, read_identity
+from tests.ports import reserved_ports
 
 from .load import DEADLINE_S, MACHINE
 from .slow_dns import DOMAIN, SLOW_S
@@ -50,7 +50,7 @@ class NamedCluster(LocalCluster):
 @pytest.mark.long
 async def test_nodes_elect_a_leader_despite_slow_dns_lookups(tmp_path: Path) -> None:
     """The nodes connect and fail over although each DNS lookup takes longer than the connect timeout."""
-    members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
+    members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(reserved_ports(3), 1)}
     settings = {"transport": {"dial_timeout_s": SLOW_S / 4}}
     cluster = NamedCluster(tmp_path, members, "tests.system.processes.slow_dns:Ledger", settings)
     cluster._format()
@@ -76,7 +76,7 @@ async def test_status_reports_a_missing_link_and_lowers_fault_tolerance(tmp_path
     """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         assert (await poll_report(cluster, is_healthy)).summary.endswith("writes OK, survives 1 failure")
-        for name, other, nobody in zip(("n1", "n3"), ("n3", "n1"), free_ports(2), strict=True):
+        for name, other, nobody in zip(("n1", "n3"), ("n3", "n1"), reserved_ports(2), strict=True):
             await cluster.stop(name)
             config = tmp_path / f"{name}.toml"
             config.write_text(config.read_text().replace(cluster.endpoint(other), f"127.0.0.1:{nobody}"))

@@ -15,9 +15,9 @@ import trio
 from replog import LocalCluster, local_cluster
 from replog.errors import ChangeRefused
 from replog.joining.membership_changes import adding, removing, submit_change
-from replog.ports import free_ports
 from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY
+from tests.ports import reserved_ports
 from tests.unit.cli.conftest import CommandResult, Replog
 from tests.unit.cli.conftest import replog as replog
 from tests.unit.storage.log.test_corruption import flip, tamper
@@ -127,7 +127,7 @@ async def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path, r
 async def test_concurrent_membership_changes_all_succeed(tmp_path: Path) -> None:
     """Concurrent changes all succeed, each based on the latest membership. A stale ``if_version`` is refused."""
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
-        addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
+        addresses = [f"127.0.0.1:{port}" for port in reserved_ports(4)]
 
         async def add(address: str) -> None:
             async with cluster.client() as client:
@@ -147,8 +147,8 @@ async def test_repeating_join_resumes_it(tmp_path: Path, replog: Replog) -> None
     """Repeating ``replog join`` resumes it at each step, from an empty directory to replacing a voter."""
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
-        address = f"127.0.0.1:{free_ports(1)[0]}"
-        mistyped = f"127.0.0.1:{free_ports(1)[0]}"
+        address = f"127.0.0.1:{reserved_ports(1)[0]}"
+        mistyped = f"127.0.0.1:{reserved_ports(1)[0]}"
         await operator.fields("join", str(tmp_path / "new"), "--address", mistyped, "--learner")
         words = ("join", str(tmp_path / "new"), "--address", address)
         first = await operator.fields(*words, "--learner")
@@ -180,7 +180,7 @@ async def test_a_killed_member_command_can_be_repeated_safely(tmp_path: Path, re
     """
     async with local_cluster(state_machine=MACHINE, replicas=1, data_dir=tmp_path) as cluster:
         operator = Operator(cluster, replog)
-        words = ("join", str(tmp_path / "new"), "--address", f"127.0.0.1:{free_ports(1)[0]}", "--learner")
+        words = ("join", str(tmp_path / "new"), "--address", f"127.0.0.1:{reserved_ports(1)[0]}", "--learner")
         await operator.kill_when(lambda: (tmp_path / "new" / IDENTITY_FILE).exists(), *words)
         assert (await operator.fields(*words))["node"] == "n2"
         said = cluster.log_path("n1")
@@ -265,7 +265,7 @@ async def test_join_and_rejoin_refuse_a_foreign_directory(tmp_path: Path, replog
         done = await operator("rejoin", str(tmp_path / "foreign"))
         assert (done.code, "belongs to cluster" in done.err) == (4, True), done.err
         await operator.fields("join", str(tmp_path / "new"), "--address", "127.0.0.1:1", "--learner")
-        moved = f"127.0.0.1:{free_ports(1)[0]}"
+        moved = f"127.0.0.1:{reserved_ports(1)[0]}"
         assert (await operator.fields("member", "set-address", f"n2={moved}", "--unchecked"))["addresses"][
             "n2"
         ] == moved
@@ -342,11 +342,11 @@ async def test_concurrent_joins_get_distinct_node_ids(tmp_path: Path, replog: Re
             names.append((await operator.fields(*words))["node"])
 
         async with trio.open_nursery() as nursery:
-            for number, port in enumerate(free_ports(4)):
+            for number, port in enumerate(reserved_ports(4)):
                 nursery.start_soon(join, f"new{number}", port)
         assert sorted(names) == ["n2", "n3", "n4", "n5"]
         half = tmp_path / "half"
-        await join("half", free_ports(1)[0])
+        await join("half", reserved_ports(1)[0])
         (half / IDENTITY_FILE).unlink()
-        await join("half", free_ports(1)[0])
+        await join("half", reserved_ports(1)[0])
         assert names[4:] == ["n6", "n7"]

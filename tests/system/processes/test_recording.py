@@ -14,8 +14,8 @@ import trio
 
 from replog.local_cluster import LocalCluster
 from replog.paxos.ballot import NodeId
-from replog.ports import free_ports
 from replog.sim.recording_replay import replay_record
+from tests.ports import reserved_ports
 
 from .load import DEADLINE_S, MACHINE, check, load, status_of
 
@@ -35,7 +35,7 @@ class RecordedCluster(LocalCluster):
 @asynccontextmanager
 async def recorded_cluster(folder: Path, settings: Mapping[str, object] = {}) -> AsyncIterator[RecordedCluster]:
     """Start three nodes like ``local_cluster``, with recording enabled."""
-    members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
+    members = {NodeId(number): f"127.0.0.1:{port}" for number, port in enumerate(reserved_ports(3), 1)}
     cluster = RecordedCluster(folder, members, MACHINE, settings)
     cluster._format()
     try:

@@ -16,7 +16,7 @@ import trio
 
 import replog
 import replog.blocking
-from replog.ports import free_ports
+from tests.ports import reserved_ports
 from tests.unit.node.feed_machine import Scripted, script
 
 MACHINE = "tests.unit.node.feed_machine:Scripted"
@@ -178,7 +178,7 @@ async def test_timers_and_cursors_through_the_command_line_tools_and_a_restore(t
         await client.submit(script(("k/a", None)))
         cursor = json.loads(await run_command("watch", "k/", "--once", "--json", *endpoints))["cursor"]
     assert json.loads(await run_command("inspect", tmp_path / "old/n1", "--json"))["state"]["timer_count"] == 1
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     members = {"n1": f"127.0.0.1:{port}"}
     await run_command("restore", tmp_path / "state.backup", tmp_path / "new", "--member", f"n1={members['n1']}")
     config = replog.ReplicaConfig(data_dir=tmp_path / "new", members=members)

@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from replog import LocalCluster
-from replog.ports import free_ports
+from tests.ports import reserved_ports
 
 from .asgi_clients import Answer
 
@@ -26,7 +26,7 @@ class WebProcesses:
     """A group of ``count`` web processes that share one port."""
 
     def __init__(self, cluster: LocalCluster, count: int = 2) -> None:
-        self.port = free_ports(1)[0]
+        self.port = reserved_ports(1)[0]
         self.payments = cluster.folder / "payments.jsonl"
         self._secret = cluster.folder / "secret"
         self._secret.write_text("s" * 40)

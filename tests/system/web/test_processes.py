@@ -17,12 +17,12 @@ import trio.testing
 
 from replog import LocalCluster, local_cluster
 from replog.errors import Unavailable
-from replog.ports import free_ports
 from shop_sm import ShopClient
 from shop_sm.cli.dev import RESTART_AFTER_S, _Plan, _Shop
 from shop_sm.order_status import Status
 from shop_sm.web.services.demo_catalogue import load_demo_catalogue
 from shop_sm.web.services.retrying_client import RetryingShop
+from tests.ports import reserved_ports
 
 from .processes import PATIENCE_S, Shopper, WebProcesses, captured, web_processes
 
@@ -119,7 +119,7 @@ async def test_shop_dev_keeps_restarting_a_replica_that_dies_during_startup(
 
 def test_shop_dev_serves_until_ctrl_c_and_leaves_no_process(tmp_path: Path) -> None:
     """``shop dev`` serves its catalogue at one address until Ctrl-C, and leaves no process behind."""
-    port = free_ports(1)[0]
+    port = reserved_ports(1)[0]
     command = [sys.executable, "-m", "shop_sm", "dev", "--replicas", "1", "--web", "1"]
     process = subprocess.Popen(
         [*command, "--port", str(port), "--data-dir", str(tmp_path / "shop")],

@@ -15,9 +15,9 @@ import trio
 
 import replog
 from replog import blocking
-from replog.ports import free_ports
 from replog.storage.datadir.bootstrap_marker import open_candidate
 from tests.certificates import cluster_certificates
+from tests.ports import reserved_ports
 from tests.system.processes.ledger_machine import Ledger
 
 DEADLINE_S = 120.0
@@ -25,7 +25,7 @@ LABELS = ("web-0", "web-1", "web-2")
 
 
 def configs(folder: Path, labels: tuple[str, ...] = LABELS) -> list[replog.ReplicaConfig]:
-    founders = [f"{label}=127.0.0.1:{port}" for label, port in zip(labels, free_ports(len(labels)), strict=True)]
+    founders = [f"{label}=127.0.0.1:{port}" for label, port in zip(labels, reserved_ports(len(labels)), strict=True)]
     return [
         replog.ReplicaConfig(
             data_dir=folder / label,

@@ -10,7 +10,7 @@ from replog.bootstrap.requests import request_change
 from replog.paxos.ballot import NodeId
 from replog.paxos.member_labels import labelled_incarnation
 from replog.paxos.membership import Member
-from replog.ports import free_ports
+from tests.ports import reserved_ports
 from tests.system.processes.ledger_machine import Ledger
 
 from .test_embedded import DEADLINE_S, configs
@@ -19,7 +19,7 @@ from .test_embedded import DEADLINE_S, configs
 async def test_a_change_that_was_derived_from_an_earlier_membership_is_refused(tmp_path: Path) -> None:
     """Otherwise it would undo whatever has changed in between, here the addition of a learner."""
     (config,) = configs(tmp_path, ("only",))
-    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    first, second = (f"127.0.0.1:{port}" for port in reserved_ports(2))
     joiner = Member(NodeId(3), second, labelled_incarnation("joiner", bytes(6)))
     async with replog.open_replica(config, Ledger()) as replica:
         await replica.submit(b"first", timeout=DEADLINE_S)

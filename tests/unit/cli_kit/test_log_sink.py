@@ -19,10 +19,10 @@ import trio
 from replog.cli_kit import log_sink
 from replog.cli_kit.log_sink import LogSink
 from replog.client import ask_status
-from replog.ports import free_ports
 from replog.process.resource_limits import losses
 from replog.wire.status import NodeStatus
 from tests.polling import wait_until
+from tests.ports import reserved_ports
 from tests.unit.cli.node.test_serve import DEADLINE_S, environment, format_data
 
 LINE = "x" * 99 + "\n"
@@ -230,7 +230,7 @@ def probe(file: Path, count: int) -> None:
 def test_a_node_serves_and_stops_cleanly_with_broken_log_output(tmp_path: Path, where: str) -> None:
     """The node starts, responds and exits with 0 on SIGTERM. No log output ends up in its data files."""
     file = tmp_path / "replica.toml"
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     file.write_text(f'data_dir = "data"\nstate_machine = "shop_sm:Shop"\nmembers = {{n1 = "127.0.0.1:{port}"}}\n')
     format_data(file)
     reader, writer = os.pipe()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from replog.ports import free_ports
+from tests.ports import reserved_ports
 
 
 @pytest.fixture
 def unused_ports() -> list[int]:
-    """Return three ports that are currently unused."""
-    return free_ports(3)
+    """Return three ports that no other test uses."""
+    return reserved_ports(3)

@@ -25,11 +25,11 @@ from replog.node.settings import TransportOptions
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.options import PaxosOptions
-from replog.ports import free_ports
 from replog.sim.disk import SimLogStore
 from replog.state_machine import StateMachine
 from replog.storage.datadir.known_peers import KnownPeers
 from replog.storage.state.memory_store import MemoryStateStore
+from tests.ports import reserved_ports
 
 from .machines import Ledger
 
@@ -235,7 +235,7 @@ async def running_cluster(
     directory with certificates for all nodes and for the client ``ops``.
     """
     numbers = [NodeId(number) for number in range(1, count + newcomers + 1)]
-    ports = dict(zip(numbers, free_ports(len(numbers)), strict=True))
+    ports = dict(zip(numbers, reserved_ports(len(numbers)), strict=True))
     addresses = {number: f"{ROOT_HOST}:{port}" for number, port in list(ports.items())[:count]}
     membership = Membership(version=1, voters=tuple(numbers[:count]))
     async with trio.open_nursery() as nursery:

@@ -18,8 +18,8 @@ import trio
 import replog
 from replog.errors import Unavailable
 from replog.node.monitoring.event_loop_stalls import EventLoopStalls
-from replog.ports import free_ports
 from replog.process.resource_limits import LOG_LINES_LOST, losses
+from tests.ports import reserved_ports
 
 from .machines import Ledger
 
@@ -29,7 +29,7 @@ MEMBERS = {"n1": "127.0.0.1:7101"}
 @pytest.fixture
 def config(tmp_path: Path) -> replog.ReplicaConfig:
     """Return the configuration of a single-node cluster whose directory is formatted."""
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     members = {"n1": f"127.0.0.1:{port}"}
     replog.format_directory(tmp_path / "n1", node="n1", members=members, cluster="test")
     return replog.ReplicaConfig(data_dir=str(tmp_path / "n1"), members=members)
@@ -246,7 +246,7 @@ async def test_every_log_event_of_an_embedded_replica_names_its_node(
     tmp_path: Path, lines: list[dict[str, Any]]
 ) -> None:
     """Every log event of an embedded replica names its node, including election, connection and shutdown events."""
-    members = dict(zip(("n1", "n2"), (f"127.0.0.1:{port}" for port in free_ports(2)), strict=True))
+    members = dict(zip(("n1", "n2"), (f"127.0.0.1:{port}" for port in reserved_ports(2)), strict=True))
     for node in members:
         replog.format_directory(tmp_path / node, node=node, members=members, cluster="test")
     first, second = (replog.ReplicaConfig(data_dir=tmp_path / node, members=members) for node in members)

@@ -16,9 +16,9 @@ from replog.config import ReplicaConfig
 from replog.errors import Refused
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.ports import free_ports
 from replog.state_machine import Command, State, StateMachine, StateView
 from replog.storage.datadir.layout import DirectoryLock, format_directory, holder_of
+from tests.ports import reserved_ports
 from tests.unit.node.in_process_cluster import DEADLINE_S
 from tests.unit.node.machines import Ledger
 
@@ -64,7 +64,7 @@ def settings(folder: str, port: int) -> ReplicaConfig:
 def place(tmp_path: Path) -> tuple[str, int]:
     membership = Membership(version=1, voters=(NodeId(1),))
     format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=membership)
-    return str(tmp_path / "data"), free_ports(1)[0]
+    return str(tmp_path / "data"), reserved_ports(1)[0]
 
 
 def program(

@@ -12,8 +12,8 @@ import pytest
 
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.ports import free_ports
 from replog.storage.datadir.layout import format_directory
+from tests.ports import reserved_ports
 from tests.repository.imports import ROOT, files, imported_modules, module_of
 
 USE_REPLICA = """
@@ -37,7 +37,7 @@ def run_host(folder: Path, program: str) -> subprocess.CompletedProcess[str]:
     """Run ``program``, which may call ``use_replica``, and require that it succeeds."""
     membership = Membership(version=1, voters=(NodeId(1),))
     format_directory(folder / "data", node=NodeId(1), cluster=bytes(16), membership=membership)
-    arguments = [USE_REPLICA + textwrap.dedent(program), str(folder / "data"), str(free_ports(1)[0])]
+    arguments = [USE_REPLICA + textwrap.dedent(program), str(folder / "data"), str(reserved_ports(1)[0])]
     done = subprocess.run([sys.executable, "-c", *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done

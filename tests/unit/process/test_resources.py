@@ -20,7 +20,6 @@ from replog.errors import AddressSpaceFull, Lacking, ReplogError
 from replog.node.monitoring import status
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
-from replog.ports import free_ports
 from replog.process import resource_limits
 from replog.process.resource_limits import (
     ADDRESS_SPACE_MIN,
@@ -39,6 +38,7 @@ from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import open_records_read_only
+from tests.ports import reserved_ports
 from tests.unit.node.machines import Ledger
 
 MEMBERSHIP = Membership(1, (NodeId(1),))
@@ -340,7 +340,7 @@ async def test_status_requests_reuse_the_memory_probe(tmp_path: Path, monkeypatc
     monkeypatch.setattr(resource_limits, "has_memory", lambda size: probes.append(size) or True)
     monkeypatch.setattr(status, "MEMORY_PROBE_INTERVAL_S", float("inf"))
     format_directory(tmp_path / "data", node=NodeId(1), cluster=bytes(16), membership=MEMBERSHIP)
-    config = ReplicaConfig(data_dir=tmp_path / "data", members={NodeId(1): f"127.0.0.1:{free_ports(1)[0]}"})
+    config = ReplicaConfig(data_dir=tmp_path / "data", members={NodeId(1): f"127.0.0.1:{reserved_ports(1)[0]}"})
     async with open_replica(config, Ledger()) as replica:
         for _ in range(3):
             replica.status()

@@ -10,8 +10,8 @@ import trio
 
 from replog import blocking
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
-from replog.ports import free_ports
 from replog.wire.version_negotiation import RELEASE
+from tests.ports import reserved_ports
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.cli.conftest import CommandResult, Replog
 from tests.unit.node.in_process_cluster import running_cluster
@@ -61,6 +61,6 @@ async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("words", [("status",), ("finalize",), ("activate", 2)])
 def test_upgrade_commands_exit_with_3_if_no_node_is_reachable(replog: Replog, words: tuple[object, ...]) -> None:
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     done = replog("upgrade", *words, "--endpoints", f"127.0.0.1:{port}", "--timeout", 0.2)
     assert (done.code, "connection refused" in " ".join(done.err.split())) == (3, True)

@@ -24,10 +24,10 @@ from replog.cli.node.serve import run_until_signal
 from replog.config import ReplicaConfig
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Membership
-from replog.ports import free_ports
 from replog.sim.recording_replay import replay_record
 from replog.storage.datadir.layout import format_directory
 from shop_sm import Shop
+from tests.ports import reserved_ports
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
 
@@ -37,7 +37,7 @@ DEADLINE_S = 120
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
     """Write the configuration of a single-node cluster. The data directory is not formatted."""
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     path = tmp_path / "replica.toml"
     path.write_text(f'data_dir = "data"\nstate_machine = "shop_sm:Shop"\nmembers = {{n1 = "127.0.0.1:{port}"}}\n')
     return path

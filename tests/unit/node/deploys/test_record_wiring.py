@@ -9,9 +9,9 @@ from replog.config import ReplicaConfig
 from replog.node import server
 from replog.node.interface.events import StopAccepting, StopApplying
 from replog.paxos.membership import Membership
-from replog.ports import free_ports
 from replog.storage.datadir.layout import format_directory
 from replog.storage.datadir.revealed_file import REVEALED_FILE
+from tests.ports import reserved_ports
 from tests.unit.node.in_process_cluster import running_cluster
 from tests.unit.node.machines import Ledger
 
@@ -66,7 +66,7 @@ async def test_a_replica_records_a_result_in_its_data_directory_before_it_replie
     data = tmp_path / "data"
     membership = Membership(version=1, voters=(1,))
     format_directory(data, node=1, cluster=bytes(16), membership=membership, founding_version=NEWEST_CLUSTER_VERSION)
-    config = ReplicaConfig(data_dir=data, members={1: f"127.0.0.1:{free_ports(1)[0]}"})
+    config = ReplicaConfig(data_dir=data, members={1: f"127.0.0.1:{reserved_ports(1)[0]}"})
     async with open_replica(config, Ledger()) as replica:
         slot = (await replica.submit(b"a")).slot
         assert int.from_bytes((data / REVEALED_FILE).read_bytes()[:8], "little") >= slot

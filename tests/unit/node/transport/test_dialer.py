@@ -13,8 +13,8 @@ from replog.node.interface.address_book import Route
 from replog.node.transport.connection_failure_log import ConnectionFailureLog
 from replog.node.transport.dialer import PeerDialer
 from replog.paxos.ballot import NodeId
-from replog.ports import free_ports
 from tests.loop_clock import pass_time
+from tests.ports import reserved_ports
 
 N2 = NodeId(2)
 
@@ -22,7 +22,7 @@ N2 = NodeId(2)
 async def test_the_dialer_falls_back_to_a_members_second_address() -> None:
     """The dialer tries the second address when the first one is unreachable, and reconnects to it later."""
     reached: list[int] = []
-    nobody, there = free_ports(2)
+    nobody, there = reserved_ports(2)
 
     async def serve(_peer: NodeId, sock: socket.socket, on_greeted: Callable[[], None]) -> None:
         reached.append(sock.getpeername()[1])
@@ -66,7 +66,7 @@ async def test_a_dial_task_exits_if_its_peer_is_removed_as_it_wakes_up() -> None
         serve=serve,
     )
     async with trio.open_nursery() as nursery:
-        dialling.follow({N2: Route((f"127.0.0.1:{free_ports(1)[0]}",))})
+        dialling.follow({N2: Route((f"127.0.0.1:{reserved_ports(1)[0]}",))})
         dialling.run_in(nursery)
         await wait_all_tasks_blocked()
         linked.clear()

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import replog
-from replog.ports import free_ports
 from replog.process.operating_system import allocate, free_disk_bytes, shared_ranges
 from replog.storage.files.shared_blocks import unshare_blocks
+from tests.ports import reserved_ports
 from tests.system.processes.ledger_machine import Ledger
 
 DEADLINE_S = 120.0
@@ -83,7 +83,7 @@ def test_a_nearly_full_disk_is_not_filled_further(xfs: Path, cloned_file: Path) 
 
 async def test_a_node_unshares_its_stores_when_it_starts(xfs: Path) -> None:
     data = xfs / "data"
-    config = replog.ReplicaConfig(data_dir=data, members={"n1": f"127.0.0.1:{free_ports(1)[0]}"})
+    config = replog.ReplicaConfig(data_dir=data, members={"n1": f"127.0.0.1:{reserved_ports(1)[0]}"})
     replog.format_directory(data, node="n1", members=["n1"], cluster="shop")
     async with replog.open_replica(config, Ledger()) as replica:
         await replica.submit(b"kept", timeout=DEADLINE_S)

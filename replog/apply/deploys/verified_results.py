@@ -144,6 +144,8 @@ class VerifiedResults:
         """The digests after the effective slots, from the newest certificate on, ascending."""
         self._known_from = BEFORE_LOG if stored is None else stored.slot
         """Earlier digests are forgotten. They were verified."""
+        self._certified_before_start = stored.slot if stored is not None and stored.state.is_guarded else BEFORE_LOG
+        """The stored slot if it was guarded. Its flush then waited for certificates, which a replay applies again."""
         self._unverified: deque[Slot] = deque()
         """The effective slots that need a certificate."""
         self._foreign: deque[tuple[Slot, Slot]] = deque()
@@ -251,8 +253,9 @@ class VerifiedResults:
             return
         slot, previous_slot = Slot(certificate.slot), state.certified_slot
         own = self._digests.get(slot, b"")
-        # Only a certificate that no trusted node supported can contradict verified state.
-        is_forgotten = slot < self._known_from and not Basis(certificate.basis).is_untrusted
+        # Only a certificate that no trusted node supported can contradict verified state, and only unguarded state.
+        may_overrule = Basis(certificate.basis).is_untrusted and slot >= self._certified_before_start
+        is_forgotten = slot < self._known_from and not may_overrule
         if own != certificate.digest and not is_forgotten:
             is_same_code = certificate.code == self._code and not (self._foreign or self._has_unchecked_past)
             first = min((known for known in self._digests if known > previous_slot), default=slot)

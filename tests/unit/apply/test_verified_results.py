@@ -180,6 +180,36 @@ def test_a_certificate_for_unverifiable_slots_refutes_flushed_results() -> None:
     assert (log.old.is_refuted, log.new.is_refuted) == (True, False)
 
 
+@pytest.mark.parametrize("basis", Basis)
+def test_flushed_guarded_results_survive_the_certificates_that_verified_them(basis: Basis) -> None:
+    """The state is frozen before the certificates arrive, so a restart applies them again without the older digest."""
+    log = Log()
+    log.add(b"reply")
+    early = log.certificate(log.new, basis)
+    log.add(Guard(), b"same")
+    assert log.new.begin_flush()
+    log.add(early)
+    last = log.add(log.certificate(log.new))
+    assert log.new.verified_through == last
+    log.new.flush()
+    log.new.end_flush()
+    log.new = log.open("new")
+    assert log.new.applied_through == last - 2
+    log.catch_up(log.new)
+    assert (log.new.is_refuted, log.new.verified_through) == (False, last)
+
+
+def test_a_certificate_for_unverifiable_slots_refutes_later_unguarded_results() -> None:
+    log = Log()
+    log.add(b"reply")
+    early = log.certificate(log.new, Basis.UNVERIFIED)
+    log.add(b"same")
+    flush(log.old)
+    log.old = log.open("old")
+    log.add(Guard(), early)
+    assert log.old.is_refuted
+
+
 def test_an_applier_without_a_fingerprint_only_notices_a_contradiction() -> None:
     log = Log()
     slot = log.add(Guard(), b"reply")

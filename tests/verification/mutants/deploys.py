@@ -182,6 +182,13 @@ MUTANTS = (
         LEDGER_TESTS,
     ),
     _mutant(
+        "V8: a replayed certificate of unverifiable slots refutes the flushed state that it verified",
+        LEDGER,
+        " and slot >= self._certified_before_start",
+        "",
+        LEDGER_TESTS,
+    ),
+    _mutant(
         "V9: a witness counts as agreeing although both other voters run",
         CERTIFIER,
         "needed = min(quorum, running - stateless)",

@@ -60,6 +60,6 @@ def test_a_forked_child_does_not_keep_a_port_reservation() -> None:
             os.waitpid(child, 0)
 
 
-async def test_a_test_cluster_keeps_the_ports_of_its_stopped_nodes(tmp_path) -> None:
+async def test_a_test_cluster_reserves_its_ports_before_its_nodes_start(tmp_path) -> None:
     async with running_cluster(tmp_path, starts=False) as cluster:
         assert [is_free(member.port) for member in cluster.members] == [False] * 3

@@ -145,7 +145,11 @@ class VerifiedResults:
         self._known_from = BEFORE_LOG if stored is None else stored.slot
         """Earlier digests are forgotten. They were verified."""
         self._certified_before_start = stored.slot if stored is not None and stored.state.is_guarded else BEFORE_LOG
-        """The stored slot if it was guarded. Its flush then waited for certificates, which a replay applies again."""
+        """The last slot of the stored state if that slot was guarded, and otherwise ``BEFORE_LOG``.
+
+        The node flushed such state only after it had matched every certificate up to that slot (V5). Those certificates
+        can come later in the log, so a restarted node applies them again, although it has lost the older digests.
+        """
         self._unverified: deque[Slot] = deque()
         """The effective slots that need a certificate."""
         self._foreign: deque[tuple[Slot, Slot]] = deque()
@@ -253,7 +257,8 @@ class VerifiedResults:
             return
         slot, previous_slot = Slot(certificate.slot), state.certified_slot
         own = self._digests.get(slot, b"")
-        # Only a certificate that no trusted node supported can contradict verified state, and only unguarded state.
+        # Only a certificate that no trusted node supported can contradict verified state. It cannot contradict flushed
+        # state of a later guarded slot, because that state matched it before the flush.
         may_overrule = Basis(certificate.basis).is_untrusted and slot >= self._certified_before_start
         is_forgotten = slot < self._known_from and not may_overrule
         if own != certificate.digest and not is_forgotten:

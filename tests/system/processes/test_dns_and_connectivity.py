@@ -76,10 +76,10 @@ async def test_status_reports_a_missing_link_and_lowers_fault_tolerance(tmp_path
     """
     async with local_cluster(state_machine=MACHINE, data_dir=tmp_path) as cluster:
         assert (await poll_report(cluster, is_healthy)).summary.endswith("writes OK, survives 1 failure")
-        for name, other, nobody in zip(("n1", "n3"), ("n3", "n1"), reserved_ports(2), strict=True):
+        for name, other, closed_port in zip(("n1", "n3"), ("n3", "n1"), reserved_ports(2), strict=True):
             await cluster.stop(name)
             config = tmp_path / f"{name}.toml"
-            config.write_text(config.read_text().replace(cluster.endpoint(other), f"127.0.0.1:{nobody}"))
+            config.write_text(config.read_text().replace(cluster.endpoint(other), f"127.0.0.1:{closed_port}"))
             await cluster.start(name)
         report = await poll_report(cluster, lambda report: report.can_write and len(report.gaps) == 1)
     assert (report.verdict, report.can_write, report.failures_survived) == ("degraded", True, 0)

@@ -22,7 +22,7 @@ N2 = NodeId(2)
 async def test_the_dialer_falls_back_to_a_members_second_address() -> None:
     """The dialer tries the second address when the first one is unreachable, and reconnects to it later."""
     reached: list[int] = []
-    nobody, there = reserved_ports(2)
+    closed_port, there = reserved_ports(2)
 
     async def serve(_peer: NodeId, sock: socket.socket, on_greeted: Callable[[], None]) -> None:
         reached.append(sock.getpeername()[1])
@@ -43,7 +43,7 @@ async def test_the_dialer_falls_back_to_a_members_second_address() -> None:
     (listener,) = await trio.open_tcp_listeners(there, host="127.0.0.1")
     with trio.fail_after(5):
         async with listener, trio.open_nursery() as nursery:
-            dialling.follow({N2: Route((f"127.0.0.1:{nobody}", f"127.0.0.1:{there}"))})
+            dialling.follow({N2: Route((f"127.0.0.1:{closed_port}", f"127.0.0.1:{there}"))})
             dialling.run_in(nursery)
     assert reached == [there, there]
 

@@ -22,7 +22,7 @@ from shop_sm.model.validation import check_imported_product
 from .formula_escaping import NO_VALUE, derived_id, escaped, keyword, read_text, with_digest, without_zero_fraction
 from .number_and_date_parsing import DAY_MS
 from .reader import Options, Reader
-from .table import Format, Row, key_of, open_table
+from .table import Format, Row, Table, key_of, open_table
 from .translations import CURRENCY_HEADERS, PRODUCT_HEADERS, translated
 
 Rows = list[tuple[int, Row]]
@@ -63,6 +63,7 @@ SHOPIFY_PRODUCTS = Format(
     },
     required=("handle", "name", "price"),
 )
+SALE_DATES = {"sale_starts": "Date sale price starts", "sale_ends": "Date sale price ends"}
 WOOCOMMERCE = Format(
     "WooCommerce products",
     translated(
@@ -73,8 +74,7 @@ WOOCOMMERCE = Format(
             "name": "Name",
             "price": "Regular price",
             "sale_price": "Sale price",
-            "sale_starts": "Date sale price starts",
-            "sale_ends": "Date sale price ends",
+            **SALE_DATES,
             "stock": "Stock",
             "currency": CURRENCY_HEADERS,
             "status": "Published",
@@ -127,13 +127,14 @@ def read_products(path: Path, options: Options) -> ProductFile:
         reader.observe_ids(row)
         for field in ("price", "sale_price", "stock"):
             reader.notation.observe_number(row.get(field, ""))
-        for field in ("sale_starts", "sale_ends"):
+        for field in SALE_DATES:
             reader.notation.observe_date(row.get(field, ""))
     if table.format is SHOPIFY_PRODUCTS:
         rows = list(from_shopify(rows, reader))
     elif table.format is WOOCOMMERCE:
         if not key_of(table.headers["price"]).startswith("regularprice"):
             reader.note_columns(table)  # a translation may have headers that are not recognised
+        note_unknown_sale_dates(table, rows, reader)
         rows = list(from_woocommerce(rows, reader))
     else:
         reader.note_columns(table)
@@ -259,15 +260,33 @@ def post_id(row: Row) -> str:
     return without_zero_fraction(row.get("id", ""))
 
 
+def note_unknown_sale_dates(table: Table, rows: Rows, reader: Reader) -> None:
+    """Warn that the dates of a sale may be in an ignored column. Without its dates, a sale is always on."""
+    missing = [repr(header) for field, header in SALE_DATES.items() if field not in table.headers]
+    if missing and table.ignored and any(row.get("sale_price") for _, row in rows):
+        reader.findings.note(
+            "no column was recognised for a date of the sales, so a past or future sale price may be used; "
+            f"if the file has such a column, rename it to {' or '.join(missing)}"
+        )
+
+
 def is_sale_on(row: Row, reader: Reader) -> bool:
+    """Return whether WooCommerce would charge a row's sale price today, and note the reason."""
     if not row.get("sale_price"):
         return False
     today = int(time.time() * 1000) // DAY_MS
-    starts, ends = (
-        reader.notation.moment(row[end]).day if row.get(end) else today for end in ("sale_starts", "sale_ends")
-    )
-    reader.note("the sale price is used" if starts <= today <= ends else "the sale is not on, so its price is ignored")
-    return starts <= today <= ends
+    starts, ends = (reader.notation.moment(row[end]).day if row.get(end) else today for end in SALE_DATES)
+    if not starts <= today <= ends:
+        reader.note("the sale is not on, so its price is ignored")
+        return False
+    if row["price"]:
+        currency = reader.currency(row)
+        sale, regular = (reader.notation.money(field, row[field], currency) for field in ("sale_price", "price"))
+        if sale >= regular:
+            reader.note("the sale price is not below the regular price, so it is ignored")
+            return False
+    reader.note("the sale price is used")
+    return True
 
 
 def product_row(product: ProductAnswer) -> list[str]:

@@ -23,14 +23,16 @@ PRODUCT_HEADERS = {
     "|Normale prijs|Preço|Preço normal",
     "sale_price": "Angebotspreis|Tarif promo|Precio rebajado|Prezzo in offerta|Actieprijs|Aanbiedingsprijs"
     "|Preço promocional",
-    "sale_starts": "Datum, an dem Angebotspreis beginnt|Date de début de promo|Día en que empieza el precio rebajado",
-    "sale_ends": "Datum, an dem Angebotspreis endet|Date de fin de promo|Día en que termina el precio rebajado",
+    "sale_starts": "Datum, an dem Angebotspreis beginnt|Date de début de promo|Día en que empieza el precio rebajado"
+    "|Data di partenza del prezzo in saldo|Startdatum actieprijs|Data de preço promocional começa em",
+    "sale_ends": "Datum, an dem Angebotspreis endet|Date de fin de promo|Día en que termina el precio rebajado"
+    "|Termine data del prezzo di vendita|Einddatum actieprijs|Data de preço promocional termina em",
     "stock": "Bestand|Lager|Lagerbestand|Inventario|Magazzino|Voorraad|Estoque",
     "status": "Veröffentlicht|Publié|Publicado|Pubblicato|Gepubliceerd",
     "picture_url": "Bilder|Imágenes|Immagine|Immagini|Afbeeldingen|Imagens",
     "parent": "Übergeordnetes Produkt|Superior|Genitore|Hoofd|Ascendente",
     "backorders": "Lieferrückstände erlaubt?|Autoriser les commandes de produits en rupture ?"
-    "|¿Permitir reservas de productos agotados?",
+    "|¿Permitir reservas de productos agotados?|Abilita gli ordini arretrati?|Nabestellingen toestaan?",
 }
 ORDER_HEADERS = {
     "order": "Bestellnummer|Numéro de commande|Número de pedido|Número del pedido|Numero ordine|Bestelnummer"

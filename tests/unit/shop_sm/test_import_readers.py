@@ -221,6 +221,43 @@ def test_a_translated_woocommerce_catalogue(files: Files) -> None:
     assert (one.product.sku, one.product.price_minor, one.stock, one.is_withdrawn) == ("N-1", 250, 4, True)
 
 
+@pytest.mark.parametrize(
+    "header",
+    [
+        "Type,Name,Regular price,Sale price,Date sale price starts,Date sale price ends",
+        "Type,Naam,Reguliere prijs,Actieprijs,Startdatum actieprijs,Einddatum actieprijs",
+        "Tipo,Nome,Preço,Preço promocional,Data de preço promocional começa em,Data de preço promocional termina em",
+        "Tipo,Nome,Prezzo di listino,Prezzo in offerta,Data di partenza del prezzo in saldo,"
+        "Termine data del prezzo di vendita",
+    ],
+)
+def test_a_sale_price_counts_only_between_its_dates(files: Files, header: str) -> None:
+    rows = "simple,A,10,8,,2020-01-01\nsimple,B,10,8,2020-01-01,2999-01-01\nsimple,C,10,8,2999-01-01,\n"
+    assert [one.product.price_minor for one in files.products(f"{header}\n{rows}")] == [1000, 800, 1000]
+
+
+def test_a_sale_price_counts_only_below_the_regular_price(files: Files) -> None:
+    text = "Type,Name,Regular price,Sale price\nsimple,A,9,12\nsimple,B,12,9\nsimple,C,,9\n"
+    assert [one.product.price_minor for one in files.products(text)] == [900, 900, 900]
+    assert "line 2: the sale price is not below" in files.notes
+
+
+@pytest.mark.parametrize(
+    ("headers", "cells", "is_noted"),
+    [
+        ("Date sale price starts,Valid until", "8,,2020-01-01", True),
+        ("Date sale price starts,Valid until", ",,", False),
+        ("Date sale price starts", "8,", False),
+        ("Date sale price ends,Date sale price starts,Tags", "8,,,tools", False),
+    ],
+)
+def test_a_sale_date_that_may_be_in_an_unknown_column_gets_a_note(
+    files: Files, headers: str, cells: str, is_noted: bool
+) -> None:
+    files.products(f"Type,Name,Regular price,Sale price,{headers}\nsimple,A,10,{cells}\n")
+    assert ("rename it to 'Date sale price ends'" in files.notes) == is_noted
+
+
 @pytest.mark.parametrize("date", ["26/01/15", "26.01.15", "26-01-15", "26/1/15 0:00", "26-Jan-15"])
 def test_a_year_of_two_digits_may_come_first(files: Files, date: str) -> None:
     text = f"order,date,sku,qty,price\n1,{date},A,1,5\n"

@@ -37,7 +37,7 @@ from .number_and_date_parsing import DAY_MS, number_key
 from .order_spool import FileOrder, OrderSpool
 from .reader import Options, Reader, Watch, note_leading_zeros
 from .table import Format, Row, Table, bare_key_of, key_of, open_table
-from .translations import CURRENCY_HEADERS, CUSTOMER_ID_HEADERS, ORDER_HEADERS, ORDER_STATUSES, translated
+from .translations import CURRENCY_HEADERS, CUSTOMER_ID_HEADERS, ID_WORDS, ORDER_HEADERS, ORDER_STATUSES, translated
 
 CHARGES = ("order_shipping", "order_tax", "order_discount", "order_refunded")
 """Amounts of the whole order. Without the prefix, a file's ``tax`` of one line would be taken for one of them."""
@@ -50,6 +50,8 @@ AMOUNT_HEADERS = {
     "order_total": "total|grandtotal",
 }
 """Patterns for the headers of ignored columns that may change an order's total."""
+POSSIBLE_CUSTOMER_ID = re.compile(f"(user|account|member|contact)({'|'.join(map(key_of, ID_WORDS))})")
+"""Matches a header that may also identify something else, such as the cashier or a ledger account."""
 ADDRESS = ("Name", "Company", "Address1", "Address2", "Zip", "City", "Province", "Country")
 
 ORDER_TABLE = Format(
@@ -138,6 +140,7 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
         if table.format is ORDER_TABLE:
             reader.note_columns(table)
             note_ignored_amounts(table, reader)
+            note_ignored_customer_ids(table, reader)
         if "customer" not in table.headers:
             reader.findings.note("no column was recognised for customer, so all orders are those of guests")
         if table.format is ORDER_TABLE and "status" not in table.headers and table.ignored:
@@ -175,6 +178,17 @@ def note_ignored_amounts(table: Table, reader: Reader) -> None:
             reader.findings.note(
                 f"{header!r} is not in the revenue; if it is the whole order's, pass --column {option}"
             )
+
+
+def note_ignored_customer_ids(table: Table, reader: Reader) -> None:
+    """Name the option for each ignored column that may tell two customers of the same name apart."""
+    has_id = key_of(table.headers.get("customer", "")) in map(key_of, CUSTOMER_ID_HEADERS.split("|"))
+    if has_id or "customer" in reader.options.columns:
+        return
+    for header in table.ignored:
+        if POSSIBLE_CUSTOMER_ID.fullmatch(key_of(header)):
+            option = shlex.quote(f"customer={header}")
+            reader.findings.note(f"if {header!r} identifies the customer, pass --column {option}")
 
 
 class RepeatedTotals:

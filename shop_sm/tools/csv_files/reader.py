@@ -36,6 +36,8 @@ WHOLE_FLOAT = re.compile(r"(?:0|-?[1-9][0-9]*)([.,]0)")
 MONTH = "(?:Jan|Feb|Mar|Mär|Mrz|Apr|May|Mai|Jun|Jul|Aug|Sep|Oct|Okt|Nov|Dec|Dez)"
 DATE_LIKE = re.compile(rf"[0-9]{{1,2}}(?:-|\. ){MONTH}(?:-[0-9]{{2}})?|{MONTH}[- ][0-9]{{2}}")
 """What a spreadsheet makes of an ID such as ``3-12``."""
+LONG_NUMBER = re.compile(r"[1-9][0-9]{14}([0-9]+)")
+"""A spreadsheet keeps 15 digits of a number, and replaces the others with zeros."""
 
 Watch = Callable[[str, int], None]
 """A progress callback. It gets the name of a pass, and the number of items that the pass has just finished."""
@@ -68,6 +70,7 @@ class Reader:
         self.units: Mapping[str, str] = {}  # the currency in each header and title that names one
         self._fractions: defaultdict[str, set[str]] = defaultdict(set)  # by field; "" for a cell that is not like 501.0
         self._has_gap: set[str] = set()
+        self._has_all_digits: set[str] = set()  # the fields in which a long number has more than 15 significant digits
 
     @contextmanager
     def reading(self, line: int) -> Iterator[None]:
@@ -139,6 +142,8 @@ class Reader:
             elif field in row:
                 match = WHOLE_FLOAT.fullmatch(row[field])
                 self._fractions[field].add(match[1] if match else "")
+                if (long := LONG_NUMBER.fullmatch(row[field])) and long[1].strip("0"):
+                    self._has_all_digits.add(field)
 
     def id(self, field: str, cell: str) -> str:
         """Read an ID as it is written, unless a program has certainly written its column as floating-point numbers.
@@ -155,6 +160,11 @@ class Reader:
         elif DATE_LIKE.fullmatch(cell):
             self.note(
                 f"the {field} looks like a date, so a spreadsheet may have replaced it; it is kept as it is written"
+            )
+        elif LONG_NUMBER.fullmatch(cell) and field not in self._has_all_digits:
+            self.note(
+                f"the {field} has only zeros after 15 digits, so a spreadsheet may have made different IDs equal; "
+                "if so, export the column again as text"
             )
         return read_id(field, cell)
 

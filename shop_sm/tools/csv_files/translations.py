@@ -10,10 +10,12 @@ from collections.abc import Mapping
 from shop_sm.order_status import Status
 
 CURRENCY_HEADERS = "currency|currency code|order currency|price currency|Währung|Devise|Moneda|Valuta|Moeda"
+CUSTOMER_WORDS = ("customer", "client", "cust", "buyer")
+ID_WORDS = ("id", "number", "no", "nr", "num", "code", "key", "uuid", "user id", "ref")
 CUSTOMER_ID_HEADERS = (
-    "customer id|customer number|customer no|customer nr|customer code|customer ref|customer user id|client id"
-    "|client number|client no|client code|cust id|cust no|Kundennummer|Kunden-Nr|Kunden-ID|Numéro de client|Code client"
-    "|ID client|Número de cliente|ID de cliente|ID cliente|Codice cliente|Klantnummer|ID do cliente"
+    "|".join(f"{who} {what}|{what} {who}" for who in CUSTOMER_WORDS for what in ID_WORDS)
+    + "|Kundennummer|Kunden-Nr|Kunden-ID|Numéro de client|Número de cliente|ID de cliente|ID cliente|Codice cliente"
+    "|Klantnummer|ID do cliente"
 )
 PRODUCT_HEADERS = {
     "type": "Typ|Tipo",

@@ -179,6 +179,20 @@ def test_a_cell_with_a_second_reading_gets_a_note(files: Files, row: str, note: 
     assert f"line 2: {note}" in files.notes
 
 
+@pytest.mark.parametrize(
+    ("ids", "is_noted"),
+    [
+        (["576461413038785000", "4000123412341230", "17"], True),
+        (["576461413038785000", "576461413038785100"], False),
+        (["576461413038780"], False),
+    ],
+)
+def test_long_ids_that_all_end_in_zeros_get_a_note(files: Files, ids: list[str], is_noted: bool) -> None:
+    orders = files.orders("order,date,sku,qty,price\n" + "".join(f"{one},2026-01-05,A,1,5\n" for one in ids))
+    assert {one.order for one in orders} == set(ids)
+    assert ("15 digits" in files.notes) == ("lines 2, 3: the order" in files.notes) == is_noted
+
+
 def test_a_gap_in_a_column_does_not_merge_its_ids(files: Files) -> None:
     rows = "1,2026-01-05,7,A,1,5\n2,2026-01-05,7.0,A,1,5\n3,2026-01-05,,A,1,5\n"
     assert [one.customer for one in files.orders("order,date,customer,sku,qty,price\n" + rows)] == ["7", "7.0", ""]
@@ -296,10 +310,25 @@ def test_a_total_that_is_repeated_on_each_row_needs_an_option(files: Files) -> N
     assert files.orders(text + "2,2026-01-05,A,1,10\n2,2026-01-05,B,1,5\n")[0].total_minor == 2_000
 
 
-@pytest.mark.parametrize("header", ["Customer ID", "Customer #", "Cust. No.", "Client number", "Kunden-Nr."])
+@pytest.mark.parametrize(
+    "header",
+    ["Customer ID", "Customer #", "Cust. No.", "Client number", "Kunden-Nr.", "CustomerKey", "id_customer", "Buyer ID"],
+)
 def test_a_customer_id_wins_over_a_name(files: Files, header: str) -> None:
     rows = "1,2026-01-05,Cafe,17,A,1,5\n2,2026-01-05,Cafe,18,A,1,5\n"
     orders = files.orders(f"Order,Date,Customer,{header},SKU,Qty,Price\n" + rows)
     assert [one.customer for one in orders] == ["17", "18"]
     files.orders("Order,Date,Customer,Email,SKU,Qty,Price\n" + rows)
     assert "line 3: the customer has another e-mail address" in files.notes
+
+
+@pytest.mark.parametrize("header", ["User ID", "Account No", "Member number"])
+def test_a_note_names_a_column_that_may_identify_the_customer(files: Files, header: str) -> None:
+    text = f"Order,Date,Customer,{header},SKU,Qty,Price\n1,2026-01-05,Cafe,17,A,1,5\n"
+    assert files.orders(text)[0].customer == "Cafe"
+    assert f"--column 'customer={header}'" in files.notes
+    assert files.orders(text, columns={"customer": header})[0].customer == "17"
+    files.orders(text, columns={"customer": "Customer"})
+    assert "--column" not in files.notes
+    files.orders(text.replace("Customer", "Customer ID"))
+    assert "--column" not in files.notes

@@ -166,6 +166,20 @@ def test_update_replaces_the_untouched_orders(run_import: Import, shop: Shop, lo
     assert (exported(shop, "order", "order", "currency"), log.shop.violations()) == (["C11 EUR", "10 EUR", "9 USD"], [])
 
 
+@pytest.mark.parametrize(
+    ("charge", "revenue_minor"),
+    [("order_shipping", 3_500), ("order_tax", 3_500), ("order_discount", 2_500), ("order_refunded", 2_500)],
+)
+def test_update_corrects_an_order_that_differs_only_in_one_charge(
+    run_import: Import, log: MemoryLog, charge: str, revenue_minor: int
+) -> None:
+    log.shop = ShopUnderTest(version=3)
+    start = f"order,date,sku,quantity,price,{charge}\n1,2026-01-05,A,1,30.00,"
+    run_import("order", start + "1.00")
+    assert run_import("order", start + "5.00", "--update", "--json").fields["written"] == 1
+    assert (log.shop.totals().currencies[0].revenue_minor, log.shop.violations()) == (revenue_minor, [])
+
+
 def test_cluster_failures_neither_lose_nor_duplicate_an_order(
     run_import: Import, log: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,3 +1,67 @@
-"""Runs the sandbox tests that ship with ``examples/typed_shop``."""
+"""Runs the sandbox tests that ship with ``examples/typed_shop``, and further tests of its rules and its workers."""
 
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from unittest.mock import Mock, call
+
+import pytest
+import trio
+import trio.testing
+
+import replog
+from examples.typed_shop import worker
+from examples.typed_shop.shop import Product, Sales, Shop
 from examples.typed_shop.test_shop import *  # noqa: F403
+from replog.testing import Sandbox
+from tests.unit.recipes.sandbox_clients import SandboxClient
+
+DAY = timedelta(days=1)
+
+
+def run_worker(shop: Sandbox, work: Callable[[replog.Client], Awaitable[None]]) -> None:
+    """Run a worker for one minute of virtual time."""
+
+    async def main() -> None:
+        with trio.move_on_after(60):
+            await work(SandboxClient(shop))
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_a_changed_product_keeps_its_stock_and_its_orders_keep_their_total(shop: Sandbox) -> None:
+    order_id = shop.call(Shop.place_order, "ann", {"tea": 2})
+    shop.call(Shop.put_product, "tea", "Green tea", 300)
+    assert shop.call(Shop.product, "tea") == Product("Green tea", 300, received=50, in_stock=48)
+    assert shop.call(Shop.pay, order_id).total_cents == 500
+
+
+def test_a_sale_counts_on_the_day_of_its_payment(shop: Sandbox) -> None:
+    next_day = shop.now.date() + DAY
+    shop.advance(DAY - timedelta(minutes=1))  # a sandbox starts at midnight
+    order_id = shop.call(Shop.place_order, "ann", {"tea": 1})
+    shop.advance(timedelta(minutes=1))
+    shop.call(Shop.pay, order_id)
+    assert shop.call(Shop.recent_sales) == {next_day: Sales(orders=1, units=1, cents=250)}
+
+
+def test_recent_sales_are_those_of_the_latest_days_that_had_any(shop: Sandbox) -> None:
+    for units in (1, 2, 3):
+        shop.call(Shop.pay, shop.call(Shop.place_order, "ann", {"tea": units}))
+        shop.advance(2 * DAY)
+    assert {sales.units for sales in shop.call(Shop.recent_sales, 2).values()} == {2, 3}
+
+
+def test_a_receipt_that_could_not_be_sent_is_sent_again(shop: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    send = Mock(side_effect=[OSError("the message was not sent"), None])
+    monkeypatch.setattr(worker, "print", send, raising=False)
+    shop.call(Shop.pay, shop.call(Shop.place_order, "ann", {"tea": 1}))
+    run_worker(shop, worker.send_receipts)
+    assert send.mock_calls == [call("to ann: order 1 is paid, $2.50", flush=True)] * 2
+    assert shop.call(Shop.receipts.scan) == []
+
+
+def test_two_workers_schedule_one_report_a_day(shop: Sandbox) -> None:
+    for _ in range(2):
+        run_worker(shop, worker.send_reports)
+    shop.advance(2 * DAY)
+    assert [job.value for job in shop.call(Shop.reports.scan)] == ["owner"] * 2

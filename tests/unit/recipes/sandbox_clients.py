@@ -83,6 +83,9 @@ class SandboxClient(replog.Client):
             raise replog.OutcomeUnknown("the reply was lost")
         return receipt
 
+    async def query(self, request: bytes, **_: Any) -> bytes:  # type: ignore[override]
+        return self.app.query(request)
+
     @asynccontextmanager
     async def watch(self, source: Any) -> AsyncIterator[Any]:  # type: ignore[override]
         if self.watch_error is not None:

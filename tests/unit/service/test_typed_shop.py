@@ -10,7 +10,7 @@ import trio.testing
 
 import replog
 from examples.typed_shop import worker
-from examples.typed_shop.shop import Product, Sales, Shop
+from examples.typed_shop.shop import PAGE_ROWS, Product, Sales, Shop
 from examples.typed_shop.test_shop import *  # noqa: F403
 from replog.testing import Sandbox
 from tests.unit.recipes.sandbox_clients import SandboxClient
@@ -33,6 +33,20 @@ def test_a_changed_product_keeps_its_stock_and_its_orders_keep_their_total(shop:
     shop.call(Shop.put_product, "tea", "Green tea", 300)
     assert shop.call(Shop.product, "tea") == Product("Green tea", 300, received=50, in_stock=48)
     assert shop.call(Shop.pay, order_id).total_cents == 500
+
+
+def test_a_cancelled_order_puts_its_units_back_once(shop: Sandbox) -> None:
+    order_id = shop.call(Shop.place_order, "ann", {"tea": 2})
+    shop.call(Shop.cancel_order, order_id)
+    shop.advance(DAY)
+    assert (shop.call(Shop.order, order_id).state, shop.call(Shop.product, "tea").in_stock) == ("cancelled", 50)
+
+
+def test_the_catalogue_continues_after_its_cursor(shop: Sandbox) -> None:
+    for number in range(PAGE_ROWS):
+        shop.call(Shop.put_product, f"cup-{number}", "Cup", 100)
+    second = shop.call(Shop.catalogue, shop.call(Shop.catalogue).cursor)
+    assert [sku for sku, _ in second.rows] == ["mug", "tea"]
 
 
 def test_a_sale_counts_on_the_day_of_its_payment(shop: Sandbox) -> None:
@@ -65,3 +79,12 @@ def test_two_workers_schedule_one_report_a_day(shop: Sandbox) -> None:
         run_worker(shop, worker.send_reports)
     shop.advance(2 * DAY)
     assert [job.value for job in shop.call(Shop.reports.scan)] == ["owner"] * 2
+
+
+def test_the_nightly_report_has_the_sales(shop: Sandbox, capsys: pytest.CaptureFixture[str]) -> None:
+    today = shop.now.date()
+    for _ in range(2):
+        shop.call(Shop.pay, shop.call(Shop.place_order, "ann", {"tea": 3}))
+    shop.call(Shop.reports.push, "owner")
+    run_worker(shop, worker.send_reports)
+    assert capsys.readouterr().out == f"to owner: {today} had 2 orders for $15.00\n"

@@ -250,6 +250,11 @@ def test_a_sale_price_counts_only_between_its_dates(files: Files, header: str) -
     assert [one.product.price_minor for one in files.products(f"{header}\n{rows}")] == [1000, 800, 1000]
 
 
+def test_a_sale_price_with_a_currency_in_its_header_is_used(files: Files) -> None:
+    (one,) = files.products("Type,SKU,Name,Sale price (€),Regular price (€),Parent\nsimple,A,Awl,4,5,\n")
+    assert (one.product.price_minor, one.product.currency) == (400, "EUR")
+
+
 def test_a_sale_price_counts_only_below_the_regular_price(files: Files) -> None:
     text = "Type,Name,Regular price,Sale price\nsimple,A,9,12\nsimple,B,12,9\nsimple,C,,9\n"
     assert [one.product.price_minor for one in files.products(text)] == [900, 900, 900]

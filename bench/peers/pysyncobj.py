@@ -9,7 +9,7 @@ import importlib.metadata
 import importlib.util
 import json
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
 
 import attrs
@@ -26,7 +26,7 @@ _START_S_MAX = 30.0
 
 
 class PySyncObjCluster(Cluster):
-    """A running PySyncObj cluster. Each node process accepts ``role`` and ``load`` requests on stdin."""
+    """A running PySyncObj cluster. Each node process accepts ``status`` and ``load`` requests on stdin."""
 
     def __init__(self, nodes: Mapping[str, Child]) -> None:
         self._nodes = nodes
@@ -35,6 +35,19 @@ class PySyncObjCluster(Cluster):
     @property
     def servers(self) -> Mapping[str, int]:
         return {name: child.pid for name, child in self._nodes.items()}
+
+    async def wait_until_connected(self) -> None:
+        """Wait until every node is connected to all others. Raise ``ChildFailed`` if a node exits or takes too long.
+
+        Two nodes can elect a leader earlier. The third would then do no work, or depose that leader during a trial.
+        """
+        with trio.move_on_after(_START_S_MAX):
+            while not all([await _reports(child, "is_connected") for child in self._nodes.values()]):
+                for child in self._nodes.values():
+                    child.check_running()
+                await trio.sleep(0.1)
+            return
+        raise ChildFailed(f"PySyncObj: the nodes did not connect to each other within {_START_S_MAX:.0f} s")
 
     async def leader(self, *, without: str = "") -> str:
         """Poll the nodes until one reports that it is the leader, and return its name.
@@ -45,7 +58,11 @@ class PySyncObjCluster(Cluster):
         with trio.move_on_after(_START_S_MAX):
             while True:
                 for name, child in self._nodes.items():
-                    if name not in (self._loading, without) and child.is_running and await _is_leading(child):
+                    if (
+                        name not in (self._loading, without)
+                        and child.is_running
+                        and await _reports(child, "is_leading")
+                    ):
                         return name
                 if self._loading:
                     raise ChildFailed(
@@ -70,10 +87,13 @@ class PySyncObjCluster(Cluster):
             self._loading = ""
 
 
-async def _is_leading(child: Child) -> bool:
-    child.say(json.dumps({"do": "role"}))
-    async for line in child.lines():
-        return bool(json.loads(line)["is_leading"])
+async def _reports(child: Child, fact: str) -> bool:
+    """Ask a node for one fact of its status. Return False if the node has exited."""
+    with suppress(BrokenPipeError):
+        child.say(json.dumps({"do": "status"}))
+    async with aclosing(child.lines()) as lines:
+        async for line in lines:
+            return bool(json.loads(line)[fact])
     return False
 
 
@@ -104,5 +124,6 @@ class PySyncObj(System):
                 command = [*host.enter, *python_command("bench.peers.pysyncobj_node", address, *others)]
                 nodes[name] = stack.enter_context(started(command, log_path=folder / f"{name}.log", has_pipes=True))
             cluster = PySyncObjCluster(nodes)
+            await cluster.wait_until_connected()
             await cluster.leader()
             yield cluster

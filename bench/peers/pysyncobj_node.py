@@ -3,7 +3,7 @@
     python -m bench.peers.pysyncobj_node ADDRESS OTHER...
 
 A single thread calls the library's ``doTick`` and runs the callers, so there is no thread-switching overhead. Requests
-are JSON lines on stdin: ``{"do": "role"}`` and ``{"do": "load", "plan": {...}}``.
+are JSON lines on stdin: ``{"do": "status"}`` and ``{"do": "load", "plan": {...}}``.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ _PERIOD_S = 0.001
 The default of 0.1 s limits each caller to ten replies per second. Disabling batching (``appendEntriesUseBatch=False``)
 costs at least a third of the throughput.
 """
+_RECONNECT_S = 0.1
+"""Seconds between attempts to connect. With the default, a node that starts before its peer waits 5 s for it."""
 _FAILURE_PAUSE_S = 0.002
 _RETRY_INTERVAL_S = 0.3
 
@@ -38,7 +40,8 @@ class Map(SyncObj):  # type: ignore[misc]  # the library is untyped
 
     def __init__(self, address: str, others: list[str]) -> None:
         # autoTick off: this process calls doTick itself. Everything not named is the library's default.
-        super().__init__(address, others, SyncObjConf(autoTick=False, appendEntriesPeriod=_PERIOD_S))
+        settings = SyncObjConf(autoTick=False, appendEntriesPeriod=_PERIOD_S, connectionRetryTime=_RECONNECT_S)
+        super().__init__(address, others, settings)
         self._values: dict[str, bytes] = {}
 
     @replicated  # type: ignore[untyped-decorator]  # the library is untyped
@@ -114,9 +117,11 @@ def main(address: str, others: list[str]) -> None:
         command = _command(0.0)
         if command is None:
             node.doTick(_TICK_S)
-        elif command["do"] == "role":
+        elif command["do"] == "status":
             leader = node.getStatus()["leader"]
-            print(json.dumps({"is_leading": leader is not None and leader.id == address}), flush=True)
+            is_leading = leader is not None and leader.id == address
+            is_connected = all(map(node.isNodeConnected, node.otherNodes))
+            print(json.dumps({"is_leading": is_leading, "is_connected": is_connected}), flush=True)
         else:
             load = Load(node, LoadPlan(**command["plan"]))
             load.wait_until_served()

@@ -65,7 +65,7 @@ fuzz-decoders: env  ## feed ten million inputs to every decoder of untrusted byt
 	$(BIN)/python -m tests.verification.fuzz.decoders
 
 test: SEEDS := 0:500
-test: lint unit sim sim-shop sim-recipes  ## run lint, unit, 500 simulator seeds, 200 of the shop and 40 of the recipes (about ten minutes on two cores)
+test: lint unit sim sim-shop sim-recipes  ## run lint, unit, 500 simulator seeds, 200 of the shop and 40 of the recipes (about 20 minutes on two cores)
 
 COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/migration/test_replay.py \
 	tests/unit/backup/test_history.py tests/unit/cli/cluster/test_schema.py \

@@ -19,6 +19,13 @@ ABBREVIATIONS = {
     "RS": "INR PKR LKR NPR", "TL": "TRY",
 }  # fmt: skip
 """These name a currency only beside a number. Elsewhere they have other meanings, as in ``Price per ft``."""
+CURRENCY_HINT = re.compile(
+    r"\b(?:Ft|Fr|(?i:rs|rm|rp|tl|sfr|lei|sterling|canadian|australian|kron(?:a|e|er|or)|reais|won|yuan|baht|naira"
+    r"|(?:pound|rupee|rupiah|peso|franc|rand|ringgit|forint|z[lł]oty|lira|ro?uble|dinar|dirham|shekel|shilling)s?))\b"
+    r"|\(R\)"
+)
+"""Words that suggest a currency other than USD. Most stand for several currencies, or have a second meaning."""
+PER_MEASURE = re.compile(r"(?:\bper\b|/).*?(?=[(\[]|\bin\b|$)", re.IGNORECASE)
 ORDINARY_WORDS = ("ALL", "BAM", "BOB", "CUP", "GEL", "MAD", "MOP", "PEN", "SOS", "TOP", "TRY")
 """Currency codes that are also words, as in the header ``Total (all)``."""
 AMBIGUOUS_CODES = ("KR", "PHP", *ORDINARY_WORDS)
@@ -42,6 +49,11 @@ def unit_of_title(title: str) -> str:
     """Return the currency that a title such as ``Prices in EUR`` gives for its table, or an empty string."""
     units = (unit for unit in TITLE_UNIT.findall(title) if unit.upper() not in AMBIGUOUS_CODES)
     return next(filter(currencies_of, units), "")
+
+
+def hints_at_currency(header: str) -> bool:
+    """Return whether a header may name a currency, as ``Price (pounds)`` does and ``Price per pound`` does not."""
+    return bool(CURRENCY_HINT.search(PER_MEASURE.sub("", header.replace("_", " "))))
 
 
 def split_unit(header: str) -> tuple[str, str]:

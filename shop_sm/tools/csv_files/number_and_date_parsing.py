@@ -257,7 +257,10 @@ def _moment(parts: dict[str, str], day: str, month: str) -> Moment | None:
     if len(parts["year"]) == 2:
         year += 1900 if year >= 70 else 2000
     if parts["half"]:
-        hour = hour % 12 + 12 * (parts["half"].upper() == "PM")
+        is_pm = parts["half"].upper() == "PM"
+        if hour > (23 if is_pm else 12):  # 23:05 PM is redundant, but it has only one reading
+            return None
+        hour = hour % 12 + 12 * is_pm
     try:
         number = int(month) if month.isdigit() else [name.startswith(month.lower()) for name in MONTHS].index(True) + 1
         time = (hour, int(parts["minute"] or 0), int(parts["second"] or 0))

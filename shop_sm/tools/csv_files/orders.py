@@ -145,7 +145,7 @@ def read_orders(path: Path, options: Options, spool: OrderSpool, watch: Watch) -
             reader.findings.note("no column was recognised for customer, so all orders are those of guests")
         if table.format is ORDER_TABLE and "status" not in table.headers and table.ignored:
             reader.findings.note("no column was recognised for status, so all orders are delivered, and are revenue")
-        reader.units = table.units
+        reader.units, reader.currency_hint = table.units, table.currency_hint
         spool.add_rows(observed(table.rows, reader, watch))
     customers: dict[str, int] = {}
     emails: dict[str, str] = {}

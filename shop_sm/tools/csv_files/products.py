@@ -122,7 +122,7 @@ def read_products(path: Path, options: Options) -> ProductFile:
     reader = Reader(options)
     with open_table(path, (SHOPIFY_PRODUCTS, WOOCOMMERCE, PRODUCT_TABLE), options.columns, reader.findings) as table:
         rows = list(table.rows)
-    reader.units = table.units
+    reader.units, reader.currency_hint = table.units, table.currency_hint
     for _, row in rows:
         reader.observe_ids(row)
         for field in ("price", "sale_price", "stock"):

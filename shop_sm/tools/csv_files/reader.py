@@ -68,6 +68,7 @@ class Reader:
         self.findings = Findings()
         self.line = 0
         self.units: Mapping[str, str] = {}  # the currency in each header and title that names one
+        self.currency_hint = ""
         self._fractions: defaultdict[str, set[str]] = defaultdict(set)  # by field; "" for a cell that is not like 501.0
         self._has_gap: set[str] = set()
         self._has_all_digits: set[str] = set()  # the fields in which a long number has more than 15 significant digits
@@ -115,6 +116,8 @@ class Reader:
                 source, possible = claim, [code for code in codes if code in possible or not possible]
         if len(possible) == 1:
             return possible[0]
+        if self.currency_hint:
+            raise FileError(f"the column {self.currency_hint!r} may not be in {DEFAULT_CURRENCY}; pass --currency")
         if DEFAULT_CURRENCY in possible:
             self.findings.note(f"{source}, which is read as {DEFAULT_CURRENCY}; see --currency")
         elif possible or self.units:

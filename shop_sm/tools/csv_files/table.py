@@ -17,7 +17,7 @@ import attrs
 
 from replog.cli_kit import TextError, read_lines
 
-from .currency_names import AMBIGUOUS_CODES, currencies_of, split_unit, unit_of_title
+from .currency_names import AMBIGUOUS_CODES, currencies_of, hints_at_currency, split_unit, unit_of_title
 from .import_diagnostics import FileError, Findings
 
 Row = dict[str, str]
@@ -97,6 +97,11 @@ class Table:
         units = {f"the column {header!r}": split_unit(header)[1] for header in headers}
         units |= {f"the table under the title {title!r}": unit_of_title(title) for title in self.titles}
         return {place: unit for place, unit in units.items() if unit}
+
+    @property
+    def currency_hint(self) -> str:
+        """The first header of an amount that may name a currency, such as ``Price (Rs)``, or an empty string."""
+        return next((one for field, one in self.headers.items() if field in AMOUNTS and hints_at_currency(one)), "")
 
 
 @functools.lru_cache(CACHED_HEADERS_MAX)

@@ -74,6 +74,27 @@ def test_an_ambiguous_currency_needs_an_option(files: Files) -> None:
     assert (product.price_minor, product.currency) == (400, "GBP")
 
 
+@pytest.mark.parametrize(
+    "header",
+    ["Price (Rs.)", "Price (Pounds)", "price_in_rupees", "Ár (Ft)", "Price/kg (RM)", "Price per unit in pesos"],
+)
+def test_a_header_that_may_name_another_currency_is_not_read_as_dollars(files, header):
+    text, columns = f"order,date,sku,name,qty,{header}\n1,2026-01-05,A,Awl,1,5\n", {"price": header}
+    products = f"sku,name,{header}\nA,Awl,5\n"
+    with pytest.raises(FileError, match="pass --currency"):
+        files.orders(text, columns=columns)
+    with pytest.raises(FileError, match="pass --currency"):
+        files.products(products, columns=columns)
+    assert files.orders(text, columns=columns, currency="INR")[0].currency == "INR"
+    assert files.products(products.replace("5", "£5"), columns=columns)[0].product.currency == "GBP"
+
+
+@pytest.mark.parametrize("header", ["Price per pound", "price_per_10_pounds", "Price/Sq Ft", "Price (ft)", "Price R"])
+def test_a_unit_of_measure_is_no_currency(files, header):
+    text = f"sku,name,{header},Weight (pounds),Unit\nA,Awl,5,1,pounds\n"
+    assert files.products(text, columns={"price": header})[0].product.currency == "USD"
+
+
 @pytest.mark.parametrize("header", ["Price (CAD $)", "Price ($ CAD)", "Price CAD$"])
 def test_a_code_in_a_header_says_which_dollar_is_meant(files: Files, header: str) -> None:
     assert files.products(f"sku,name,{header}\nA,Awl,5\n")[0].product.currency == "CAD"

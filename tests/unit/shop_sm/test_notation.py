@@ -94,6 +94,9 @@ def test_another_cell_or_an_option_decides_an_ambiguous_number(other: str, count
         ("2026-01-31 23:30:00 -0500", "2026-01-31T23:30-05:00"),
         ("2026-01-31T00:10:05.250+05:30", "2026-01-31T00:10:05+05:30"),
         ("1/31/2026 12:05 AM", "2026-01-31T00:05Z"),
+        ("1/31/2026 12:05 PM", "2026-01-31T12:05Z"),
+        ("1/31/2026 11:05 pm", "2026-01-31T23:05Z"),
+        ("1/31/2026 23:05 PM", "2026-01-31T23:05Z"),
     ],
 )
 def test_dates(cell: str, iso: str) -> None:
@@ -107,6 +110,12 @@ def test_dates(cell: str, iso: str) -> None:
 def test_an_invalid_date_is_refused(cell: str) -> None:
     with pytest.raises(ValueError, match="date"):
         Notation().moment(cell)
+
+
+@pytest.mark.parametrize("time", ["13:00 AM", "23:59 am", "24:00 PM", "99:00 PM"])
+def test_an_hour_that_does_not_exist_in_its_half_of_the_day_is_refused(time):
+    with pytest.raises(ValueError, match="date"):
+        Notation().moment(f"2026-01-31 {time}")
 
 
 def test_another_cell_or_an_option_decides_an_ambiguous_date() -> None:

@@ -10,7 +10,7 @@ from cyclopts import Parameter
 
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import new_table, note, print_json, print_table, typed
+from replog.cli_kit.printing import new_table, note, print_json, print_table, print_text, typed
 from replog.errors import ConfigError, Refused, StorageError
 from replog.paxos.ballot import NodeId, node_name
 
@@ -113,6 +113,8 @@ def _print(values: dict[str, Any], origins: dict[str, str], problems: list[str],
         note(("problem:", "bold red"), f" {problem}")
     for warning in warnings:
         note(("warning:", "bold yellow"), f" {warning}")
+    if not problems:
+        print_text("The check found no problem that would stop the node from starting.")
 
 
 def plain(values: dict[str, Any]) -> dict[str, Any]:

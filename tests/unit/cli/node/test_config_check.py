@@ -63,6 +63,13 @@ def test_a_good_file_has_no_warnings(replog: Replog, file: Path) -> None:
     assert "n1=10.0.0.1:7101, n2=10.0.0.2:7101" in done.out
 
 
+def test_the_last_line_says_whether_the_check_found_a_problem(replog, file):
+    write(file)
+    assert "no problem" not in replog("config", "check", file).out
+    format_for(replog, file, "n1", "n2", "n3")
+    assert "no problem" in replog("config", "check", file).out.splitlines()[-1]
+
+
 def test_every_setting_is_shown_with_its_origin(replog: Replog, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each setting shows whether its value comes from the file, an environment variable or the default."""
     write(file, "[paxos]", "window_slots = 32")

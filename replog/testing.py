@@ -70,12 +70,16 @@ class _Observed(MachineWrapper):
         """The number of timers that have set a timer without a delay, since a slot last left no timer due."""
         self.last_chained = b""
         """The payload of the last such timer."""
+        self.failed_timers: dict[str, BaseException] = {}
+        """The first exception of each method that has failed as a timer."""
 
     def apply(self, state: Any, command: Command) -> bytes:
         try:
             reply = self.machine.apply(state, command)
         except BaseException as error:
             self.failures[command.session, command.offset] = error, error.__traceback__
+            if not command.session:
+                self.failed_timers.setdefault(_timer_name(command.payload), error)
             raise
         if not command.session and any(one and one.at_ms <= command.time_ms for one in state.timer_writes.values()):
             self.chained, self.last_chained = self.chained + 1, command.payload

@@ -152,11 +152,12 @@ class Simulation:
         if len(self.membership.voters) > 1 and not self._has_changes:
             self.checker.log_time_ahead_max_ms = shared.paxos.clock_offset_max_s * 1000
         self.history = History()
+        self.sandbox_findings = Findings()
         self.hosts = {node: self._host(node, options) for node, options in drawn.hosts.items()}
         # Safe deploys begin with cluster version 10, and a change of behaviour before that is not survivable.
         self._codes = releases(workload, deployed, may_change_behaviour=shared.founding_version >= CLUSTER_VERSION_10)
         for host in self.hosts.values():
-            host.code = self._codes[0]
+            host.code, host.newest_code = self._codes[0], self._codes[-1]
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
         self._create_clients(drawn.clients)
         self.leases = (
@@ -413,7 +414,7 @@ class Simulation:
             reads_stale=sum(client.reads_stale for client in self.clients),
             operations=sum(client.answered for client in self.clients),
             violation=violation,
-            findings=joined(host.findings for host in self.hosts.values()),
+            findings=joined([*(host.findings for host in self.hosts.values()), self.sandbox_findings]),
         )
 
 
@@ -477,7 +478,9 @@ def run_seed(
     if deploy is None and simulation.is_service and not simulation.was_cut_short and simulation.leases is None:
         log, random = simulation.chosen_log(), simulation.scheduler.stream("sandbox")
         with repeat_interrupts():
-            violation = check_service(simulation.workload, random, simulation.session_options, log, violation)
+            violation = check_service(
+                simulation.workload, random, simulation.session_options, log, violation, simulation.sandbox_findings
+            )
     return simulation.result(violation)
 
 

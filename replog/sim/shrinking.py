@@ -26,7 +26,7 @@ from replog.apply.applier import Applier
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.sessions.session_table import SessionOptions
-from replog.errors import CommandFailed
+from replog.errors import CommandFailed, error_text
 from replog.paxos.ballot import Slot
 from replog.service.methods import Method, decode_request
 from replog.service.record_codecs import Keyed, Record
@@ -37,7 +37,7 @@ from replog.storage.state.memory_store import MemoryStateStore
 
 from .checkers.violations import Violation
 from .service_workload import SIMULATION_START
-from .workload import COMMAND_BYTES_MAX, Workload
+from .workload import COMMAND_BYTES_MAX, Findings, Workload
 
 RESTART: Final = "restart"
 Step = bytes | timedelta | str
@@ -73,7 +73,12 @@ _TIMERS_BETWEEN_COMMANDS: Final = (*[0] * 16, 1, 1, 3, 20)
 
 
 def check_service(
-    workload: Workload, random: Random, options: SessionOptions, log: Sequence[bytes], found: Violation | None
+    workload: Workload,
+    random: Random,
+    options: SessionOptions,
+    log: Sequence[bytes],
+    found: Violation | None,
+    findings: Findings | None = None,
 ) -> Violation | None:
     """Check a service's invariants after a simulation. Return the violation, if any, with a minimal failing example.
 
@@ -84,10 +89,11 @@ def check_service(
     Args:
         log: The chosen values, from the first slot on.
         found: What the other checkers have found, or None.
+        findings: Collects the exceptions of timers, which no caller sees.
     """
     new_service = cast("Callable[[], Service]", workload.machine)
     replay = _Replay(new_service(), options, log)
-    shrinker = _Shrinker(new_service, replay.start)
+    shrinker = _Shrinker(new_service, replay.start, findings)
     violation = Violation("state machine", replay.violation) if replay.violation else found
     if violation is not None:
         example = shrinker.first_shrunk(_variants(replay.steps))[1]
@@ -157,8 +163,8 @@ class _TooManyTimers(Exception):
 class _StepSandbox(testing.Sandbox):
     """A sandbox that runs steps, and raises ``_TooManyTimers`` to bound the work of a pause."""
 
-    def __init__(self, new_service: Callable[[], Service], start: datetime, chain_max: int) -> None:
-        self._new_service, self._last_slot_ms = new_service, 0
+    def __init__(self, new_service: Callable[[], Service], start: datetime, chain_max: int, findings: Findings) -> None:
+        self._new_service, self._findings, self._last_slot_ms = new_service, findings, 0
         self.timers_fired = 0
         super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX, timer_chain_max=chain_max)
 
@@ -186,6 +192,9 @@ class _StepSandbox(testing.Sandbox):
             return super()._apply(*submissions)
         finally:
             self.timers_fired += self._applier.timers_fired - fired_before
+            for method, error in self._observed.failed_timers.items():
+                if method not in self._findings.timer_failures:
+                    self._findings.timer_failures[method] = error_text(error).decode()
 
 
 class _Replay(MachineWrapper):
@@ -290,13 +299,13 @@ def _timer_failures_unlogged() -> Iterator[None]:
 class _Shrinker:
     """Runs steps in sandboxes whose log time begins at ``start``."""
 
-    def __init__(self, new_service: Callable[[], Service], start: datetime) -> None:
-        self._new_service, self._start = new_service, start
+    def __init__(self, new_service: Callable[[], Service], start: datetime, findings: Findings | None = None) -> None:
+        self._new_service, self._start, self._findings = new_service, start, findings or Findings()
         self._class = type(new_service())
         self._steps_run, self._chain_max = 0, SHRINKING_CHAIN_MAX
 
     def sandbox(self) -> _StepSandbox:
-        return _StepSandbox(self._new_service, self._start, self._chain_max)
+        return _StepSandbox(self._new_service, self._start, self._chain_max, self._findings)
 
     def first_shrunk(self, runs: Iterable[list[Step]]) -> tuple[str, str]:
         """Minimize the first run that fails. Return the failure and a program that shows it, or two empty strings."""

@@ -192,6 +192,8 @@ class Findings(msgspec.Struct):
     queries_failed: int = 0
     query_failure: str = ""
     """The exception type and message of the first failed query."""
+    timer_failures: dict[str, str] = {}
+    """The first exception type and message of each method of a service that has failed as a timer."""
 
 
 def joined(all_found: Iterable[Findings]) -> Findings:
@@ -201,6 +203,7 @@ def joined(all_found: Iterable[Findings]) -> Findings:
         together.failure = together.failure or found.failure
         together.queries_failed += found.queries_failed
         together.query_failure = together.query_failure or found.query_failure
+        together.timer_failures = found.timer_failures | together.timer_failures
     return together
 
 

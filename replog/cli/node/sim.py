@@ -133,6 +133,7 @@ def _fields(report: SimulationReport, again: str) -> dict[str, object]:
         "reads_linearizable": report.reads_linearizable,
         "reads_stale": report.reads_stale,
         "operations": report.operations,
+        "timer_failures": report.findings.timer_failures,
         "violations": violations,
         "seconds": report.seconds,
     }
@@ -150,6 +151,12 @@ def _print_report(report: SimulationReport, again: str) -> None:
         _print_violation(sentence, f"seed {seed}  ", (checker, "bold"), ": ")
         print_text(f"  replay: {again} {seed}")
     _print_untested(report)
+    _print_timer_failures(report.findings.timer_failures)
+
+
+def _print_timer_failures(failures: dict[str, str]) -> None:
+    for method, error in sorted(failures.items()):
+        print_text((f"the timer {method} failed", "bold yellow"), f", and a cluster would not retry it: {error}")
 
 
 def _print_deploy(report: SimulationReport, deploy: str) -> None:
@@ -163,6 +170,11 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
     else:
         print_text(f"{deploy} computed the same results in every comparison")
         print_text("--deploy activates no version. Test new commands and migrations with Sandbox.upgrade().")
+    if refused := report.faults.get("rollback_refused", 0):
+        print_text(
+            (f"refused rollbacks: {refused:,}", "bold yellow"),
+            '. These nodes went on with the new code; see "Rollbacks" in docs/reference/version-rules.md',
+        )
 
 
 def _print_untested(report: SimulationReport) -> None:
@@ -289,6 +301,7 @@ def _replay(
         print_text(
             ("CLEAN", "bold green"), f": seed {seed}, {result.steps:,} events, {result.slots_chosen:,} slots chosen"
         )
+        _print_timer_failures(result.findings.timer_failures)
     else:
         _print_violation(violation[1], ("VIOLATED", "bold red"), f": seed {seed}, {violation[0]}: ")
     return ExitCode.OK if violation is None else ExitCode.BUG

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from replog.apply.deploys.revealed_record import EVERY_SLOT, RECORD_BYTES, RevealedRecord
-from replog.errors import MemberRemoved, SetBack, StateDiverged, StorageError, UnsupportedVersion
+from replog.errors import MemberRemoved, SchemaChanged, SetBack, StateDiverged, StorageError, UnsupportedVersion
 from replog.node.assembly import Origin, assemble_driver
 from replog.node.driver.driver import Driver
 from replog.node.driver.startup_reconciliation import reconcile
@@ -75,7 +75,7 @@ class Recovery:
                 clock=lambda: host.scheduler.now_s,
                 checkpoint_age_s=host.options.checkpoint_age_s,
             )
-            host.running_code, host.machine = host.code, host.code.behaviour()
+            host.load_code()
             host.record = RevealedRecord()  # the first applier only reads the stored position
             applier = self._first_applier()
             recovered = reconcile(log, applier.applied_through, host.store.installed_through, applier.membership)
@@ -110,6 +110,18 @@ class Recovery:
                 return host.new_applier()
             except UnsupportedVersion as error:
                 self.on_refusal(error)
+            except SchemaChanged as error:
+                self.roll_forward(error)
+                host.load_code()
+
+    def roll_forward(self, error: SchemaChanged) -> None:
+        """Give the new code back to a node that has refused a rollback. Raise ``error`` if it refused the new code."""
+        host = self._host
+        if host.newest_code.behaviour == host.running_code.behaviour:
+            raise error
+        host.trace_line(lambda: f"-- {node_name(host.node)} refuses the old code: {error}")
+        host.count["rollback_refused"] += 1
+        host.code = host.newest_code
 
     def on_refusal(self, error: UnsupportedVersion) -> None:
         """Record that the node's code lacks the version in force. Raise ``ViolationFound`` if no code has it."""
@@ -171,6 +183,8 @@ class Host:
         self.workload = workload
         self.code = Code("", workload.machine)
         """The code that the process runs from its next start on."""
+        self.newest_code = self.code
+        """The code that the process gets after it has refused a rollback."""
         self.is_shutting_down = False
         self.options = options
         self.release = VersionSelection(options, scheduler.stream(f"releases {self.node}"))
@@ -309,6 +323,9 @@ class Host:
         self.peer_links.connect_all()
         self.later(MEASURE_EVERY_FLUSHES * self.options.node.flush_interval_s, self._measure)
         self.wake()
+
+    def load_code(self) -> None:
+        self.running_code, self.machine = self.code, self.code.behaviour()
 
     def new_applier(self) -> WatchedApplier:
         """Create an instrumented applier for the current state machine and state store."""
@@ -465,6 +482,9 @@ class Host:
             self.crash("its state diverged")
         except UnsupportedVersion as error:
             self._on_unsupported(error)
+        except SchemaChanged as error:
+            self._recovery.roll_forward(error)
+            self.crash("its code does not match the snapshot")
         except MemberRemoved:
             self.count["removed_node_ended"] += 1
             self._end("ends: it was removed", self._log_port.cut)

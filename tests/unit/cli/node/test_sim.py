@@ -15,6 +15,7 @@ import replog
 from tests.unit.cli.conftest import Replog
 
 MACHINE = """
+import datetime
 import replog
 
 class Counter(replog.StateMachine):
@@ -36,6 +37,19 @@ class Rewritten(Counter):
 class Doubling(Counter):
     def apply(self, state, command):
         return super().apply(state, command) * 2
+
+class Reminders(replog.Service):
+    @replog.command
+    def start(self) -> None:
+        self.after(datetime.timedelta(days=400), self.remind)
+
+    @replog.command
+    def fail(self) -> None:
+        raise ValueError("a caller sees this")
+
+    @replog.command(internal=True)
+    def remind(self) -> None:
+        raise KeyError("ann")
 
 class Nothing:
     pass
@@ -61,6 +75,15 @@ def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: st
     done = replog("sim", *machines, "--seeds", "1:5", "--replicas", 3, "--membership", "fixed", "--jobs", 1)
     assert done.code == 0, done.out
     assert verdict in done.out
+
+
+def test_a_distant_timer_that_fails_is_reported(replog):
+    command = ("sim", "--state-machine", "module_of_mine:Reminders", "--steps", 200, "--jobs", 1)
+    assert replog(*command, "--seeds", "1:3", "--json").fields["timer_failures"] == {"remind": "KeyError: 'ann'"}
+    for option in ("--seeds", "--replay"):
+        done = replog(*command, option, 1)
+        assert done.code == 0
+        assert re.search("timer remind failed.*KeyError", done.out)
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/guide/state-machines.md"])

@@ -1,0 +1,61 @@
+"""``replog sim --deploy`` with a service whose nodes may refuse the old or the new code."""
+
+import pytest
+from attrs import frozen
+
+import replog
+from replog.sim import run_seed, run_seeds
+
+
+@frozen
+class Row:
+    count: int
+
+
+@frozen
+class WiderRow:
+    count: int
+    extra: int = 0
+
+
+class Old(replog.Service):
+    rows = replog.Table[str, Row]()
+
+    @replog.command
+    def put(self, key: str) -> None:
+        self.rows[key] = Row(1)
+
+
+class UsesNewField(replog.Service):
+    rows = replog.Table[str, WiderRow]()
+
+    @replog.command
+    def put(self, key: str) -> None:
+        self.rows[key] = WiderRow(1, extra=1)
+
+
+class LacksMigration(replog.Service):
+    rows = replog.Table[str, int]()
+
+    @replog.command
+    def put(self, key: str) -> None:
+        self.rows[key] = 1
+
+
+@pytest.mark.parametrize(("replicas", "event"), [(1, "refuses the old code"), (3, "does not match the snapshot")])
+def test_a_node_that_refuses_a_rollback_goes_on_with_the_new_code(replicas, event):
+    machines = {"state_machine": f"{__name__}:Old", "deploy": f"{__name__}:UsesNewField"}
+    for seed in range(200):
+        trace = []
+        result = run_seed(seed, replicas=replicas, changes=False, steps=5000, trace=trace.append, **machines)
+        assert result.violation is None
+        if any(event in line for line in trace):
+            break
+    else:
+        pytest.fail(f"no seed had the event {event!r}")
+    assert result.faults["rollback_refused"] > 0
+
+
+def test_new_code_that_a_node_refuses_is_an_error():
+    with pytest.raises(replog.SchemaChanged, match="LacksMigration"):
+        run_seeds(range(20), state_machine=f"{__name__}:Old", deploy=f"{__name__}:LacksMigration", processes=1)

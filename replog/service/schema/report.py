@@ -92,6 +92,8 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
         yield f"Make the changes above{todo}, and run this check again.{guesses}"
     if not comparison.changes and version == active:
         return
+    target = f"{layout.cls.__module__}:{layout.cls.__name__}"
+    yield f"Compare the behaviour: `replog upgrade rehearse BACKUP --archive FOLDER --state-machine {target}`."
     yield "Restart the nodes with the new code, one at a time. After each, wait until `replog status` says HEALTHY."
     if version > active:
         if state is not None and state.versions.cluster < NEWEST_CLUSTER_VERSION:
@@ -99,7 +101,6 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
         migrated = [name for name, table in layout.tables.items() if layout.is_converted(table, active, version)]
         if migrated or any(".migrate(" in edit.code for edit in edits):
             yield "Upgrade the clients that watch a migrated table."
-        target = f"{layout.cls.__module__}:{layout.cls.__name__}"
         yield f"Try the activation on a backup: `replog upgrade rehearse BACKUP --activate --state-machine {target}`."
         yield f"Run `replog upgrade activate {version}`. This cannot be undone."
     yield "Upgrade the clients."

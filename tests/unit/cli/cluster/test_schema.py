@@ -318,6 +318,12 @@ def test_the_steps_rehearse_every_activation(project: Project) -> None:
     assert re.search(r"rehearse BACKUP --activate --state-machine store:Shop.*\n.*upgrade activate 2", steps)
 
 
+def test_the_steps_compare_results_before_any_node_restarts(project):
+    project.edit(NEEDING_DECLARATIONS["renamed result field"])
+    steps = "\n".join(project.check("--json").fields["steps"])
+    assert steps.index("rehearse BACKUP --archive FOLDER --state-machine store:Shop") < steps.index("Restart the nodes")
+
+
 def test_a_changed_parameter_of_timers_comes_with_advice_for_the_code_that_sets_them(project: Project) -> None:
     project.edit(
         {"name: str) -> None:\n        del self.holds[name]": "key: str) -> None:\n        del self.holds[key]"}

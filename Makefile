@@ -70,7 +70,7 @@ test: lint unit sim sim-shop sim-recipes  ## run lint, unit, 500 simulator seeds
 COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/migration/test_replay.py \
 	tests/unit/backup/test_history.py tests/unit/cli/cluster/test_schema.py \
 	$(addprefix tests/unit/node/,driver/test_driver.py driver/test_repairs.py clients/test_watchers.py clients/test_long_reads.py monitoring/test_methods.py) \
-	$(addprefix tests/unit/service/,test_rejections.py test_atomic.py test_idempotency.py test_failed_timers.py test_table_queries.py test_table_repair.py)
+	$(addprefix tests/unit/service/,test_rejections.py test_atomic.py test_idempotency.py test_failed_timers.py test_data_queries.py test_table_repair.py)
 coverage: env  ## require 95% statement and branch coverage of the core, applier, driver and client session
 	$(BIN)/python -m coverage run --source replog/paxos,replog/apply,replog/client,replog/node -m pytest -q $(COVERING)
 	$(BIN)/python -m tests.repository.covered

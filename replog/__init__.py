@@ -12,9 +12,11 @@ The names of this package are imported on first use, so that command-line tools 
 
 from __future__ import annotations
 
+from . import first_import as first_import
+
 TYPE_CHECKING = False
-"""Defined here so that this module imports nothing: under ``python -m``, a ``typing.py`` in the working directory would
-shadow the standard module (see ``command_start``).
+"""Defined here so that this module does not import ``typing``. Under ``python -m``, a ``typing.py`` in the working
+directory would shadow the standard module (see ``command_start``).
 """
 
 _HOMES = {
@@ -34,10 +36,10 @@ _HOMES = {
     "DataCorrupted": "errors",
     "DecodedEntry": "client",
     "DiskRolledBack": "errors",
-    "Duplicate": "service.index",
+    "Duplicate": "service.tables.index",
     "EmbeddedReplica": "embedding",
     "IdempotencyConflict": "errors",
-    "Index": "service.index",
+    "Index": "service.tables.index",
     "LocalCluster": "local_cluster",
     "LogEntry": "wire.client_messages",
     "LoggedCommand": "client",
@@ -51,7 +53,7 @@ _HOMES = {
     "NotAllowed": "errors",
     "OutcomeUnknown": "errors",
     "Overloaded": "errors",
-    "Page": "service.pages",
+    "Page": "service.tables.pages",
     "Part": "service.service",
     "PermissionDenied": "errors",
     "QueryResult": "client",
@@ -70,7 +72,7 @@ _HOMES = {
     "StateView": "state_machine",
     "StorageError": "errors",
     "StorageFull": "errors",
-    "Table": "service.table",
+    "Table": "service.tables.table",
     "Term": "embedding",
     "TimerState": "state_machine",
     "Timing": "client",
@@ -86,17 +88,17 @@ _HOMES = {
     "ask_query": "client",
     "ask_status": "client",
     "ask_transfer": "client",
-    "command": "service.methods",
+    "command": "service.calls.methods",
     "connect": "client",
     "decode_entry": "client",
     "format_directory": "storage.datadir.create",
     "get_node_status": "client",
-    "invariant": "service.methods",
+    "invariant": "service.calls.methods",
     "load_config": "config",
     "config_from_environment": "config",
     "local_cluster": "local_cluster",
     "open_replica": "embedding",
-    "query": "service.methods",
+    "query": "service.calls.methods",
     "query_node": "client",
     "request_leader_transfer": "client",
     "run_replica": "embedding",
@@ -168,15 +170,15 @@ if TYPE_CHECKING:
     from .local_cluster import LocalCluster as LocalCluster
     from .local_cluster import local_cluster as local_cluster
     from .paxos.ballot import NodeId as NodeId
-    from .service.index import Duplicate as Duplicate
-    from .service.index import Index as Index
-    from .service.methods import command as command
-    from .service.methods import invariant as invariant
-    from .service.methods import query as query
-    from .service.pages import Page as Page
+    from .service.calls.methods import command as command
+    from .service.calls.methods import invariant as invariant
+    from .service.calls.methods import query as query
     from .service.service import Part as Part
     from .service.service import Service as Service
-    from .service.table import Table as Table
+    from .service.tables.index import Duplicate as Duplicate
+    from .service.tables.index import Index as Index
+    from .service.tables.pages import Page as Page
+    from .service.tables.table import Table as Table
     from .state_machine import Command as Command
     from .state_machine import Migration as Migration
     from .state_machine import State as State
@@ -219,26 +221,3 @@ def _version() -> str:
         return version(__name__)
     except PackageNotFoundError:
         return "unknown"
-
-
-def _note_imports() -> tuple[int, frozenset[str], dict[str, object]]:
-    """Return the time, the modules imported so far, and by file the code of the modules that are importing replog.
-
-    The code fingerprint needs them to tell whether a file changed before or after it was imported.
-    """
-    import sys
-    import time
-
-    try:
-        raise RuntimeError
-    except RuntimeError as error:  # ``inspect.currentframe`` takes too long to import
-        frame = error.__traceback__ and error.__traceback__.tb_frame
-    running: dict[str, object] = {}
-    while frame is not None:
-        if frame.f_code.co_name == "<module>":
-            running[frame.f_code.co_filename] = frame.f_code
-        frame = frame.f_back
-    return time.time_ns(), frozenset(sys.modules), running
-
-
-_IMPORTED_AT_NS, _EARLY_MODULES, _RUNNING = _note_imports()

@@ -203,10 +203,6 @@ class StateMachine(abc.ABC):
     ``Command.version`` tells ``apply`` which version is in force.
     """
 
-    _replog_has_long_queries = False
-    """Whether a node may interrupt ``query`` at a read and run it again on a snapshot (``long_queries``)."""
-    _replog_is_service = False
-    """Whether ``query`` answers the built-in queries of a ``Service``."""
     _replog_survives_repairs = False
     """Whether the invariants hold after any repair of a row or timer, so that the simulator may make some."""
     _replog_versions: tuple[int, int] = (1, 1)
@@ -223,18 +219,6 @@ class StateMachine(abc.ABC):
             method = vars(cls).get(name)
             if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
                 raise TypeError(f"{cls.__name__}.{name} must be a plain function: no async def, no yield")
-
-    def _replog_last_calls(self) -> dict[int, int]:
-        """Return when each version of the clients' class last called this instance, in milliseconds since 1970."""
-        return {}
-
-    def _replog_method_name(self, payload: bytes) -> str:
-        """Return the name of the method that a command runs. Logs show it, so it must not contain user data."""
-        return "apply"
-
-    def _replog_key_name(self, key: bytes) -> str:
-        """Return a key of the state as text, for a message."""
-        return f"key {key!r:.200}"
 
     @abc.abstractmethod
     def apply(self, state: Any, command: Command) -> bytes:
@@ -310,14 +294,6 @@ class StateMachine(abc.ABC):
             view: The read-only state between two commands.
         """
         return ()
-
-    def _replog_needs_preparation(self, old: int, new: int) -> bool:
-        """Return whether ``migrate_step`` has work to do before version ``new`` replaces ``old``, as well as after."""
-        return False
-
-    def _replog_activation_problem(self, view: StateView, old: int, new: int) -> str:
-        """Return why version ``new`` must not replace ``old`` on this state, or "". It must be deterministic."""
-        return ""
 
 
 def version_range(machine: StateMachine | type[StateMachine]) -> tuple[int, int]:

@@ -33,7 +33,7 @@ from .node.clients.queries import checked as answer_checked
 from .node.settings import NodeOptions
 from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
-from .service.methods import decode_request
+from .service.calls.methods import decode_request
 from .service.service import Service
 from .state_machine import Command, Migration, StateMachine, version_range
 from .storage.state.memory_store import MemoryStateStore

@@ -29,7 +29,6 @@ from replog.storage.state.interface import BARE_KEY, GENESIS_KEY, StateStore
 
 from . import inspection
 from .change_feed import ChangeFeed
-from .deploys import schema_query
 from .deploys.command_history import CommandHistory
 from .deploys.revealed_record import RevealedRecord
 from .deploys.state_compatibility_check import check_state
@@ -58,6 +57,7 @@ from .execution.traceback_log import TracebackLog
 from .first_release.replay import SWITCH_KEY, FirstReleaseReplay
 from .idempotency_table import NOT_FOUNDED, SUPPORT_QUERY, SUPPORTED
 from .limits import OFFSET_BITS
+from .machine_hooks import hooks_of
 from .metadata import (
     SESSION_PREFIX,
     Meta,
@@ -72,7 +72,6 @@ from .metadata import (
     write_meta,
     write_safe,
 )
-from .repairs import repair_function
 from .sessions.session_handler import SessionHandler
 from .sessions.session_table import SessionOptions, SessionTable
 from .submission_format import (
@@ -130,6 +129,7 @@ class Applier:
         record: RevealedRecord | None = None,
     ) -> None:
         self._machine, self._store, self._log = machine, store, node_log
+        self._hooks = hooks_of(machine)
         self._tracebacks = tracebacks
         meta = read_meta(store)
         self.applied_through, self.log_time_ms = meta.applied_through, meta.log_time_ms
@@ -350,7 +350,7 @@ class Applier:
                 payloads = session_handler.new_payloads(submission, session, run)
                 if payloads is None:
                     continue
-                loop.function = repair_function(self._machine) if is_repair else None
+                loop.function = self._hooks.repair if is_repair else None
                 while payloads:
                     ran = loop.run(session, payloads[: time_slice.left if time_slice.left > 0 else 1], run, time_ms)
                     payloads = payloads[ran:]
@@ -539,16 +539,14 @@ class Applier:
             self.raise_failure()
         assert self._current_steps is None, "a read inside a slot would see a part of it"
         if request == SUPPORT_QUERY:  # it needs no read role, so the state machine must not answer it
-            has_keys = self._machine._replog_is_service and self.versions.cluster >= CLUSTER_VERSION_11
+            has_keys = self._hooks.is_service and self.versions.cluster >= CLUSTER_VERSION_11
             return NOT_FOUNDED if not self.log_time_ms else SUPPORTED if has_keys else b""
-        if request[:1] == b"\xc1" and request.startswith(schema_query.SCHEMA_QUERY):  # the slice saves a call
-            return schema_query.answer_query(self._store, self.local_versions.machine, request)
         if request[: inspection.PREFIX_BYTES] == inspection.REQUEST_PREFIX:
-            return self._reads.read_store(inspection.answer, request, self._machine, self._store, self._timers)
+            node = inspection.Inspected(self._store, self._timers, self._hooks, self.local_versions.machine)
+            return self._reads.read_store(inspection.answer, request, node)
         limit = fixed_stack.get_limit()
         try:
-            machine = self._machine
-            return self._reads.read(machine.query, request, is_interruptible and machine._replog_has_long_queries)
+            return self._reads.read(self._machine.query, request, is_interruptible and self._hooks.has_long_queries)
         except BaseException as error:
             if self._tracebacks is not None and type(error) is not Interrupted:
                 fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
@@ -565,7 +563,7 @@ class Applier:
             Command(payload, slot, offset, submission.session, time_ms, version)
             for offset, payload in enumerate(submission.payloads)
         )
-        apply = repair_function(self._machine) if type(submission) is Repairs else self._machine.apply
+        apply = self._hooks.repair if type(submission) is Repairs else self._machine.apply
         estimate: SpaceEstimate = fixed_stack.in_place(
             lambda: estimate_space(apply, self._store, self._timers, commands)
         )
@@ -663,11 +661,11 @@ class Applier:
     def command_method(self, slot: Slot, offset: int) -> str:
         """Return the name of the method that a recorded call or timer ran, or "" for any other command."""
         payload = self._history.payload(slot, offset)
-        return "" if payload is None else self._machine._replog_method_name(payload)
+        return "" if payload is None else self._hooks.method_name(payload)
 
     def key_name(self, key: bytes) -> str:
         """Return a key of the state as the state machine's author knows it."""
-        return self._machine._replog_key_name(key)
+        return self._hooks.key_name(key)
 
     # --- flush ---
 

@@ -1,4 +1,4 @@
-"""The queries that a node answers in place of the state machine: its kind, stored rows as bytes, and the timers.
+"""The queries that a node answers in place of the state machine: its kind, schema, stored rows and timers.
 
 The answers have user data, so they are queries and not part of the status. Each does a bounded amount of work. Neither
 UTF-8 nor MessagePack uses the first byte of a request. An earlier release passes the request to its state machine,
@@ -7,15 +7,18 @@ which may answer anything, so an answer has a prefix too.
 
 from __future__ import annotations
 
-from typing import Annotated, Final, assert_never
+from collections.abc import Callable, Mapping
+from typing import Annotated, Final, NamedTuple, assert_never
 
 import msgspec
 
-from replog.state_machine import TIMER_NAME_BYTES_MAX, StateMachine
+from replog.state_machine import TIMER_NAME_BYTES_MAX
 from replog.storage.state.interface import StateStore
 
+from .deploys import schema_query
 from .deploys.versions import read_versions
 from .execution.state_access import scan_range
+from .machine_hooks import MachineHooks
 from .repairs import timer_etag
 from .timers import failed_timers
 from .timers.timer_table import TimerTable
@@ -89,19 +92,36 @@ Question = AskSummary | AskRows | AskTimers
 _decode: Final = msgspec.msgpack.Decoder(Question).decode
 
 
-def answer(request: bytes, machine: StateMachine, store: StateStore, timers: TimerTable) -> bytes:
+class Inspected(NamedTuple):
+    """What these queries read. ``machine`` is the state machine's class, as ``module:Class``."""
+
+    store: StateStore
+    timers: TimerTable
+    hooks: MachineHooks
+    machine: str
+
+
+_NAMED_QUERIES: Final[Mapping[bytes, Callable[[bytes, Inspected], bytes]]] = {
+    failed_timers.FAILED_TIMERS_QUERY: lambda request, node: failed_timers.answer_query(node.store),
+    schema_query.SCHEMA_QUERY: lambda request, node: schema_query.answer_query(node.store, node.machine, request),
+}
+"""The queries that have a name after ``REQUEST_PREFIX``, by their first bytes. All others have a ``Question`` there."""
+
+
+def answer(request: bytes, node: Inspected) -> bytes:
     """Answer a request that starts with ``REQUEST_PREFIX``."""
-    if request == failed_timers.FAILED_TIMERS_QUERY:
-        return failed_timers.answer_query(store)
+    for start, answer_query in _NAMED_QUERIES.items():
+        if request.startswith(start):
+            return answer_query(request, node)
     question: Question = _decode(request[PREFIX_BYTES:])
     found: msgspec.Struct
     match question:
         case AskSummary():
-            found = Summary(machine._replog_is_service, read_versions(store).cluster, timers.count)
+            found = Summary(node.hooks.is_service, read_versions(node.store).cluster, node.timers.count)
         case AskRows():
-            found = _rows(question, store)
+            found = _rows(question, node.store)
         case AskTimers():
-            found = _timers(question, machine, timers)
+            found = _timers(question, node.hooks, node.timers)
         case _:
             assert_never(question)
     return ANSWER_PREFIX + msgspec.msgpack.encode(found)
@@ -118,14 +138,14 @@ def _rows(question: AskRows, store: StateStore) -> StoredRows:
     return StoredRows(rows, has_more=False)
 
 
-def _timers(question: AskTimers, machine: StateMachine, timers: TimerTable) -> StoredTimers:
+def _timers(question: AskTimers, hooks: MachineHooks, timers: TimerTable) -> StoredTimers:
     found: list[StoredTimer] = []
     size = 0
     for count, timer in enumerate(timers.scan(question.start, PAGE_ROWS_MAX + 1)):
         if len(found) == question.limit or count == PAGE_ROWS_MAX or size >= _PAGE_BYTES:
             return StoredTimers(found, timer.position)
         size += len(timer.payload)
-        method = machine._replog_method_name(timer.payload)
+        method = hooks.method_name(timer.payload)
         if question.method in ("", method):
             payload = timer.payload[: failed_timers.PAYLOAD_BYTES_KEPT]
             found.append(StoredTimer(timer_etag(timer), timer.at_ms, timer.name, method, payload))

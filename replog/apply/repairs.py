@@ -9,13 +9,11 @@ The reply is empty if the repair was made. Otherwise it is a rejection that hold
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Final, Protocol
+from typing import TYPE_CHECKING, Annotated, Final, Protocol
 
 import msgspec
 
-from replog.state_machine import KEY_BYTES_MAX, TIMER_NAME_BYTES_MAX, Command, StateMachine
+from replog.state_machine import KEY_BYTES_MAX, TIMER_NAME_BYTES_MAX, Command
 
 from .submission_format import first_bytes_of
 
@@ -112,11 +110,6 @@ def timer_etag(timer: Timer | None) -> str:
     if timer is None:
         return ABSENT_ETAG
     return f"{timer.at_ms}-{etag_of(msgspec.msgpack.encode((timer.name, timer.payload)))}"
-
-
-def repair_function(machine: StateMachine) -> Callable[[Any, Command], bytes]:
-    """Return what runs a repair in place of ``apply``. A service or a wrapper has its own."""
-    return getattr(machine, "_replog_repair", None) or partial(apply_repair, None)
 
 
 def apply_repair(repairer: Repairer | None, state: StagedState, command: Command) -> bytes:

@@ -22,8 +22,8 @@ from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.errors import error_text
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.service import row_check
-from replog.service.stored_values import StoredValues
+from replog.service.tools.replay import row_check
+from replog.service.tools.replay.stored_values import StoredValues
 from replog.state_machine import Command, StateMachine, version_range
 from replog.storage.state.interface import StateStore
 

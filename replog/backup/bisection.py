@@ -20,9 +20,9 @@ from replog.apply.metadata import flush
 from replog.apply.offline_replay import UNFLUSHED_KEYS_MAX
 from replog.errors import ConfigError, Refused, error_text
 from replog.paxos.ballot import Slot
-from replog.service.cli_values import closest
 from replog.service.service import Service
-from replog.service.stored_values import layouts_of
+from replog.service.tools.json.cli_values import closest
+from replog.service.tools.replay.stored_values import layouts_of
 from replog.state_machine import StateMachine
 from replog.storage.state.interface import StateStore
 

@@ -24,6 +24,7 @@ import attrs
 import msgspec
 
 from replog.apply.deploys.versions import read_versions
+from replog.apply.machine_hooks import hooks_of
 from replog.errors import ConfigError, Refused
 from replog.paxos.ballot import Slot
 from replog.state_machine import StateMachine
@@ -222,7 +223,7 @@ def _compare(
 
 
 def _method_of(machine: StateMachine, command: CommandTrace) -> str:
-    return "migrate_step" if command.is_migration_step else machine._replog_method_name(command.payload)
+    return "migrate_step" if command.is_migration_step else hooks_of(machine).method_name(command.payload)
 
 
 def _check_old_code(trace: SlotTrace) -> None:

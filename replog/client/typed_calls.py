@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 
 from .arguments import min_slot_checked, timeout_checked
 from .keyed_submits import key_checked, submit_once, submit_once_blocking

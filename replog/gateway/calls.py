@@ -11,10 +11,10 @@ from typing import Final
 from replog.client import Receipt
 from replog.client.keyed_submits import FirstResultUnreadable, submit_once
 from replog.errors import CommandFailed, IdempotencyConflict, Refused, ReplogError
-from replog.service import json_form
-from replog.service.gateway_queries import Answer, Encoded, Refusal, Rejection, Result
-from replog.service.methods import is_rejection
-from replog.service.value_codecs import unpack
+from replog.service.calls.methods import is_rejection
+from replog.service.tools.json import json_form
+from replog.service.tools.queries.gateway_queries import Answer, Encoded, Refusal, Rejection, Result
+from replog.service.values.value_codecs import unpack
 
 from .callers import Caller, lacks_role
 from .connection import ClusterConnection

@@ -12,8 +12,15 @@ import msgspec
 
 from replog.client import Client, Consistency
 from replog.errors import CommandFailed, CommandTooLarge
-from replog.service.gateway_queries import QUERY_PREFIX, Answer, Description, Refusal, Version, piece_digest
-from replog.service.value_codecs import pack
+from replog.service.tools.queries.gateway_queries import (
+    QUERY_PREFIX,
+    Answer,
+    Description,
+    Refusal,
+    Version,
+    piece_digest,
+)
+from replog.service.values.value_codecs import pack
 
 from .problems import Kind, Problem
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from replog.service.gateway_queries import SCHEMA_PATH, Description, MethodDescription, TableDescription
+from replog.service.tools.queries.gateway_queries import SCHEMA_PATH, Description, MethodDescription, TableDescription
 
 from .problems import MEDIA_TYPE, Kind
 from .request_parsing import KEY_PATTERN

@@ -8,7 +8,7 @@ from typing import Any, Final
 from starlette.requests import ClientDisconnect, Request
 
 from replog.client.keyed_submits import KEY_CHARACTERS_MAX
-from replog.service import json_form
+from replog.service.tools.json import json_form
 
 from .problems import Kind, Problem
 

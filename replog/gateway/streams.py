@@ -18,7 +18,7 @@ from starlette.types import Receive, Scope, Send
 from replog.client import Change, Watch, WatchBatch
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import ClusterReplaced, CommandFailed, Overloaded, ReplogError, Unavailable
-from replog.service.gateway_queries import Refusal, Rows
+from replog.service.tools.queries.gateway_queries import Refusal, Rows
 
 from .callers import Authenticate, caller_of, identify
 from .connection import PIECE_BYTES, ClusterConnection

@@ -6,13 +6,13 @@ tables and commands are stored formats: no release may change them.
 
 from replog.service.service import Service
 
-from .kv import KV, Entry, RevisionMismatch
+from .clients.locks_client import Lease
+from .clients.queue_client import Deliveries, Delivery
 from .leases import LeaseLost
-from .locks import Holder, Locks
-from .locks_client import Lease
-from .queue import Job, Queue
-from .queue_client import Deliveries, Delivery
-from .schedules import Schedule
+from .parts.kv import KV, Entry, RevisionMismatch
+from .parts.locks import Holder, Locks
+from .parts.queue import Job, Queue
+from .parts.schedules import Schedule
 
 __all__ = [
     "KV",

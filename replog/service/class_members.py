@@ -12,13 +12,13 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Any, ClassVar, Final
 
-from .annotations import Resolver, type_variables
-from .atomic import Fallback
-from .class_scope import annotations_of, unhide_types
-from .index import Index
-from .method_lookup import METHOD_ATTRIBUTE
-from .methods import ADDED_ATTRIBUTE, MARKER_ATTRIBUTE, Marker, Method, Request
-from .table import RowMigration, Table
+from .calls.method_lookup import METHOD_ATTRIBUTE
+from .calls.methods import ADDED_ATTRIBUTE, MARKER_ATTRIBUTE, Marker, Method, Request
+from .tables.atomic import Fallback
+from .tables.index import Index
+from .tables.table import RowMigration, Table
+from .values.annotations import Resolver, type_variables
+from .values.lazy_annotations import annotations_of, unhide_types
 
 _RESERVED: Final = frozenset({"apply", "query", "violations", "migrate_step", "check_state", "now", "version"})
 _CLASS_CREATION: Final = frozenset({"scope_of", "__init_subclass__", "__new__", "new_class"})

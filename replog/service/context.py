@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
+
+if TYPE_CHECKING:
+    from replog.apply.execution.state_access import Reader, StagedState
 
 
 class Frame(msgspec.Struct, gc=False):
@@ -17,7 +21,7 @@ class Frame(msgspec.Struct, gc=False):
 
     Attributes:
         layout: The ``Layout`` of the class that is running.
-        state: The ``TimerState`` of a command, or the ``StateView`` of a query.
+        state: The state. In a command or migration step it is a ``StagedState``, which ``staged`` returns.
         version: The active version of the service.
         time_ms: Log time, or None in a query.
         upcoming: The ``UpcomingIndexes`` that writes must also maintain, while the next version is being prepared.
@@ -33,7 +37,7 @@ class Frame(msgspec.Struct, gc=False):
     """
 
     layout: Any
-    state: Any
+    state: Reader
     version: int
     time_ms: int | None
     upcoming: Any = None
@@ -45,11 +49,26 @@ class Frame(msgspec.Struct, gc=False):
     replaced_rows: dict[bytes, dict[int, bytes]] = {}
     stored_records: dict[int, Any] | None = None
 
+    @property
+    def staged(self) -> StagedState:
+        """The state of a command or migration step. A query has none."""
+        return self.state  # type: ignore[return-value]
+
 
 running: Final[ContextVar[Frame]] = ContextVar("replog.service")
 
 ITEMS_PER_CHECKPOINT: Final = 256
 """How many items of a collection a query encodes between two checks of its time."""
+
+
+@contextmanager
+def entered(frame: Frame) -> Iterator[Frame]:
+    """Make ``frame`` the running one for the duration of the block."""
+    token = running.set(frame)
+    try:
+        yield frame
+    finally:
+        running.reset(token)
 
 
 def has_cluster_version(version: int) -> bool:
@@ -64,7 +83,7 @@ def has_cluster_version(version: int) -> bool:
 
 def next_id(last: int) -> int:
     """Return the id that follows ``last``. After a restore, it is above all ids that the original cluster gave out."""
-    floor: int = running.get().state.id_floor if has_cluster_version(CLUSTER_VERSION_11) else 0
+    floor: int = running.get().staged.id_floor if has_cluster_version(CLUSTER_VERSION_11) else 0
     return max(last, floor) + 1
 
 
@@ -75,7 +94,7 @@ def allow_on_full_disk() -> None:
     """
     frame = current_frame("a command")
     if frame.time_ms is not None:
-        frame.state.is_allowed_on_full_disk = True
+        frame.staged.is_allowed_on_full_disk = True
 
 
 def with_checkpoints(items: Iterable[Any]) -> Iterable[Any]:
@@ -86,7 +105,7 @@ def with_checkpoints(items: Iterable[Any]) -> Iterable[Any]:
     return _in_steps(iter(items), frame.state)
 
 
-def _in_steps(items: Iterator[Any], view: Any) -> Iterator[Any]:
+def _in_steps(items: Iterator[Any], view: Reader) -> Iterator[Any]:
     while some := list(islice(items, ITEMS_PER_CHECKPOINT)):
         view.checkpoint()
         yield from some

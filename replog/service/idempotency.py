@@ -23,14 +23,15 @@ from typing import Any, Final
 import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
 
-from . import value_codecs
+from .calls.methods import KeyedRequest
 from .class_members import Layout
-from .methods import KeyedRequest
-from .record_codecs import Record
-from .value_codecs import ANY, Shape, pack, representative
+from .values import value_codecs
+from .values.record_codecs import Record
+from .values.value_codecs import ANY, Shape, pack, representative
 
 _HASH_BYTES: Final = 16
 _ARGUMENT_HASH_BYTES: Final = 8
@@ -54,7 +55,7 @@ _decode_fingerprint: Final = msgspec.msgpack.Decoder(_Fingerprint).decode
 
 
 def run_once(
-    request: KeyedRequest, state: Any, layout: Layout, version: int, time_ms: int, run: Callable[[], bytes]
+    request: KeyedRequest, state: StagedState, layout: Layout, version: int, time_ms: int, run: Callable[[], bytes]
 ) -> bytes:
     """Return the recorded reply of the request's key, or call ``run`` and record its reply with its writes."""
     if state.versions.cluster < CLUSTER_VERSION_11:  # the command must fail, as it does in the previous release
@@ -77,7 +78,7 @@ def run_once(
     return FULL_REPLY
 
 
-def _repeat(first: KeyRecord, state: Any) -> bytes:
+def _repeat(first: KeyRecord, state: StagedState) -> bytes:
     if not first.reply:  # the digest does not distinguish this failure from the other replicas' rejection
         raise LookupError(
             "the first call with this idempotency key was rejected, but the node had too many large rejections to keep "

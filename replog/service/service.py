@@ -5,32 +5,38 @@ from __future__ import annotations
 import functools
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime, timedelta
 from time import time_ns
-from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, cast
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.execution.method_counters import BUILT_IN_QUERY, REPAIR_METHOD, UNKNOWN_METHOD
+from replog.apply.execution.state_access import Reader, StagedState
+from replog.apply.machine_hooks import DEFAULT_HOOKS, HookedMachine, MachineHooks
 from replog.apply.repairs import apply_repair
 from replog.errors import Rejected, SchemaChanged
-from replog.state_machine import Command, Migration, StateMachine, StateView, version_range
+from replog.state_machine import Command, Migration, StateView, version_range
 
-from . import caller_version_check, cli_queries, gateway_queries, idempotency, keys, table_queries
-from . import migration as row_migration
-from .annotations import Unresolved
-from .atomic import Fallback, savepoint
+from . import idempotency
+from .calls.methods import KeyedRequest, Method, Request, decode_request, encode_rejection
 from .class_members import Attachable, Layout, scope_of
-from .context import Frame, current_frame, running
-from .converted_methods import add_converted_methods
-from .lost_field_check import check_lost_fields
-from .methods import KeyedRequest, Method, Request, decode_request, encode_rejection
-from .row_loans import check_loans
+from .context import Frame, current_frame, entered, running
 from .schema import deploy_check, table_check
 from .schema import description as descriptions
 from .table_repair import ServiceRepairer
+from .tables.atomic import Fallback, savepoint
+from .tables.row_loans import check_loans
 from .timer_calls import prepare_timer
-from .upcoming_indexes import upcoming_indexes
+from .tools.queries import routes
+from .tools.queries.query_context import QueryContext
+from .values import keys
+from .values.annotations import Unresolved
+from .versions import caller_version_check
+from .versions import migration as row_migration
+from .versions.converted_methods import add_converted_methods
+from .versions.lost_field_check import check_lost_fields
+from .versions.upcoming_indexes import upcoming_indexes
 
 _P = ParamSpec("_P")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -164,7 +170,7 @@ class Part(Scheduling, Attachable):
         super().__setattr__(name, value)
 
 
-class Service(Scheduling, StateMachine):
+class Service(Scheduling, HookedMachine):
     """A state machine written as typed methods over tables. Clients use it through ``Client.call``.
 
     Declare ``Table`` and ``Part`` attributes in the class body, and mark methods with ``command`` and ``query``. An
@@ -178,7 +184,6 @@ class Service(Scheduling, StateMachine):
     """The members of the class."""
     _replog_last_calls_ms: dict[int, int]
     """The time of each client version's last call, for ``replog upgrade status``. No result depends on it."""
-    _replog_has_long_queries = _replog_is_service = True
 
     def __init_subclass__(
         cls, *, previous: type[Service] | None = None, drops: Sequence[str] = (), **arguments: Any
@@ -207,51 +212,38 @@ class Service(Scheduling, StateMachine):
     def __setattr__(self, name: str, value: object) -> None:
         raise _refuse_assignment(self, name)
 
-    def apply(self, state: Any, command: Command) -> bytes:
+    def apply(self, state: StagedState, command: Command) -> bytes:
         """Run the command that the payload names. replog calls this; do not override it."""
         return _dispatch(self, state, command.payload, command.version, command.time_ms, not command.session)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         """Run the query that the request names. replog calls this; do not override it."""
-        version = _active_version(self._replog_layout, view)
+        reader: Reader = view  # type: ignore[assignment]
+        version = _active_version(self._replog_layout, reader)
         if request[2:3] == b"?" and (decoded := decode_request(request)).method.startswith("?"):
-            view.method = BUILT_IN_QUERY  # type: ignore[attr-defined]
-            if decoded.method == table_queries.METHOD:
-                with _entered(_reading(self, view)) as frame:
-                    return table_queries.answer(frame, decoded.arguments)
-            run_query = functools.partial(_dispatch, self, view, version=version, time_ms=None)
-            if decoded.method.startswith(gateway_queries.QUERY_PREFIX):
-                return gateway_queries.answer(_reading(self, view), self._replog_layout, decoded, run_query)
-            return cli_queries.answer(self._replog_layout, version, decoded, run_query)
-        return _dispatch(self, view, request, version, None)
+            reader.method = BUILT_IN_QUERY
+            run_query = functools.partial(_dispatch, self, reader, version=version, time_ms=None)
+            return routes.answer(QueryContext(self._replog_layout, _reading(self, view), run_query), decoded)
+        return _dispatch(self, reader, request, version, None)
 
-    def _replog_last_calls(self) -> dict[int, int]:
-        return self._replog_last_calls_ms.copy()
+    def _replog_hooks(self) -> MachineHooks:
+        layout = self._replog_layout
+        return MachineHooks(
+            is_service=True,
+            has_long_queries=True,
+            repair=functools.partial(_repair, layout),
+            needs_preparation=lambda old, new: bool(layout.at(new).rebuilt_indexes(old, new)),
+            activation_problem=lambda view, old, new: deploy_check.activation_problem(view, layout, old, new),
+            method_name=_method_name,
+            key_name=_key_name,
+            last_calls_ms=self._replog_last_calls_ms.copy,
+        )
 
-    def _replog_repair(self, state: Any, command: Command) -> bytes:
-        layout, version, state.method = self._replog_layout, command.version, REPAIR_METHOD
-        upcoming = upcoming_indexes(layout, state.versions)
-        with _entered(Frame(layout.at(version), state, version, command.time_ms, upcoming)) as frame:
-            return apply_repair(ServiceRepairer(frame), state, command)
-
-    def _replog_method_name(self, payload: bytes) -> str:
-        try:
-            return decode_request(payload).method or "apply"
-        except ValueError:  # the timer was set by a plain state machine that this service has replaced
-            return "apply"
-
-    def _replog_key_name(self, key: bytes) -> str:
-        table, _, encoded = key.partition(b"/")
-        try:
-            return f"{table.decode()}[{keys.decode(encoded)!r:.200}]"
-        except (ValueError, ArithmeticError, TypeError):  # a migration's own key, or a shortened index entry
-            return super()._replog_key_name(key)
-
-    def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
+    def migrate_step(self, state: StagedState, migration: Migration) -> bytes | None:  # type: ignore[override]
         """Rewrite some rows and index entries for a new version. replog calls this; do not override it."""
         layout = self._replog_layout
         upcoming = upcoming_indexes(layout, state.versions)
-        with _entered(Frame(layout.at(migration.version), state, migration.version, migration.time_ms)) as frame:
+        with entered(Frame(layout.at(migration.version), state, migration.version, migration.time_ms)) as frame:
             if upcoming is not None:
                 cursor = row_migration.preparation_step(frame, upcoming, migration.cursor)
                 old, new = migration.from_version, migration.version
@@ -260,17 +252,11 @@ class Service(Scheduling, StateMachine):
                 return cursor
             return row_migration.migrate_step(frame, migration.from_version, migration.cursor)
 
-    def _replog_needs_preparation(self, old: int, new: int) -> bool:
-        return bool(self._replog_layout.at(new).rebuilt_indexes(old, new))
-
-    def _replog_activation_problem(self, view: StateView, old: int, new: int) -> str:
-        return deploy_check.activation_problem(view, self._replog_layout, old, new)
-
     def check_state(self, view: StateView, description: bytes | None) -> bytes:
         """Check that this code fits the stored rows and pending timers. replog calls this; do not override it."""
         stored = None if description is None else descriptions.decode(description)
         if stored is not None:
-            with _entered(_reading(self, view)) as frame:
+            with entered(_reading(self, view)) as frame:
                 deploy_check.check_deploy(frame, self._replog_layout, stored.at(frame.version))
         return descriptions.encode(descriptions.describe(self._replog_layout, stored))
 
@@ -280,7 +266,7 @@ class Service(Scheduling, StateMachine):
 
     def _replog_violations(self, view: StateView, only: str = "") -> list[str] | None:
         """Check all invariants, or the one named ``only``. Return None if the active version's class has none such."""
-        with _entered(_reading(self, view)) as frame:
+        with entered(_reading(self, view)) as frame:
             service = _instance(self, frame.layout)
             found = [
                 _violations(name, check, service if part is None else part)
@@ -302,13 +288,14 @@ def _compile(layout: Layout) -> None:
     caller_version_check.check_methods(layout)
 
 
-def _active_version(layout: Layout, view: Any) -> int:
-    return layout.version if layout.oldest == layout.version else max(layout.oldest, int(view.versions.machine))
+def _active_version(layout: Layout, view: Reader) -> int:
+    return layout.version if layout.oldest == layout.version else max(layout.oldest, view.versions.machine)
 
 
 def _reading(service: Service, view: StateView) -> Frame:
-    version = _active_version(service._replog_layout, view)
-    return Frame(service._replog_layout.at(version), view, version, None)
+    reader: Reader = view  # type: ignore[assignment]
+    version = _active_version(service._replog_layout, reader)
+    return Frame(service._replog_layout.at(version), reader, version, None)
 
 
 def _instance(service: Service, layout: Layout) -> Any:
@@ -319,7 +306,7 @@ def _instance(service: Service, layout: Layout) -> Any:
     return service if layout is service._replog_layout else object.__new__(layout.cls)
 
 
-def _method_for(layout: Layout, request: Request, state: Any, version: int, is_timer: bool) -> Method:
+def _method_for(layout: Layout, request: Request, state: Reader, version: int, is_timer: bool) -> Method:
     """Return the form of the method that runs for this caller."""
     if is_timer:
         return layout.timer_method(request, version)
@@ -331,7 +318,7 @@ def _method_for(layout: Layout, request: Request, state: Any, version: int, is_t
 
 
 def _dispatch(
-    service: Service, state: Any, data: bytes, version: int, time_ms: int | None, is_timer: bool = False
+    service: Service, state: Reader, data: bytes, version: int, time_ms: int | None, is_timer: bool = False
 ) -> bytes:
     """Run a command or query, and return its result or rejection as a reply. ``time_ms`` is None for a query."""
     state.method = UNKNOWN_METHOD
@@ -340,7 +327,7 @@ def _dispatch(
         if request.method in layout.methods:  # a repeat is counted without running it
             state.method = request.method
         run = functools.partial(_dispatch, service, state, request.inner, version, time_ms, is_timer)
-        return idempotency.run_once(request, state, layout, version, time_ms, run)
+        return idempotency.run_once(request, cast(StagedState, state), layout, version, time_ms, run)
     if (caller := request.version) > 0 and not is_timer:
         last_calls_ms = service._replog_last_calls_ms
         if caller <= layout.version or caller in last_calls_ms or len(last_calls_ms) < CLIENT_VERSIONS_MAX:
@@ -369,7 +356,7 @@ def _dispatch(
         if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:
             raise  # no caller could receive the rejection, so it is reported like any other failure
         if is_logged:
-            state.reject()
+            frame.staged.reject()
         else:
             state.has_method_rejected = True
         return encode_rejection(rejection, version)
@@ -377,13 +364,26 @@ def _dispatch(
         running.reset(token)
 
 
-@contextmanager
-def _entered(frame: Frame) -> Iterator[Frame]:
-    token = running.set(frame)
+def _repair(layout: Layout, state: StagedState, command: Command) -> bytes:
+    version, state.method = command.version, REPAIR_METHOD
+    upcoming = upcoming_indexes(layout, state.versions)
+    with entered(Frame(layout.at(version), state, version, command.time_ms, upcoming)) as frame:
+        return apply_repair(ServiceRepairer(frame), state, command)
+
+
+def _method_name(payload: bytes) -> str:
     try:
-        yield frame
-    finally:
-        running.reset(token)
+        return decode_request(payload).method or "apply"
+    except ValueError:  # the timer was set by a plain state machine that this service has replaced
+        return "apply"
+
+
+def _key_name(key: bytes) -> str:
+    table, _, encoded = key.partition(b"/")
+    try:
+        return f"{table.decode()}[{keys.decode(encoded)!r:.200}]"
+    except (ValueError, ArithmeticError, TypeError):  # a migration's own key, or a shortened index entry
+        return DEFAULT_HOOKS.key_name(key)
 
 
 def _with_tables(violations: Callable[[Any, StateView], Iterable[str]]) -> Any:
@@ -391,7 +391,7 @@ def _with_tables(violations: Callable[[Any, StateView], Iterable[str]]) -> Any:
 
     @functools.wraps(violations)
     def wrapper(self: Service, view: StateView) -> Iterable[str]:
-        with _entered(_reading(self, view)):
+        with entered(_reading(self, view)):
             found = violations(self, view)
             return list(found) if isinstance(found, Iterator) else found
 

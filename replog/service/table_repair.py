@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from replog.apply.repairs import RepairRefused, RowRepair
 
+from .calls.methods import decode_request
 from .context import Frame
-from .index import COPY, Duplicate
-from .methods import decode_request
-from .table import Table
+from .tables.index import COPY, Duplicate
+from .tables.table import Table
 
 _ADVICE_ATTRIBUTE: Final = "_replog_repair_with"
 

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 
+from .calls.method_lookup import method_of
+from .calls.methods import Method, decode_request, with_version
 from .context import Frame
-from .converted_methods import ConvertedMethod
-from .method_lookup import method_of
-from .methods import Method, decode_request, with_version
-from .value_codecs import Shape
+from .values.value_codecs import Shape
+from .versions.converted_methods import ConvertedMethod
 
 _NAME_BYTES_MAX: Final = 256
 
@@ -86,5 +86,5 @@ def _cancel_earlier(
     except Exception:  # the earlier version cannot express this call, so it has set no such timer
         return
     # A cancellation enters the digest. Code that no longer has the earlier form must write the same.
-    if is_same_call and earlier_name != name and frame.state.has_timer(_shortened(earlier_name)):
+    if is_same_call and earlier_name != name and frame.staged.has_timer(_shortened(earlier_name)):
         frame.state.cancel(_shortened(earlier_name))

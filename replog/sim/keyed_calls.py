@@ -10,10 +10,10 @@ from typing import Final
 
 from replog.apply.idempotency_table import encode_keyed
 from replog.errors import Rejected
-from replog.service.methods import command, query
+from replog.service.calls.methods import command, query
 from replog.service.service import Service
-from replog.service.table import Table
-from replog.service.value_codecs import pack
+from replog.service.tables.table import Table
+from replog.service.values.value_codecs import pack
 
 _OPERATIONS_IN_PLAY: Final = 6
 _CONFLICT_RATE: Final = 0.1

@@ -18,11 +18,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from replog.errors import ConfigError
-from replog.service import constraints, value_codecs
-from replog.service.methods import Method
-from replog.service.record_codecs import Record
+from replog.service.calls.methods import Method
 from replog.service.service import Service
-from replog.service.value_codecs import Mismatch, Shape, pack
+from replog.service.values import constraints, value_codecs
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import Mismatch, Shape, pack
 
 SIMULATION_START: Final = datetime(2025, 12, 1, tzinfo=UTC)
 """The log time at which a simulation starts."""

@@ -28,10 +28,10 @@ from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.sessions.session_table import SessionOptions
 from replog.errors import CommandFailed, error_text
 from replog.paxos.ballot import Slot
-from replog.service.methods import Method, decode_request
-from replog.service.record_codecs import Keyed, Record
+from replog.service.calls.methods import Method, decode_request
 from replog.service.service import Service
-from replog.service.value_codecs import pack
+from replog.service.values.record_codecs import Keyed, Record
+from replog.service.values.value_codecs import pack
 from replog.state_machine import Command
 from replog.storage.state.memory_store import MemoryStateStore
 

@@ -20,6 +20,7 @@ import msgspec
 
 from replog.apply.execution.fixed_stack import FRAMES
 from replog.apply.loader import call_user_code, load_state_machine
+from replog.apply.machine_hooks import HookedMachine, MachineHooks
 from replog.apply.machine_wrapper import MachineWrapper
 from replog.errors import ConfigError
 from replog.service.service import Service
@@ -46,16 +47,17 @@ class Workload(Protocol):
         """Return a query for ``client`` to send."""
 
 
-class Register(StateMachine, version=2):
+class Register(HookedMachine, version=2):
     """The built-in state machine: named registers that count their writes, so a command applied twice is visible.
 
     Version 2 marks its replies. Its migration takes five steps, checks their order, and sometimes raises.
     """
 
-    _replog_has_long_queries = True
-
     def __init__(self) -> None:
         self._failures = 0
+
+    def _replog_hooks(self) -> MachineHooks:
+        return MachineHooks(has_long_queries=True)
 
     def apply(self, state: TimerState, command: Command) -> bytes:
         if command.payload.startswith(b"@"):

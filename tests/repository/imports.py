@@ -18,13 +18,25 @@ def module_of(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
+def _is_module(name: str) -> bool:
+    """Return whether a dotted name is a module of the library. ``replog.local_cluster`` is also a function."""
+    path = ROOT.joinpath(*name.split("."))
+    return name.startswith("replog.") and (path.with_suffix(".py").exists() or (path / "__init__.py").exists())
+
+
+def source_of(path: Path, node: ast.ImportFrom) -> str:
+    """Return the absolute name after ``from`` in an import of the file ``path``."""
+    package = path.relative_to(ROOT).parts[:-1]
+    base = package[: len(package) - node.level + 1] if node.level else ()
+    return ".".join((*base, *(node.module.split(".") if node.module else ())))
+
+
 def imported_modules(path: Path, *, is_typing_left_out: bool = False) -> set[str]:
     """Return the absolute names of all modules that ``path`` imports, including lazy imports.
 
     With ``is_typing_left_out``, imports that only the type checker sees are omitted.
     """
     tree = ast.parse(path.read_text())
-    package = path.relative_to(ROOT).with_suffix("").parts[:-1]
     for_types: set[ast.AST] = set()
     if is_typing_left_out:
         for node in ast.walk(tree):
@@ -37,9 +49,8 @@ def imported_modules(path: Path, *, is_typing_left_out: bool = False) -> set[str
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
-            base = package[: len(package) - node.level + 1] if node.level else ()
-            module = ".".join((*base, *(node.module.split(".") if node.module else ())))
+            module = source_of(path, node)
             found.add(module)
-            if node.module is None or node.level:
-                found.update(f"{module}.{alias.name}" for alias in node.names)
+            names = {f"{module}.{alias.name}" for alias in node.names}
+            found.update(name for name in names if node.level or _is_module(name))
     return found

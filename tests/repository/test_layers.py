@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 from graphlib import CycleError, TopologicalSorter
@@ -9,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from .imports import ROOT, files, imported_modules, module_of
+import replog
+
+from .imports import ROOT, files, imported_modules, module_of, source_of
 
 LAYERS = (
-    ("errors", "paxos", "admin_http", "histogram", "command_start"),
+    ("errors", "paxos", "admin_http", "histogram", "command_start", "first_import", "moved_modules"),
     ("process", "state_machine", "text_file_decoding"),
     ("storage", "ports"),
     ("apply",),
@@ -46,6 +49,12 @@ INNER_LAYERS = {
         ("service_workload",), ("scheduler", "disk", "workload"), ("checkers", "network"), ("host", "shrinking"),
         ("clients", "faults"), ("swarm",), ("leases",), ("runner",),
     ),
+    "replog.service": (
+        ("context",), ("values",), ("tables", "calls"), ("class_members",), ("schema", "table_repair", "idempotency"),
+        ("versions",), ("timer_calls",), ("tools",), ("service",),
+    ),
+    "replog.service.tools": (("json",), ("queries", "replay", "schema_report")),
+    "replog.recipes": (("job", "leases"), ("clients",), ("parts",)),
     "replog.cli": (("support",), ("node",), ("cluster", "data")),
     "shop_sm": (
         ("commands",), ("results", "answers"), ("model",), ("handlers", "client"), ("shop", "tools"), ("web",),
@@ -70,11 +79,7 @@ EXCEPTIONS = {
 }
 """Files outside the library that import its internal modules, with the reason."""
 
-MODULES = {
-    module_of(path): path
-    for path in files("replog", "shop_sm")
-    if path.parent != ROOT / "replog" or path.stem != "__init__"
-}
+MODULES = {module_of(path): path for path in files("replog", "shop_sm")}
 
 
 def _project_imports(path: Path) -> set[str]:
@@ -107,9 +112,50 @@ def test_imports_point_to_lower_layers(package: str, layers: tuple[tuple[str, ..
     assert not violations
 
 
+def test_no_module_imports_a_name_from_the_top_of_the_library() -> None:
+    """``replog/__init__.py`` exports names of every layer, so such an import would hide the layer that it uses."""
+    violations = [
+        (module_of(path), alias.name)
+        for path in files("replog")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.ImportFrom) and source_of(path, node) == "replog"
+        for alias in node.names
+        if f"replog.{alias.name}" not in MODULES and alias.name != "__version__"
+    ]
+    assert not violations
+
+
+def test_the_top_of_the_library_imports_only_what_its_table_names() -> None:
+    """The table's modules are imported late, so the source shows them only in the imports for the type checker."""
+    top = ROOT / "replog/__init__.py"
+    assert imported_modules(top, is_typing_left_out=True) & MODULES.keys() == {"replog", "replog.first_import"}
+    assert _project_imports(top) >= {f"replog.{home}" for home in replog._HOMES.values()}
+
+
+def test_code_that_runs_in_apply_does_not_use_the_tools() -> None:
+    """Only ``Service.query`` reaches them, through the table of built-in queries."""
+    used = {
+        (module_of(path), name)
+        for path in files("replog/apply", "replog/service", "replog/recipes")
+        if _child("replog.service", module_of(path)) != "tools"
+        for name in _project_imports(path)
+        if _child("replog.service", name) == "tools"
+    }
+    queries = "replog.service.tools.queries"
+    assert used == {("replog.service.service", queries + name) for name in ("", ".routes", ".query_context")}
+    users = {
+        function.name
+        for function in ast.walk(ast.parse(MODULES["replog.service.service"].read_text()))
+        if isinstance(function, ast.FunctionDef)
+        if any(isinstance(node, ast.Name) and node.id in ("routes", "QueryContext") for node in ast.walk(function))
+    }
+    assert users == {"query"}
+
+
 def test_there_is_no_import_cycle() -> None:
     """Imports for the type checker count too."""
-    graph = {module: _project_imports(path) for module, path in MODULES.items()}
+    # ``from replog import blocking`` names the top package but uses none of its names, which another test checks.
+    graph = {module: _project_imports(path) - {"replog"} for module, path in MODULES.items()}
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
@@ -132,10 +178,10 @@ def test_the_library_does_not_import_its_users() -> None:
 
 
 def test_imports_are_lazy() -> None:
-    """``import replog`` loads no submodule, and the client loads no node, store or service codec."""
+    """``import replog`` loads only one small module, and the client loads no node, store or service codec."""
     program = "import sys, replog; print(*sys.modules); import replog.client; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     top_level, client = (set(line.split()) for line in done.stdout.splitlines())
-    assert not {name for name in top_level if name.startswith("replog.")}
+    assert {name for name in top_level if name.startswith("replog.")} == {"replog.first_import"}
     unwanted = {"lmdb", "structlog", "rich", "cyclopts", "replog.node", "replog.storage.log", "replog.storage.state"}
-    assert not client & {*unwanted, "replog.service.annotations"}
+    assert not client & {*unwanted, "replog.service.values.annotations"}

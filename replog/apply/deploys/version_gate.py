@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from replog.apply.execution.command_loop import CommandLoop, SlotRun
 from replog.apply.execution.state_access import Reader
+from replog.apply.machine_hooks import hooks_of
 from replog.apply.submission_format import (
     ActivateCluster,
     ActivateMachine,
@@ -77,6 +78,7 @@ class VersionGate:
         self, machine: StateMachine, store: StateStore, loop: CommandLoop, stored_version: int, founding_version: int
     ) -> None:
         self._machine, self._store, self._loop = machine, store, loop
+        self._hooks = hooks_of(machine)
         name = f"{machine.__class__.__module__}:{machine.__class__.__qualname__}"
         self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, stored_version)
         self.versions = read_versions(store)
@@ -99,7 +101,7 @@ class VersionGate:
         if not self.versions.machine < version <= self.local.machine_max:
             return ""
         with closing(Reader(self._store)) as view:
-            return self._machine._replog_activation_problem(view, self.versions.machine, version)
+            return self._hooks.activation_problem(view, self.versions.machine, version)
 
     # --- entries ---
 
@@ -183,9 +185,7 @@ class VersionGate:
             return versions
         if versions.cluster >= CLUSTER_VERSION_11 and self.activation_problem(version):
             return versions  # the state has changed since the leader checked it
-        if versions.cluster >= CLUSTER_VERSION_11 and self._machine._replog_needs_preparation(
-            versions.machine, version
-        ):
+        if versions.cluster >= CLUSTER_VERSION_11 and self._hooks.needs_preparation(versions.machine, version):
             return replace(versions, migration=MigrationProgress(versions.machine, prepared_for=version))
         return replace(versions, machine=version, migration=MigrationProgress(versions.machine))
 

@@ -44,7 +44,7 @@ from replog.apply.timers.timer_table import WRITTEN_TAG
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
 from replog.process.resource_limits import COMMAND_MEMORY_BYTES, has_memory
-from replog.state_machine import Command, State, StateMachine
+from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import StateStore
 
 from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
@@ -208,7 +208,7 @@ class CommandLoop:
     ) -> None:
         self._machine = machine
         self._late_imports = late_imports_of(machine.__class__)
-        self.function: Callable[[State, Command], bytes] | None = None
+        self.function: Callable[[StagedState, Command], bytes] | None = None
         """Replaces the state machine's ``apply``, for repairs and during ``run_without_session``."""
         self._store = store
         self.snapshots = Snapshots(store)
@@ -347,7 +347,7 @@ class CommandLoop:
         return offset - first_offset
 
     def run_without_session(
-        self, function: Callable[[State, Command], bytes], payload: bytes, run: SlotRun, time_ms: int
+        self, function: Callable[[StagedState, Command], bytes], payload: bytes, run: SlotRun, time_ms: int
     ) -> Generator[bool, None, tuple[bytes, bool]]:
         """Run ``function`` like a command that has no client, such as a migration step. It takes an offset in the slot.
 

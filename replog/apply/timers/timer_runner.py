@@ -8,6 +8,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.execution.command_loop import CommandLoop, SlotRun
 from replog.apply.execution.time_slice import TimeSlice
 from replog.apply.limits import TIMERS_PER_SLOT_MAX
+from replog.apply.machine_hooks import hooks_of
 from replog.apply.sessions.session_table import Session
 from replog.state_machine import StateMachine
 from replog.storage.state.interface import StateStore
@@ -22,7 +23,7 @@ class TimerRunner:
     def __init__(
         self, machine: StateMachine, store: StateStore, timers: TimerTable, loop: CommandLoop, time_slice: TimeSlice
     ) -> None:
-        self._machine, self._store = machine, store
+        self._hooks, self._store = hooks_of(machine), store
         self._timers, self._loop, self._time_slice = timers, loop, time_slice
         self.fired = self.failed = 0
         self.late_ms = 0
@@ -43,7 +44,7 @@ class TimerRunner:
                 return
             run.digest.note(FIRED_TAG, timer.name, timer.at_ms)
             session = Session(0, b"")  # no client has this key, and the session table never holds the reply
-            run.timer = self._machine._replog_method_name(timer.payload)
+            run.timer = self._hooks.method_name(timer.payload)
             while not loop.run(session, [timer.payload], run, time_ms):
                 yield False  # retry after a MemoryError or RecursionError
             if run.failed:

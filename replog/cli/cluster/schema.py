@@ -21,8 +21,8 @@ from replog.errors import ConfigError, Refused
 if TYPE_CHECKING:
     from replog.cli.support.cluster_state import ClusterState
     from replog.service.class_members import Layout
-    from replog.service.schema.report import Report
-    from replog.service.schema.schema_file import Deployed
+    from replog.service.tools.schema_report.report import Report
+    from replog.service.tools.schema_report.schema_file import Deployed
 
 _HEADINGS: Final = {
     "add above": "Add above the class {name}:",
@@ -54,8 +54,8 @@ def check(
         file: A file written by `replog schema dump`. Without it, the command asks the cluster.
         state_machine: The new code.
     """
-    from replog.service.schema.comparison import Change
-    from replog.service.schema.report import Report, compare
+    from replog.service.tools.schema_report.comparison import Change
+    from replog.service.tools.schema_report.report import Report, compare
 
     source = "the cluster" if file is None else str(file)
     deployed = None if file is None else _read(file)
@@ -99,8 +99,8 @@ def dump(
         state_machine: The code to describe, at its newest version. Without it, the command describes the active version
             of the cluster.
     """
-    from replog.service.schema import schema_file
     from replog.service.schema.description import schema_at
+    from replog.service.tools.schema_report import schema_file
 
     if state_machine:
         layout = _layout_of(state_machine)
@@ -138,7 +138,7 @@ def _is_refused_declaration(error: BaseException | None) -> bool:
 
 
 def _read(file: Path) -> Deployed:
-    from replog.service.schema import schema_file
+    from replog.service.tools.schema_report import schema_file
     from replog.text_file_decoding import read_text
 
     try:

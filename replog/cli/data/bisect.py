@@ -30,7 +30,7 @@ from replog.paxos.ballot import Slot
 
 if TYPE_CHECKING:
     from replog.backup.bisection import Culprit
-    from replog.service.stored_values import StoredValues
+    from replog.service.tools.replay.stored_values import StoredValues
 
 _SHOWN_MAX = 10
 
@@ -64,7 +64,7 @@ def bisect(
 
     from replog.backup.bisection import Bisection, invariant_names
     from replog.backup.write_journal import journaled_replay
-    from replog.service.stored_values import StoredValues
+    from replog.service.tools.replay.stored_values import StoredValues
 
     machine = load_machine(state_machine)
     names = invariant_names(machine, invariant)

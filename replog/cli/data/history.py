@@ -53,7 +53,7 @@ def history(
 
     from replog.apply.deploys.versions import read_versions
     from replog.backup.write_journal import journaled_replay
-    from replog.service.stored_values import StoredValues
+    from replog.service.tools.replay.stored_values import StoredValues
 
     machine = load_machine(state_machine)
     values = StoredValues(machine)

@@ -131,7 +131,7 @@ def _check_method(method: str, names: list[str] | None) -> None:
     """Raise ``ConfigError`` if the service has no method that matches."""
     from fnmatch import fnmatchcase
 
-    from replog.service.cli_values import closest
+    from replog.service.tools.json.cli_values import closest
 
     if names is not None and not any(fnmatchcase(name, method) for name in names):
         advice = closest(method, names) or "; `replog call` lists the methods."

@@ -19,7 +19,7 @@ from replog.errors import ConfigError
 if TYPE_CHECKING:
     from replog.backup.activation_rehearsal import Activation
     from replog.backup.upgrade_rehearsal import Difference, Rehearsal
-    from replog.service.stored_values import StoredValues
+    from replog.service.tools.replay.stored_values import StoredValues
 
 _SHOWN_BYTES_MAX = 200
 _SHOWN_KEYS_MAX = 10
@@ -63,7 +63,7 @@ def rehearse(
     import attrs
 
     from replog.backup import upgrade_rehearsal
-    from replog.service.stored_values import StoredValues
+    from replog.service.tools.replay.stored_values import StoredValues
     from replog.state_machine import version_range
 
     has_old_code = bool(old_state_machine or old_path or old_python)
@@ -159,7 +159,7 @@ def _print(result: Rehearsal, decoded: dict[str, Any] | None, values: StoredValu
 
 
 def _print_call(difference: Difference, decoded: dict[str, Any]) -> None:
-    from replog.service.stored_values import as_text, call_text
+    from replog.service.tools.replay.stored_values import as_text, call_text
 
     if difference.is_migration_step:
         print_line(f"DIFFERENT: the migration step in slot {difference.slot:,}")
@@ -196,7 +196,7 @@ def _print_bytes(difference: Difference, payload: bytes) -> None:
 
 
 def _print_timers(difference: Difference, values: StoredValues) -> None:
-    from replog.service.stored_values import call_text
+    from replog.service.tools.replay.stored_values import call_text
     from replog.wire.status import format_moment
 
     def call(payload: bytes) -> str:
@@ -214,7 +214,7 @@ def _print_timers(difference: Difference, values: StoredValues) -> None:
 
 
 def _print_activation(activation: Activation, values: StoredValues) -> None:
-    from replog.service.stored_values import as_text
+    from replog.service.tools.replay.stored_values import as_text
 
     if activation.from_version == activation.version:
         print_line(f"activated    nothing: version {activation.version} is in force already")

@@ -90,7 +90,7 @@ def get(
         key: The key as JSON, except that strings, dates, UUIDs and enum members need no quotes. Put `--` before a key
             that starts with a dash.
     """
-    from replog.service.stored_values import only_key
+    from replog.service.tools.replay.stored_values import only_key
 
     async def ask(reader: DataReader) -> Row | None:
         if key is None and await reader.is_service():

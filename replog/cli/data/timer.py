@@ -121,8 +121,8 @@ def _stored_arguments(timer: FailedTimer) -> dict[str, Any] | None:
     """
     from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT
     from replog.client.data.data_reader import bytes_text
-    from replog.service.json_form import untyped_to_json
-    from replog.service.methods import decode_request
+    from replog.service.calls.methods import decode_request
+    from replog.service.tools.json.json_form import untyped_to_json
 
     try:
         return {name: untyped_to_json(value) for name, value in decode_request(timer.payload).arguments.items()}

@@ -30,8 +30,8 @@ from .dev_gateway import DevGateway, gateway_obstacle
 if TYPE_CHECKING:
     from rich.console import Group
 
-    from replog import LocalCluster
     from replog.client.admin.cluster_report import ClusterReport
+    from replog.local_cluster import LocalCluster
 
 REPLICAS_MAX = 9
 LOOK_INTERVAL_S = 0.5
@@ -120,8 +120,8 @@ class _Plan:
 async def _dev(plan: _Plan, is_json: bool) -> None:
     import trio
 
-    from replog import local_cluster
     from replog.cli_kit.signals import stopped_by_signals
+    from replog.local_cluster import local_cluster
 
     tracebacks = TracebackReader(plan.data_dir)
     with stopped_by_signals():

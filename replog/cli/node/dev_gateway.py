@@ -10,12 +10,12 @@ from .gateway import GATEWAY_PORT, local_caller
 if TYPE_CHECKING:
     import trio
 
-    from replog import StateMachine
+    from replog.state_machine import StateMachine
 
 
 def gateway_obstacle(machine: StateMachine, *, is_secured: bool) -> str:
     """Return why a development cluster gets no gateway, or ""."""
-    from replog import Service
+    from replog.service.service import Service
 
     if not isinstance(machine, Service):
         return f"{type(machine).__name__} is not a replog.Service"

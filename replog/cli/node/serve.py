@@ -25,10 +25,10 @@ from replog.command_start import end_at_once
 from replog.errors import ConfigError, ReplogError, StorageError
 
 if TYPE_CHECKING:
-    from replog import StateMachine
     from replog.node.recording.recorder import Recorder
     from replog.node.server import Node
     from replog.node.settings import ReplicaConfig
+    from replog.state_machine import StateMachine
 
 RECORD_BYTES_MAX = 64 * 2**20
 

@@ -11,7 +11,7 @@ from replog.apply.deploys.schema_query import PAGE_ITEMS_MAX, SCHEMA_QUERY, Sche
 from replog.blocking import Client
 from replog.errors import CommandFailed, Refused
 from replog.service.schema import description
-from replog.service.schema.schema_file import Deployed
+from replog.service.tools.schema_report.schema_file import Deployed
 
 _FIRST_PAGE_ITEMS: Final = 16
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final, Literal
 
-from replog.service.json_form import dumps
+from replog.service.tools.json.json_form import dumps
 
 Format = Literal["jsonl", "csv"]
 

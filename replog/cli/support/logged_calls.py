@@ -21,10 +21,10 @@ from replog.apply.submission_format import Commands, MalformedSubmission, Repair
 from replog.client.data.data_reader import DataReader
 from replog.errors import CommandFailed, ReplogError
 from replog.paxos.values import Batch, MalformedValue, decode_value
-from replog.service import keys
-from replog.service.json_form import untyped_to_json
-from replog.service.methods import decode_request
-from replog.service.value_codecs import INT, pack
+from replog.service.calls.methods import decode_request
+from replog.service.tools.json.json_form import untyped_to_json
+from replog.service.values import keys
+from replog.service.values.value_codecs import INT, pack
 
 if TYPE_CHECKING:
     from replog.client import Client

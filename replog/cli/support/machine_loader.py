@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from replog import StateMachine
     from replog.apply.offline_replay import Replayed
+    from replog.state_machine import StateMachine
 
 
 def load_machine(name: str) -> StateMachine:

@@ -20,7 +20,7 @@ from .row_view import changed_text, json_text
 if TYPE_CHECKING:
     from replog.backup.replay_source import ReplaySource
     from replog.backup.write_journal import Span, Step
-    from replog.service.stored_values import StoredValues
+    from replog.service.tools.replay.stored_values import StoredValues
 
 ReplayedMachine = Annotated[str, Parameter(metavar="MODULE:CLASS", help="The code that the cluster ran.")]
 FirstBackup = Annotated[

@@ -1,6 +1,6 @@
 """Reads a cluster's tables and timers without the application's code, for ``replog table`` and the gateway's console.
 
-Everything is a query, so it needs the role ``read``. A node decodes a service's rows (``service.table_queries``). A
+Everything is a query, so it needs the role ``read``. A node decodes a service's rows (``service.data_queries``). A
 plain state machine has no tables: there, a table's name is a key prefix, and keys and rows are bytes.
 """
 
@@ -19,14 +19,15 @@ from replog.apply.repairs import etag_of
 from replog.apply.timers.failed_timers import FAILED_TIMERS_QUERY, FailedTimers
 from replog.client.client import Client, Consistency
 from replog.errors import CommandFailed, ConfigError, Refused
-from replog.service import json_form, table_queries
-from replog.service.cli_values import closest
-from replog.service.key_ranges import KeyRange
-from replog.service.key_ranges import RowFilter as RowFilter
-from replog.service.table_queries import Row as Row
-from replog.service.table_queries import RowPage as RowPage
-from replog.service.table_queries import TableInfo as TableInfo
-from replog.service.value_codecs import BYTES
+from replog.service.tools.json import json_form
+from replog.service.tools.json.cli_values import closest
+from replog.service.tools.queries import data_queries
+from replog.service.tools.queries.data_queries import Row as Row
+from replog.service.tools.queries.data_queries import RowPage as RowPage
+from replog.service.tools.queries.data_queries import TableInfo as TableInfo
+from replog.service.tools.queries.key_ranges import KeyRange
+from replog.service.tools.queries.key_ranges import RowFilter as RowFilter
+from replog.service.values.value_codecs import BYTES
 
 _T = TypeVar("_T")
 COUNTED_ROWS_MAX: Final = 100_000
@@ -101,17 +102,17 @@ class DataReader:
         """Return the tables by name, including those of parts. A plain state machine has none."""
         if not await self.is_service():
             return []
-        tables = await self.ask(table_queries.AskTables(), list[TableInfo])
+        tables = await self.ask(data_queries.AskTables(), list[TableInfo])
         return [await self.table(one.name, count_max) if count_max and one.has_more_rows else one for one in tables]
 
     async def table(self, name: str, count_max: int = 0) -> TableInfo:
         """Return one table of a service, with its rows counted up to ``count_max``."""
-        return (await self.ask(table_queries.AskTables(name, count_max), list[TableInfo]))[0]
+        return (await self.ask(data_queries.AskTables(name, count_max), list[TableInfo]))[0]
 
     async def get(self, table: str, key: str) -> Row | None:
         """Return a row, or None if there is none. ``key`` is text, as on the command line."""
         if await self.is_service():
-            return await self.ask(table_queries.AskRow(table, key), cast("type[Row]", Row | None))
+            return await self.ask(data_queries.AskRow(table, key), cast("type[Row]", Row | None))
         return next(iter((await self.scan(table, RowFilter(value=key), limit=1)).rows), None)
 
     async def scan(
@@ -120,7 +121,7 @@ class DataReader:
         """Return a page of at most 1,000 rows and about 1 MiB. ``after`` is the ``next`` of the previous page."""
         wanted, cursor, limit = wanted or RowFilter(), _cursor(after), _limit(limit)
         if await self.is_service():
-            return await self.ask(table_queries.AskPage(table, wanted, cursor, limit), RowPage)
+            return await self.ask(data_queries.AskPage(table, wanted, cursor, limit), RowPage)
         selected = _byte_range(table, wanted).after(cursor, is_reverse=wanted.is_reverse)
         found = await self._inspect(inspection.AskRows(*selected, wanted.is_reverse, limit), StoredRows)
         rows = [Row(bytes_text(key), bytes_text(value), bytes_text(key), etag_of(value)) for key, value in found.rows]
@@ -129,7 +130,7 @@ class DataReader:
     async def stored_prefix(self, table: str, prefix: str | None = None) -> bytes:
         """Return what the stored keys of a table start with, or of its rows whose keys start with ``prefix``."""
         if await self.is_service():
-            return await self.ask(table_queries.AskPrefix(table, prefix), bytes)
+            return await self.ask(data_queries.AskPrefix(table, prefix), bytes)
         return _byte_range(table, RowFilter(prefix=prefix)).prefix
 
     # --- timers ---
@@ -158,14 +159,14 @@ class DataReader:
         ]
         return TimerPage(timers, None if found.next is None else found.next.hex())
 
-    async def calls(self, payloads: Sequence[bytes]) -> list[table_queries.TimerCall]:
+    async def calls(self, payloads: Sequence[bytes]) -> list[data_queries.TimerCall]:
         """Decode the payloads of timers."""
         if not await self.is_service():
-            return [table_queries.TimerCall(None, "")] * len(payloads)
+            return [data_queries.TimerCall(None, "")] * len(payloads)
         calls = []
         for at in range(0, len(payloads), _CALLS_PER_QUERY):
-            question = table_queries.AskTimerCalls(list(payloads[at : at + _CALLS_PER_QUERY]))
-            calls += await self.ask(question, list[table_queries.TimerCall], consistency="stale")
+            question = data_queries.AskTimerCalls(list(payloads[at : at + _CALLS_PER_QUERY]))
+            calls += await self.ask(question, list[data_queries.TimerCall], consistency="stale")
         return calls
 
     async def check_method(self, name: str) -> None:
@@ -177,7 +178,7 @@ class DataReader:
 
     async def method_names(self) -> list[str]:
         """Return the names of a service's methods, including the internal ones."""
-        return await self.ask(table_queries.AskMethods(), list[str])
+        return await self.ask(data_queries.AskMethods(), list[str])
 
     async def failed_timers(self) -> FailedTimers:
         """Return how many timers have failed, and the last 100 of them."""
@@ -187,15 +188,15 @@ class DataReader:
     # --- requests ---
 
     async def ask(
-        self, question: table_queries.Question, kind: type[_T], *, consistency: Consistency | None = None
+        self, question: data_queries.Question, kind: type[_T], *, consistency: Consistency | None = None
     ) -> _T:
         """Send a built-in query to a service, and return its result. Raise ``Refused`` if the node refuses it."""
         try:
-            reply = await self._query(_encoded((table_queries.METHOD, question)), consistency)
+            reply = await self._query(_encoded((data_queries.METHOD, question)), consistency)
         except CommandFailed:
             await self.summary()  # another node may be answering now
             raise
-        outcome = msgspec.json.decode(reply, type=cast("Any", table_queries.Outcome)[kind])
+        outcome = msgspec.json.decode(reply, type=cast("Any", data_queries.Outcome)[kind])
         if problem := outcome.invalid or outcome.refused:
             raise (ConfigError if outcome.invalid else Refused)(problem if problem.endswith("?") else f"{problem}.")
         return cast("_T", outcome.result)
@@ -236,7 +237,7 @@ def _encoded(request: object) -> bytes:
 def _limit(limit: int) -> int:
     if limit < 1:
         raise ConfigError(f"the limit must be at least 1, not {limit}.")
-    return min(limit, inspection.PAGE_ROWS_MAX, table_queries.PAGE_ROWS_MAX)
+    return min(limit, inspection.PAGE_ROWS_MAX, data_queries.PAGE_ROWS_MAX)
 
 
 def _cursor(text: str | None) -> bytes | None:

@@ -17,8 +17,8 @@ from replog.apply.timers.timer_table import Timer
 from replog.client.client import Client
 from replog.client.factory import connect
 from replog.errors import ConfigError, Refused
-from replog.service import json_form
-from replog.service.table_queries import AskPlan, RowPlan
+from replog.service.tools.json import json_form
+from replog.service.tools.queries.data_queries import AskPlan, RowPlan
 
 from .data_reader import DataReader, PendingTimer, bytes_text
 

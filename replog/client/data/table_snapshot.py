@@ -14,7 +14,7 @@ import attrs
 from replog.apply.repairs import etag_of
 from replog.client.client import Client
 from replog.errors import CommandTooLarge
-from replog.service.table_queries import AskDecoded
+from replog.service.tools.queries.data_queries import AskDecoded
 
 from .data_reader import DataReader, TableInfo, bytes_text
 

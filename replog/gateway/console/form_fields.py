@@ -8,7 +8,7 @@ from typing import Any, Final, Literal
 
 import attrs
 
-from replog.service.gateway_queries import SCHEMA_PATH
+from replog.service.tools.queries.gateway_queries import SCHEMA_PATH
 
 Schema = Mapping[str, Any]
 _EXAMPLE_DEPTH_MAX: Final = 4

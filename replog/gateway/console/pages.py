@@ -21,8 +21,8 @@ from replog.errors import ClusterReplaced, ConfigError, ReplogError
 from replog.gateway.callers import caller_of
 from replog.gateway.connection import ClusterConnection
 from replog.gateway.problems import Kind, Problem, problem_of
-from replog.service.gateway_queries import is_reachable_table
-from replog.service.table_queries import AskTimerCalls, TimerCall
+from replog.service.tools.queries.data_queries import AskTimerCalls, TimerCall
+from replog.service.tools.queries.gateway_queries import is_reachable_table
 
 from .form_fields import form_fields
 from .rendering import STATIC_TYPES, render, static_file

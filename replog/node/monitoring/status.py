@@ -8,6 +8,7 @@ from typing import Any
 import attrs
 
 from replog.apply.deploys.verified_results import CodeState
+from replog.apply.machine_hooks import hooks_of
 from replog.apply.metadata import Restored
 from replog.node.driver.driver import Driver
 from replog.node.runtime.handshake import PeerIncarnations
@@ -97,7 +98,7 @@ def report(node: NodeView) -> NodeStatus:
         sync_p50_ms=node.sampler.sync_ms[0],
         sync_p99_ms=node.sampler.sync_ms[1],
         version=RELEASE,
-        versions=_versions(driver, node.machine._replog_last_calls()),
+        versions=_versions(driver, hooks_of(node.machine).last_calls_ms()),
         uptime_s=round(node.uptime_s, 3),
         **_fetched(replica),
         links=_links(node, replica),

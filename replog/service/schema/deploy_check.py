@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from replog.errors import SchemaChanged
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 
+from .checked_state import CheckedState
 from .description import INTERNAL, UNTIL, Schema, methods_at, serves
 from .facts import Facts, differences
 from .table_check import TableProblem, table_problems
@@ -74,7 +75,7 @@ def _check_earlier_forms(layout: Layout, version: int, stored: dict[str, Facts])
                 )
 
 
-def activation_problem(view: Any, layout: Layout, old: int, new: int) -> str:
+def activation_problem(view: CheckedState, layout: Layout, old: int, new: int) -> str:
     """Return why version ``new`` must not replace version ``old`` now, or "" if it may."""
     timers = "; ".join(map(str, broken_by_activation(view, layout, old, new)))
     return timers and (

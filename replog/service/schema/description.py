@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import msgspec
 
+from replog.service.calls.methods import Method
 from replog.service.class_members import Layout
-from replog.service.methods import Method
-from replog.service.record_codecs import Field
+from replog.service.values.record_codecs import Field
 
 from .facts import FLAGS, RECORD, Fact, Facts, accepts, differences, facts_of, field_facts, folding_for, type_at
 from .rejection_finder import rejections_of

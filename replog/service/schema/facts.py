@@ -16,10 +16,10 @@ from typing import Any, Final, NamedTuple
 import attrs
 import msgspec
 
-from replog.service import keys, value_codecs
-from replog.service.record_codecs import Field, Keyed, Record
-from replog.service.record_kinds import kind_of
-from replog.service.value_codecs import Shape
+from replog.service.values import keys, value_codecs
+from replog.service.values.record_codecs import Field, Keyed, Record
+from replog.service.values.record_kinds import kind_of
+from replog.service.values.value_codecs import Shape
 
 RECORD: Final = "a record"
 CHOICE: Final = "a choice"

@@ -13,8 +13,8 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from replog.errors import Rejected
+from replog.service.calls.rejections import shape_of
 from replog.service.class_members import Layout
-from replog.service.rejections import shape_of
 
 from .facts import RECORD, Fact, Facts, facts_of, folding_for
 

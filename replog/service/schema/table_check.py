@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from replog.service import keys
 from replog.service.class_members import Layout
 from replog.service.context import Frame
+from replog.service.values import keys
 
 from .description import INDEX, ROW_VERSION, tables_of
 from .facts import REMOVED, Facts, differences, outermost

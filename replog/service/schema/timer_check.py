@@ -15,10 +15,11 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from replog.service.calls.methods import decode_request
 from replog.service.class_members import Layout
-from replog.service.methods import decode_request
-from replog.service.value_codecs import pack
+from replog.service.values.value_codecs import pack
 
+from .checked_state import CheckedState
 from .description import UNTIL, key_for, methods_at
 from .facts import CHOICE, FLAGS, OPTIONAL, RECORD, SEQUENCES, TUPLE, UNION, Facts, Type, accepts, type_at
 
@@ -48,7 +49,7 @@ class BrokenTimers(NamedTuple):
 
 
 def broken_timers(
-    view: Any, before: Mapping[str, Facts], after: Mapping[str, Facts], count_max: int | None = None
+    view: CheckedState, before: Mapping[str, Facts], after: Mapping[str, Facts], count_max: int | None = None
 ) -> Iterator[BrokenTimers]:
     """Compare two sets of methods, and yield each command that has a timer which only ``before`` can run.
 
@@ -63,7 +64,7 @@ def broken_timers(
                 yield BrokenTimers(name, problem)
 
 
-def broken_by_activation(view: Any, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
+def broken_by_activation(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
     """Yield each command whose timers would break if a class switched from version ``old`` to ``new``."""
     return broken_timers(view, methods_at(layout, old), methods_at(layout, new), ACTIVATION_TIMERS_MAX)
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from replog.apply import limits
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY
-from replog.service.methods import KeyedRequest, decode_request
+from replog.service.calls.methods import KeyedRequest, decode_request
 from replog.state_machine import Command
 
 from .violations import Violation

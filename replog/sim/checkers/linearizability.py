@@ -16,6 +16,7 @@ from replog.apply.applier import Applier
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.state_access import StagedState
 from replog.apply.limits import REPLY_BYTES_MAX
+from replog.apply.machine_hooks import MachineHooks, hooks_of
 from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.outcomes import Replies
 from replog.apply.repairs import RowRepair, decode_repair, etag_of
@@ -34,7 +35,7 @@ from replog.errors import (
 from replog.node.clients.queries import checked
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value, encode_value, stamp_of
-from replog.service.methods import is_rejection
+from replog.service.calls.methods import is_rejection
 from replog.sim.code_versions import Behaviour
 from replog.sim.keyed_calls import Ledger
 from replog.sim.workload import NONDETERMINISM_HINT, Workload
@@ -222,11 +223,14 @@ class _Counting(MachineWrapper):
         self.timers = TimerModel()
         self.keys = IdempotencyModel() if isinstance(machine, Ledger) else None
 
-    def _replog_repair(self, state: StagedState, command: Command) -> bytes:
+    def _replog_hooks(self) -> MachineHooks:
+        return attrs.evolve(hooks_of(self.machine), repair=self._repair)
+
+    def _repair(self, state: StagedState, command: Command) -> bytes:
         """Run a repair, and check that it is made only if its row is unchanged, and then has the effect asked for."""
         repair = decode_repair(command.payload)
         before = state.get(repair.key) if isinstance(repair, RowRepair) else None
-        reply = self.apply(state, command, super()._replog_repair)
+        reply = self.apply(state, command, hooks_of(self.machine).repair)
         if isinstance(repair, RowRepair):
             after = state.get(repair.key)
             if (after != before) if reply else (etag_of(before), after) != (repair.etag, repair.row):

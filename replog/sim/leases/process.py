@@ -12,9 +12,9 @@ from replog.client.core.watches import WatchState
 from replog.client.pending_submits import Call, Receipt
 from replog.errors import OutcomeUnknown, ReplogError
 from replog.paxos.ballot import NodeId
-from replog.recipes.lease_machine import Pause, Send, Step, Steps, Watch
-from replog.service.methods import decode_request
-from replog.service.value_codecs import pack, unpack
+from replog.recipes.clients.lease_machine import Pause, Send, Step, Steps, Watch
+from replog.service.calls.methods import decode_request
+from replog.service.values.value_codecs import pack, unpack
 from replog.sim.checkers.linearizability import History
 from replog.sim.clients.client import ClientParameters
 from replog.sim.clients.io_loop import SimIoLoop

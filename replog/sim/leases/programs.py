@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from replog.errors import OutcomeUnknown, Overloaded, SessionExpired, StorageFull, Unavailable
 from replog.process.logger import Logger
-from replog.recipes.lease_machine import LeaseMachine, Outcome, Pause, Requests, Steps
-from replog.recipes.lease_requests import JobRequests, LockRequests, Worker
+from replog.recipes.clients.lease_machine import LeaseMachine, Outcome, Pause, Requests, Steps
+from replog.recipes.clients.lease_requests import JobRequests, LockRequests, Worker
 
 from .checker import Attempt, LeaseChecker
 from .process import Cancelled, Process, Task

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any, Final, Literal
 
 from replog.recipes import Locks, Queue
-from replog.service.methods import command, query
+from replog.service.calls.methods import command, query
 from replog.service.service import Service
 
 OldKind = Literal["quick", "slow", "raises", "hangs", "cancelled"]

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from replog.client import ClientOptions
 from replog.config import TABLES
-from replog.service.atomic import Fallback
+from replog.service.tables.atomic import Fallback
 from tests.repository.test_layers import PUBLIC
 
 from .markdown import anchor, attribute_docstrings, from_docstring, line, table

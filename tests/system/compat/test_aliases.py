@@ -11,6 +11,7 @@ import pytest
 import replog.cli
 import replog.cli_kit
 from replog.backup.disaster_recovery import OpenSlot
+from replog.moved_modules import CURRENT_PATHS
 
 from .fixtures import fixture_path, unpack
 from .releases import TODAY
@@ -44,6 +45,22 @@ def test_print_text_and_note_accept_text_as_a_keyword(capsys: pytest.CaptureFixt
 )
 def test_a_constant_is_importable(module: str, name: str, value: float) -> None:
     assert getattr(importlib.import_module(module), name) == value
+
+
+@pytest.mark.parametrize(("earlier", "current"), CURRENT_PATHS.items())
+def test_a_moved_module_is_importable_by_its_earlier_path(earlier: str, current: str) -> None:
+    module = importlib.import_module(earlier)
+    assert module is importlib.import_module(current)
+    assert module.__spec__.name == current
+
+
+def test_a_new_process_loads_a_pickle_that_names_an_earlier_path() -> None:
+    program = (
+        "import pickle; page = pickle.loads(b'creplog.service.pages\\nPage\\n.'); "
+        "entry = pickle.loads(b'creplog.recipes.kv\\nEntry\\n.'); import replog.recipes; "
+        "print(page is replog.Page, entry is replog.recipes.Entry)"
+    )
+    assert TODAY.run("-c", program).split() == ["True", "True"]
 
 
 def test_inspect_prints_a_session_key_as_nonce_too(tmp_path: Path) -> None:

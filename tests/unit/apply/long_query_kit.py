@@ -11,7 +11,7 @@ import pytest
 
 import replog
 from replog.apply.execution import read_runner
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 
 ROWS = 300
 

@@ -16,7 +16,7 @@ from replog.apply.execution.snapshots import Snapshots
 from replog.apply.execution.suspendable_call import SuspendableCall
 from replog.errors import Damaged
 from replog.node.clients.queries import answer_query, resume_query
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 from replog.state_machine import StateMachine, StateView
 from replog.storage.state.interface import StateStore
 from replog.storage.state.lmdb_store import LmdbStateStore

@@ -15,7 +15,7 @@ from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep
 from replog.backup.segment_file import Segment, SegmentWriter
 from replog.paxos.ballot import Slot
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 
 from .sample_backups import CLUSTER, KEY, ReplicaHistory, save
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import replog
-from replog.service.value_codecs import pack
+from replog.service.values.value_codecs import pack
 from replog.wire.client_messages import RequestRefused
 from replog.wire.codec import Kind, Welcome, encode_frame
 from replog.wire.version_negotiation import CLIENT_PROFILE

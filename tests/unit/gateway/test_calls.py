@@ -20,7 +20,7 @@ from replog.gateway.calls import Calls
 from replog.gateway.connection import ClusterConnection
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.recipes import Queue
-from replog.service import gateway_queries
+from replog.service.tools.queries import gateway_queries
 from replog.testing import Sandbox
 
 from .bank import Bank, RiskyBank

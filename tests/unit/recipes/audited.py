@@ -15,7 +15,7 @@ import attrs
 import replog
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.recipes import Job, Locks, Queue
-from replog.recipes.queue import FREE_RELEASES
+from replog.recipes.parts.queue import FREE_RELEASES
 from replog.service.context import has_cluster_version
 
 Name = Literal["door", "gate"]

@@ -20,7 +20,7 @@ from replog import blocking
 from replog.apply.execution.state_access import scan_range
 from replog.client.waiters import current_loop
 from replog.recipes import Locks, Queue
-from replog.service.methods import decode_request
+from replog.service.calls.methods import decode_request
 from replog.testing import Sandbox
 
 LEASE_S = 1000

@@ -10,8 +10,8 @@ from zoneinfo import ZoneInfo
 import pytest
 from cronsim import CronSim, CronSimError
 
-from replog.recipes.cron import Cron
-from replog.service.time_zones import with_rules
+from replog.recipes.parts.cron import Cron
+from replog.service.values.time_zones import with_rules
 from tests.unit.service.test_time_zones import UNUSUAL_ZONES, transitions
 
 

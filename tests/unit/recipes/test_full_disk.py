@@ -14,7 +14,7 @@ from replog.apply.execution import space_estimate
 from replog.apply.outcomes import Replies, SubmissionRefused
 from replog.node.interface.events import LogFull
 from replog.recipes import KV, Locks, Queue
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 from tests.unit.node.drivers import Drivers
 
 RESERVE_BYTES = 1_000_000

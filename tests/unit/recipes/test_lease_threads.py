@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 import replog
-from replog.recipes import LeaseLost, lease_machine
+from replog.recipes import LeaseLost
+from replog.recipes.clients import lease_machine
 
 from .sandbox_clients import LEASE, App, BlockingSandboxClient, rows
 

@@ -17,9 +17,9 @@ import structlog.testing
 
 import replog
 from replog.recipes import LeaseLost, Locks, Queue
-from replog.recipes.lease_machine import TRUSTED_FOR
-from replog.recipes.lease_requests import WAITING_TTL_MAX
-from replog.recipes.lease_stop import Stop
+from replog.recipes.clients.lease_machine import TRUSTED_FOR
+from replog.recipes.clients.lease_requests import WAITING_TTL_MAX
+from replog.recipes.clients.lease_stop import Stop
 from replog.testing import Sandbox
 
 from .sandbox_clients import LEASE, LEASE_S, App, SandboxClient, rows, run

@@ -12,10 +12,10 @@ import pytest
 
 import replog
 from replog.recipes import Job, Queue
-from replog.recipes.idle_workers import IDLE_MAX, ROUND
 from replog.recipes.job import JobState, Term
-from replog.recipes.queue import JOB_BYTES_MAX
-from replog.service.method_lookup import method_of
+from replog.recipes.parts.idle_workers import IDLE_MAX, ROUND
+from replog.recipes.parts.queue import JOB_BYTES_MAX
+from replog.service.calls.method_lookup import method_of
 from replog.testing import Sandbox
 
 from .audited import queue_violations

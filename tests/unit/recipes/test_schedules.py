@@ -14,8 +14,9 @@ import replog
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.outcomes import Replies
 from replog.apply.timers import timer_runner
-from replog.recipes import Queue, Schedule, schedules
-from replog.service.method_lookup import method_of
+from replog.recipes import Queue, Schedule
+from replog.recipes.parts import schedules
+from replog.service.calls.method_lookup import method_of
 from replog.testing import Sandbox
 from tests.unit.node.drivers import Drivers
 

@@ -6,7 +6,7 @@ The invariants compare every index with its table. Run it with ``make sim-migrat
 import attrs
 
 import replog
-from replog.service import keys
+from replog.service.values import keys
 
 
 def differences(table, index, value_of):

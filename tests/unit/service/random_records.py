@@ -14,8 +14,8 @@ from uuid import UUID
 import attrs
 import msgspec
 
-from replog.service.annotations import Resolver
-from replog.service.value_codecs import pack, unpack
+from replog.service.values.annotations import Resolver
+from replog.service.values.value_codecs import pack, unpack
 
 
 class Color(enum.Enum):

@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 
 import replog
-from replog.service.value_codecs import pack, unpack
+from replog.service.values.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
 from .flags import Flags

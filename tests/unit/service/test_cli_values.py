@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from replog.recipes import Job
-from replog.service.cli_values import render
+from replog.service.tools.json.cli_values import render
 
 
 @attrs.frozen

@@ -17,9 +17,9 @@ from msgspec import Meta, Struct
 
 import replog
 from replog.recipes import Queue
-from replog.service import json_form
-from replog.service.method_lookup import method_of
-from replog.service.value_codecs import pack, unpack
+from replog.service.calls.method_lookup import method_of
+from replog.service.tools.json import json_form
+from replog.service.values.value_codecs import pack, unpack
 from replog.sim import ServiceWorkload
 from replog.testing import Sandbox
 

@@ -15,7 +15,7 @@ from replog import testing
 from replog.apply.timers.timer_table import scan_timers
 from replog.recipes import KV, Locks, Queue
 from replog.service.service import CLIENT_VERSIONS_MAX
-from replog.service.value_codecs import pack, unpack
+from replog.service.values.value_codecs import pack, unpack
 from replog.testing import Sandbox
 
 from . import shop_v1, shop_v2
@@ -104,15 +104,15 @@ def test_cancel_finds_a_timer_that_was_set_with_the_old_row_class() -> None:
 def test_a_service_notes_the_versions_of_its_clients_but_not_of_its_timers() -> None:
     sandbox = Sandbox(shop := V2())
     sandbox.call(V2.save_later, shop_v2.Account("ann", 1))
-    called_ms = shop._replog_last_calls()[2]
+    called_ms = shop._replog_hooks().last_calls_ms()[2]
     assert called_ms == 1000 * sandbox.now.timestamp()
     sandbox.advance(HOUR)
     sandbox.call(V1.find, [])
-    assert shop._replog_last_calls().keys() == {1, 2}
-    assert shop._replog_last_calls()[2] == called_ms
+    assert shop._replog_hooks().last_calls_ms().keys() == {1, 2}
+    assert shop._replog_hooks().last_calls_ms()[2] == called_ms
     for version in range(100):
         sandbox.query(pack(("find", {"names": []}, version)))
-    assert len(shop._replog_last_calls()) == CLIENT_VERSIONS_MAX
+    assert len(shop._replog_hooks().last_calls_ms()) == CLIENT_VERSIONS_MAX
 
 
 class Scaled(replog.Service, version=3):

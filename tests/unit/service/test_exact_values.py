@@ -23,8 +23,8 @@ from hypothesis import strategies as st
 from typing_extensions import ReadOnly, TypeAliasType, TypeVar
 
 import replog
-from replog.service.annotations import Resolver
-from replog.service.value_codecs import Mismatch, pack, unpack
+from replog.service.values.annotations import Resolver
+from replog.service.values.value_codecs import Mismatch, pack, unpack
 from replog.testing import Sandbox
 
 from .cluster_versions import finalize, in_command, unfinalized

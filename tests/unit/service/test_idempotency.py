@@ -22,7 +22,7 @@ from replog.apply.metadata import begin_new_timeline
 from replog.apply.submission_format import ActivateCluster, Commands
 from replog.client.pending_submits import Receipt
 from replog.client.typed_calls import BlockingCalls
-from replog.service.value_codecs import pack
+from replog.service.values.value_codecs import pack
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
 

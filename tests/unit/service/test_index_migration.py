@@ -8,8 +8,8 @@ import pytest
 import replog
 from replog import testing
 from replog.apply.submission_format import ActivateCluster, ActivateMachine, MigrateStep
-from replog.service import migration
-from replog.service.index import Index
+from replog.service.tables.index import Index
+from replog.service.versions import migration
 from replog.testing import Sandbox
 
 from .migrating import First, Second

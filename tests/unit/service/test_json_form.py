@@ -20,9 +20,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.service.annotations import Resolver
-from replog.service.json_containers import SAME_HASH_MAX
-from replog.service.json_form import (
+from replog.service.calls.method_lookup import method_of
+from replog.service.tools.json.json_containers import SAME_HASH_MAX
+from replog.service.tools.json.json_form import (
     DEPTH_MAX,
     JsonError,
     Schemas,
@@ -35,9 +35,9 @@ from replog.service.json_form import (
     to_text,
     untyped_to_json,
 )
-from replog.service.method_lookup import method_of
-from replog.service.time_zones import TimeZone
-from replog.service.value_codecs import Mismatch, Shape, pack
+from replog.service.values.annotations import Resolver
+from replog.service.values.time_zones import TimeZone
+from replog.service.values.value_codecs import Mismatch, Shape, pack
 
 from .flags import Flags
 from .random_records import Access, Color, Generator, Word

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.service import keys
-from replog.service.annotations import Resolver
+from replog.service.values import keys
+from replog.service.values.annotations import Resolver
 
 
 class Size(enum.IntEnum):

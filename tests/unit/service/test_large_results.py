@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 import replog
-from replog.service.large_results import ITEMS_MIN
-from replog.service.method_lookup import method_of
-from replog.service.value_codecs import pack
+from replog.service.calls.large_results import ITEMS_MIN
+from replog.service.calls.method_lookup import method_of
+from replog.service.values.value_codecs import pack
 
 
 class Numbers(replog.Service):

@@ -10,7 +10,7 @@ import pytest
 
 import replog
 from replog.recipes import KV
-from replog.service.value_codecs import pack
+from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
 from tests.unit.recipes.sandboxes import finalize, unfinalized
 

@@ -19,8 +19,8 @@ import pytest
 
 import replog
 from replog.apply.deploys.versions import CLUSTER_VERSION_10
-from replog.service.annotations import Resolver
-from replog.service.ordered_sets import OrderedFrozenSet, OrderedSet
+from replog.service.values.annotations import Resolver
+from replog.service.values.ordered_sets import OrderedFrozenSet, OrderedSet
 from replog.testing import Sandbox
 from tests.repository.imports import ROOT
 

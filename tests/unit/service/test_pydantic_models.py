@@ -38,9 +38,9 @@ from pydantic.alias_generators import to_camel
 
 import replog
 from replog.recipes import Queue
-from replog.service.annotations import Resolver
-from replog.service.constraints import structure_input
-from replog.service.value_codecs import Invalid, pack, unpack
+from replog.service.values.annotations import Resolver
+from replog.service.values.constraints import structure_input
+from replog.service.values.value_codecs import Invalid, pack, unpack
 from replog.sim import ServiceWorkload
 from replog.testing import Sandbox
 

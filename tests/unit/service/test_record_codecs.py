@@ -13,11 +13,11 @@ import attrs
 import msgspec
 import pytest
 
-from replog.service import annotations
-from replog.service.annotations import Resolver
 from replog.service.context import Frame, has_cluster_version, running
-from replog.service.record_codecs import Field, Record
-from replog.service.value_codecs import ANY, Mismatch, pack, unpack
+from replog.service.values import annotations
+from replog.service.values.annotations import Resolver
+from replog.service.values.record_codecs import Field, Record
+from replog.service.values.value_codecs import ANY, Mismatch, pack, unpack
 
 from .random_records import outcomes
 

@@ -27,7 +27,7 @@ from replog.backup.replay_trace import CommandTrace, _TracedMachine
 from replog.backup.upgrade_rehearsal import _first_difference
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, encode_value
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
 from replog.wire.codec import FRAME_BYTES_MAX

@@ -15,8 +15,8 @@ import attrs
 import pytest
 
 import replog
-from replog.service import rejections
-from replog.service.value_codecs import pack
+from replog.service.calls import rejections
+from replog.service.values.value_codecs import pack
 from replog.testing import InvariantViolated, Sandbox
 
 from .flags import Conflict, Flag, Flags

@@ -15,8 +15,8 @@ import attrs
 import pytest
 
 import replog
-from replog.service import time_zones
-from replog.service.time_zones import ZONE, TimeZone, from_tzif, with_rules
+from replog.service.values import time_zones
+from replog.service.values.time_zones import ZONE, TimeZone, from_tzif, with_rules
 from replog.testing import Sandbox
 
 UNUSUAL_ZONES = (

@@ -19,8 +19,8 @@ import typing_extensions
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.service.annotations import Resolver
-from replog.service.value_codecs import Mismatch, pack, unpack
+from replog.service.values.annotations import Resolver
+from replog.service.values.value_codecs import Mismatch, pack, unpack
 
 T = TypeVar("T")
 UserId = NewType("UserId", int)

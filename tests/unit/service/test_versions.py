@@ -13,7 +13,7 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.submission_format import ActivateMachine, MigrateStep
-from replog.service import migration
+from replog.service.versions import migration
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
 

@@ -13,7 +13,7 @@ import attrs
 import pytest
 
 import replog
-from replog.service.method_lookup import method_of
+from replog.service.calls.method_lookup import method_of
 from replog.sim.shrinking import _Shrinker
 
 

@@ -1,6 +1,6 @@
 """The simulator migrates a typed service with indexes during its faults."""
 
-from replog.service import migration
+from replog.service.versions import migration
 from replog.sim import shrinking
 from replog.sim.runner import run_seed
 

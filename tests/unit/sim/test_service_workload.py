@@ -10,7 +10,7 @@ import pytest
 import replog
 from replog.errors import ConfigError
 from replog.recipes import Queue
-from replog.service.methods import decode_request
+from replog.service.calls.methods import decode_request
 from replog.sim import ServiceWorkload
 
 

@@ -34,8 +34,8 @@ from replog.net.tls.certificate import read_certificate
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, MalformedValue, NoOp, decode_membership, decode_value, encode_value
 from replog.recipes import Store
-from replog.service.methods import decode_request
-from replog.service.value_codecs import pack
+from replog.service.calls.methods import decode_request
+from replog.service.values.value_codecs import pack
 from replog.sim import ServiceWorkload
 from replog.storage.state.snapshot_stream import STREAM_VERSION, Begin, End, Rows, decode_frame, encode_frame
 from replog.testing import Sandbox

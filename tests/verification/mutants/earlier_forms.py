@@ -32,14 +32,14 @@ MUTANTS = (
     ),
     _mutant(
         "an old worker gets a job in the new type",
-        "recipes/queue.py",
+        "recipes/parts/queue.py",
         "self._jobs._encode_row(job, caller) if later else ",
         "",
         ("tests/unit/recipes/test_migrated_values.py",),
     ),
     _mutant(
         "a lost field fails a command below cluster version 11",
-        "service/lost_field_check.py",
+        "service/versions/lost_field_check.py",
         " or frame.state.versions.cluster < CLUSTER_VERSION_11",
         "",
         ("tests/unit/service/test_lost_fields.py",),

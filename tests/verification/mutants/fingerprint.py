@@ -65,8 +65,8 @@ MUTANTS = (
     _mutant(
         "every module counts as imported after replog",
         TIMES,
-        "_EARLY_MODULES, _program_start_ns()",
-        "_EARLY_MODULES, self._noted_ns",
+        "EARLY_MODULES, _program_start_ns()",
+        "EARLY_MODULES, self._noted_ns",
         DEPLOYS,
     ),
     _mutant(

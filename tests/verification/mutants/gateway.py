@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-CALLS, QUERIES = "gateway/calls.py", "service/gateway_queries.py"
+CALLS, QUERIES = "gateway/calls.py", "service/tools/queries/gateway_queries.py"
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: str = "calls") -> Mutant:

@@ -15,19 +15,19 @@ def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = F
 MUTANTS = (
     _mutant(
         "an integer that JavaScript rounds is written as a number",
-        "service/json_scalars.py",
+        "service/tools/json/json_scalars.py",
         "SAFE_INTEGER_MAX: Final = 2**53 - 1",
         "SAFE_INTEGER_MAX: Final = 2**63 - 1",
     ),
     _mutant(
         "a whole float in Any is written without its type",
-        "service/json_containers.py",
+        "service/tools/json/json_containers.py",
         " == name and not is_whole_float",
         " == name",
     ),
     _mutant(
         "a dict drops the second of two equal keys",
-        "service/json_containers.py",
+        "service/tools/json/json_containers.py",
         "            seen.add(key)\n",
         "",
     ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-MACHINE, REQUESTS = "recipes/lease_machine.py", "recipes/lease_requests.py"
+MACHINE, REQUESTS = "recipes/clients/lease_machine.py", "recipes/clients/lease_requests.py"
 SIMULATION = ("tests/unit/sim/test_leases.py",)
 TASKS, THREADS = ("tests/unit/recipes/test_leases.py",), ("tests/unit/recipes/test_lease_threads.py",)
 
@@ -92,14 +92,14 @@ MUTANTS = (
     ),
     _mutant(
         "a task stops giving a lease back after a short time",
-        "recipes/lease_tasks.py",
+        "recipes/clients/lease_tasks.py",
         "_start_at(self.now_s(), lambda: self._run(machine.give_back()))",
         "pass",
         TASKS,
     ),
     _mutant(
         "a thread stops giving a lease back after a short time",
-        "recipes/lease_threads.py",
+        "recipes/clients/lease_threads.py",
         "_timers.add(_Timer(0.0, lambda: self._run(machine.give_back())))",
         "pass",
         THREADS,
@@ -111,5 +111,7 @@ MUTANTS = (
         "self._closings.count > 1",
         TASKS,
     ),
-    _mutant("a stop just before a wait is missed", "recipes/lease_stop.py", "if self.is_set:", "if False:", TASKS),
+    _mutant(
+        "a stop just before a wait is missed", "recipes/clients/lease_stop.py", "if self.is_set:", "if False:", TASKS
+    ),
 )

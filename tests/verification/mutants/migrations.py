@@ -6,7 +6,11 @@ from .mutation import Change, Mutant
 
 UNIT = ("tests/unit/service/test_index_migration.py",)
 SIMULATED = ("tests/unit/sim/test_migration.py",)
-INDEX, UPCOMING, STEPS = "service/index.py", "service/upcoming_indexes.py", "service/migration.py"
+INDEX, UPCOMING, STEPS = (
+    "service/tables/index.py",
+    "service/versions/upcoming_indexes.py",
+    "service/versions/migration.py",
+)
 GATE = "apply/deploys/version_gate.py"
 
 
@@ -38,19 +42,19 @@ MUTANTS = (
     _mutant(
         "a migration has no preparation",
         GATE,
-        "versions.cluster >= CLUSTER_VERSION_11 and self._machine",
-        "False and self._machine",
+        "versions.cluster >= CLUSTER_VERSION_11 and self._hooks",
+        "False and self._hooks",
     ),
     _mutant(
         "a migration has a preparation below cluster version 11",
         GATE,
-        "versions.cluster >= CLUSTER_VERSION_11 and self._machine",
-        "self._machine",
+        "versions.cluster >= CLUSTER_VERSION_11 and self._hooks",
+        "self._hooks",
     ),
     _mutant("a write skips the second copy of an index", INDEX, "self._source(frame) == COPY", "False"),
     _mutant(
         "a write to a table without an index skips the upcoming ones",
-        "service/table.py",
+        "service/tables/table.py",
         "frame.upcoming is None and self.name in",
         "self.name in",
     ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .mutation import Change, Mutant
 
-QUEUE, IDLE, LOCKS = "recipes/queue.py", "recipes/idle_workers.py", "recipes/locks.py"
+QUEUE, IDLE, LOCKS = "recipes/parts/queue.py", "recipes/parts/idle_workers.py", "recipes/parts/locks.py"
 TESTS = ("tests/unit/recipes/test_queue.py", "tests/unit/recipes/test_parts.py")
 
 
@@ -58,7 +58,7 @@ MUTANTS = (
     ),
     _mutant(
         "a new argument with its default passes below cluster version 11",
-        "recipes/cluster_version_gate.py",
+        "recipes/parts/cluster_version_gate.py",
         "keyword in kwargs",
         "kwargs.get(keyword)",
     ),

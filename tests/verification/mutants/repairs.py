@@ -29,8 +29,8 @@ MUTANTS = (
     _mutant(
         "a repair leaves the next version's indexes behind",
         "service/service.py",
-        "command.time_ms, upcoming)) as frame:\n            return apply_repair",
-        "command.time_ms, None)) as frame:\n            return apply_repair",
+        "command.time_ms, upcoming)) as frame:\n        return apply_repair",
+        "command.time_ms, None)) as frame:\n        return apply_repair",
         REPAIR_TESTS,
     ),
     _mutant(
@@ -42,10 +42,10 @@ MUTANTS = (
     ),
     _mutant(
         "a page of a scan repeats the last row",
-        "service/key_ranges.py",
+        "service/tools/queries/key_ranges.py",
         'cursor + b"\\x00"',
         "cursor",
-        ("tests/unit/service/test_table_queries.py",),
+        ("tests/unit/service/test_data_queries.py",),
     ),
     _mutant(
         "an export has the deadline of a watch",

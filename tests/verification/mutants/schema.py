@@ -49,14 +49,14 @@ MUTANTS = (
     ),
     _mutant(
         "an undone block hides an earlier change in place",
-        "service/atomic.py",
+        "service/tables/atomic.py",
         "frame.lent_keys[lent_count:]",
         "frame.lent_keys",
         ("tests/unit/service/test_atomic.py",),
     ),
     _mutant(
         "a field that one of several records loses is not noticed",
-        "service/lost_field_check.py",
+        "service/versions/lost_field_check.py",
         "sum(_count(item, field) for item in plain) if",
         "max((_count(item, field) for item in plain), default=0) if",
         ("tests/unit/service/test_lost_fields.py",),

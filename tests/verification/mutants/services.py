@@ -15,7 +15,11 @@ EXECUTOR, SESSIONS, STATE = (
     "apply/sessions/session_table.py",
     "apply/execution/state_access.py",
 )
-CODECS, RECORDS, ORDERED = "service/value_codecs.py", "service/record_codecs.py", "service/ordered_sets.py"
+CODECS, RECORDS, ORDERED = (
+    "service/values/value_codecs.py",
+    "service/values/record_codecs.py",
+    "service/values/ordered_sets.py",
+)
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = REJECTIONS) -> Mutant:
@@ -40,8 +44,8 @@ MUTANTS = (
         "pass",
         ATOMIC,
     ),
-    _mutant("a page repeats the last row", "service/pages.py", 'last + b"\\0"', "last", PAGES),
-    _mutant("a cursor widens a reverse range", "service/pages.py", "min(last, stop or last)", "last", PAGES),
+    _mutant("a page repeats the last row", "service/tables/pages.py", 'last + b"\\0"', "last", PAGES),
+    _mutant("a cursor widens a reverse range", "service/tables/pages.py", "min(last, stop or last)", "last", PAGES),
     _mutant(
         "the digest includes rejections",
         EXECUTOR,
@@ -136,14 +140,14 @@ MUTANTS = (
     _mutant("the records in a set iterate in the order of hashes", ORDERED, ", _rank(_content(value))", "", SETS),
     _mutant(
         "equal indexed values never move an entry",
-        "service/index.py",
+        "service/tables/index.py",
         "(is_comparable or cls is float) and ",
         "",
         TABLES,
     ),
     _mutant(
         "a scan lends no rows",
-        "service/table.py",
+        "service/tables/table.py",
         " or (self._codec.is_mutable and frame.time_ms is not None):",
         ":",
         TABLES,
@@ -164,7 +168,7 @@ MUTANTS = (
     ),
     _mutant(
         "a command checks the constraints of a timer's arguments",
-        "service/methods.py",
+        "service/calls/methods.py",
         "if name in self._constrained and running.get(None) is None:",
         "if name in self._constrained:",
         CONSTRAINTS,
@@ -185,14 +189,14 @@ MUTANTS = (
     ),
     _mutant(
         "a default is encoded by the current rules",
-        "service/annotations.py",
+        "service/values/annotations.py",
         "in_mode(Mode.RELEASED, shape.unstructure, default)",
         "shape.unstructure(default)",
         EXACT,
     ),
     _mutant(
         "a stored model is validated when it is read",
-        "service/pydantic_models.py",
+        "service/values/pydantic_models.py",
         "self.validated(model) if mode.get() is Mode.INPUT else None",
         "self.validated(model)",
         ("tests/unit/service/test_pydantic_models.py",),

@@ -10,7 +10,7 @@ FAILED = ("tests/unit/service/test_failed_timers.py",)
 CRON_TESTS = ("tests/unit/recipes/test_cron.py",)
 SCHEDULE_TESTS = ("tests/unit/recipes/test_schedules.py",)
 ZONE_TESTS = ("tests/unit/service/test_time_zones.py",)
-CRON, SCHEDULES, ZONES = "recipes/cron.py", "recipes/schedules.py", "service/time_zones.py"
+CRON, SCHEDULES, ZONES = "recipes/parts/cron.py", "recipes/parts/schedules.py", "service/values/time_zones.py"
 RUNNER = "apply/timers/timer_runner.py"
 ESTIMATE, GUARD = "apply/execution/space_estimate.py", "node/state_jobs/space_guard.py"
 
@@ -81,7 +81,7 @@ MUTANTS = (
     _mutant(
         "a failed timer's arguments are logged",
         RUNNER,
-        "self._machine._replog_method_name(timer.payload)",
+        "self._hooks.method_name(timer.payload)",
         "repr(timer.name)",
         FAILED,
     ),

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from replog import _EARLY_MODULES, _IMPORTED_AT_NS
+from replog.first_import import EARLY_MODULES, IMPORTED_AT_NS
 
 from .files import outer_file
 
@@ -28,8 +28,8 @@ class ImportTimes:
     """Knows for each module a time at which it was not imported yet. Python does not record when it imports one."""
 
     def __init__(self) -> None:
-        self._noted_ns = _IMPORTED_AT_NS - _FILE_CLOCK_LAG_NS
-        self._absent_ns = dict.fromkeys(_EARLY_MODULES, _program_start_ns())
+        self._noted_ns = IMPORTED_AT_NS - _FILE_CLOCK_LAG_NS
+        self._absent_ns = dict.fromkeys(EARLY_MODULES, _program_start_ns())
 
     def note(self) -> None:
         """Note which modules are imported now. Changes that files have had so far cast no doubt on the others."""

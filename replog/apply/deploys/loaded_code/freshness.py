@@ -23,7 +23,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final
 from zipimport import zipimporter
 
-from replog import _EARLY_MODULES, _RUNNING
+from replog.first_import import EARLY_MODULES, RUNNING_MODULES
 
 from .change_times import IMPORT_TIMES, has_changed, may_have_moved
 from .files import CodeFile, FileReader, code_of, nested_code, shown_path, stamp_of
@@ -83,11 +83,11 @@ def _module_doubts(survey: Survey, reader: FileReader, name: str, module: object
         yield from _uncovered_doubts(survey, name, namespace, path)
         return
 
-    since_ns, running = IMPORT_TIMES.absent_at_ns(name), _RUNNING.get(file.path)
+    since_ns, running = IMPORT_TIMES.absent_at_ns(name), RUNNING_MODULES.get(file.path)
     if running and running == code_of(file.path, reader.read(file.path) or b""):
         return
     if has_changed(file.path, since_ns):
-        advice = f"{_RESTART} and any that it was forked from" + (", or import replog first" * (name in _EARLY_MODULES))
+        advice = f"{_RESTART} and any that it was forked from" + (", or import replog first" * (name in EARLY_MODULES))
         yield f"{shown_path(file.path)} may have changed after it was imported; {advice}"
 
     if file.is_own and name in survey.reached and file.content is not None:

@@ -18,11 +18,11 @@ from catalog import LONG, SHORT, Book, Catalog, CatalogV2, CatalogV3, Chapter, I
 from catalog_samples import BOOKS, EAST, KEYS, NOON, UNSORTED, VALUES
 from client_replies import replies_in
 from replog.apply.versions import NEWEST_CLUSTER_VERSION
+from replog.service.method_lookup import method_of
 
 from replog.apply.applier import Applier
 from replog.apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession, Tick
 from replog.paxos.values import Batch, encode_value
-from replog.service.method_lookup import method_of
 from replog.storage.state.memory_store import MemoryStateStore
 
 KEY = b"the only session"

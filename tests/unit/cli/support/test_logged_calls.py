@@ -11,9 +11,9 @@ from replog.apply.idempotency_table import encode_keyed
 from replog.apply.repairs import RowRepair, TimerRepair
 from replog.apply.submission_format import Commands, Repairs
 from replog.cli.support.logged_calls import ASKED_BYTES_MAX, ArgumentConverter, calls_in
-from replog.service import keys
-from replog.service.method_lookup import method_of
-from replog.service.value_codecs import pack
+from replog.service.calls.method_lookup import method_of
+from replog.service.values import keys
+from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
 from tests.unit.service.flags import Flags
 

@@ -13,7 +13,7 @@ from replog.apply.submission_format import Commands, OpenSession, Repairs, decod
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages
 from replog.node.recording.redactor import Redactor
-from replog.service.value_codecs import pack
+from replog.service.values.value_codecs import pack
 from replog.wire.client_messages import NodeMessage, Submit
 from replog.wire.watch_messages import WatchChanges, WatchNext, WatchStart
 from tests.unit.node.drivers import Drivers

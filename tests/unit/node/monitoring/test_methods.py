@@ -18,8 +18,8 @@ from replog.client.admin.method_activity import cluster_methods
 from replog.client.admin.status_poll import poll_cluster
 from replog.node.monitoring.method_statistics import RECENT_SPANS, MethodStatistics
 from replog.node.monitoring.status_provider import encode_status_part, metrics
-from replog.service.method_lookup import method_of
-from replog.service.value_codecs import pack
+from replog.service.calls.method_lookup import method_of
+from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox
 from tests.unit.node.in_process_cluster import eventually, running_cluster
 from tests.unit.node.machines import Ledger

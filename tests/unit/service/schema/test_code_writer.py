@@ -10,8 +10,8 @@ import pytest
 
 from replog.cli.cluster.schema import _lines
 from replog.service.schema.description import schema_at
-from replog.service.schema.report import compare
-from replog.service.schema.schema_file import Deployed
+from replog.service.tools.schema_report.report import compare
+from replog.service.tools.schema_report.schema_file import Deployed
 from replog.testing import Sandbox
 from tests.unit.cli.cluster.schema_advice import follow
 

@@ -1,0 +1,58 @@
+"""The hooks that ``apply`` calls on a state machine, beyond the public methods of ``StateMachine``.
+
+A typed service has its own. A plain state machine gets the defaults.
+"""
+
+from __future__ import annotations
+
+import abc
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import attrs
+
+from replog.state_machine import Command, StateMachine
+
+from .execution.state_access import Reader, StagedState
+from .repairs import apply_repair
+
+_PLAIN_REPAIR: Final = partial(apply_repair, None)
+
+
+@attrs.frozen(kw_only=True)
+class MachineHooks:
+    """What one state machine can do for the applier. Each default suits a plain state machine."""
+
+    is_service: bool = False
+    """Whether ``query`` answers the built-in queries of a ``Service``."""
+    has_long_queries: bool = False
+    """Whether a node may interrupt ``query`` at a read and run it again on a snapshot (``long_queries``)."""
+    repair: Callable[[StagedState, Command], bytes] = _PLAIN_REPAIR
+    """Runs an operator's repair in place of ``apply``, and returns its reply."""
+    needs_preparation: Callable[[int, int], bool] = lambda old, new: False
+    """Returns whether ``migrate_step`` has work to do before version ``new`` replaces ``old``, as well as after."""
+    activation_problem: Callable[[Reader, int, int], str] = lambda view, old, new: ""
+    """Returns why version ``new`` must not replace ``old`` on this state, or "". It must be deterministic."""
+    method_name: Callable[[bytes], str] = lambda payload: "apply"
+    """Returns the name of the method that a command runs. Logs show it, so it must not contain user data."""
+    key_name: Callable[[bytes], str] = lambda key: f"key {key!r:.200}"
+    """Returns a key of the state as text, for a message."""
+    last_calls_ms: Callable[[], dict[int, int]] = dict
+    """Returns when each version of the clients' class last called this instance, in milliseconds since 1970."""
+
+
+DEFAULT_HOOKS: Final = MachineHooks()
+
+
+class HookedMachine(StateMachine):
+    """A state machine that has its own hooks."""
+
+    @abc.abstractmethod
+    def _replog_hooks(self) -> MachineHooks:
+        """Return the hooks. The name has a prefix because applications name their own members in a subclass."""
+
+
+def hooks_of(machine: StateMachine) -> MachineHooks:
+    """Return the hooks of any state machine."""
+    return machine._replog_hooks() if isinstance(machine, HookedMachine) else DEFAULT_HOOKS

@@ -1,0 +1,6 @@
+"""The code that holds a lock or runs a job in the caller's process. It never runs inside ``apply``.
+
+- ``locks_client`` and ``queue_client`` are the blocks and iterators that a program uses.
+- ``lease_machine`` decides when to acquire, renew and release a lease, with the commands of ``lease_requests``.
+- ``lease_tasks`` and ``lease_threads`` do its I/O for async and blocking clients. ``lease_link`` chooses between them.
+"""

@@ -1,0 +1,230 @@
+"""The commands with which a ``LeaseMachine`` holds a lock or a job, and the meaning of their replies (sans-IO).
+
+``locks`` and ``queue`` import this module, so it refers to their classes as ``Any``.
+"""
+
+from __future__ import annotations
+
+import traceback
+from datetime import timedelta
+from typing import Any, Final
+
+import attrs
+
+from replog.errors import CommandFailed, ReplogError
+from replog.process.logger import Logger
+from replog.recipes.job import Grant, Term
+from replog.recipes.leases import DURATION_MAX
+from replog.service.calls.method_lookup import method_of
+from replog.service.values.value_codecs import unpack
+
+from .lease_machine import Answer, Granted, Outcome, Queued
+
+WAITING_TTL_MAX: Final = timedelta(seconds=10)
+"""The longest lease on a place in a lock's queue. A waiter that has crashed holds up the others for this long."""
+ERROR_LENGTH_MAX: Final = 1000
+
+
+def _encode(method: Any, *args: Any) -> bytes:
+    return method_of(method).encode_call(args, {})
+
+
+def _decode(method: Any, reply: bytes) -> Any:
+    return method_of(method).decode_reply(reply)
+
+
+def _is_absent(value: object) -> bool:
+    return value is None
+
+
+class LockRequests:
+    """The requests of one attempt to hold a lock. Implements ``Requests``.
+
+    A waiter's claim becomes its lease, so the winner of a handover sends no further command. A ``ttl`` above
+    ``waiting_ttl_max`` is the exception: the client then asks with the full ``ttl`` only when it need not wait.
+
+    Attributes:
+        token: The fencing token, once the lock is granted.
+    """
+
+    length_name = "ttl"
+
+    def __init__(
+        self,
+        locks: Any,
+        name: str,
+        owner: str,
+        ttl: timedelta,
+        label: str,
+        *,
+        may_wait: bool,
+        waiting_ttl_max: timedelta = WAITING_TTL_MAX,
+    ) -> None:
+        self._locks, self._name, self._owner, self._label, self._may_wait = locks, name, owner, label, may_wait
+        self.subject: str = locks._replog_path.rstrip(".")
+        self._ttl = min(ttl, DURATION_MAX)
+        self._waiting_ttl = min(ttl, waiting_ttl_max)
+        self._is_waiting = may_wait and self._waiting_ttl == self._ttl
+        """Whether the next request joins the queue."""
+        self._watches_holder = False
+        self.token = 0
+
+    def ask(self) -> bytes:
+        ttl = self._waiting_ttl if self._is_waiting else self._ttl
+        return _encode(self._locks.acquire, self._name, self._owner, ttl, self._is_waiting, self._label)
+
+    def read_answer(self, reply: bytes) -> Answer:
+        if (token := _decode(self._locks.acquire, reply)) is not None:
+            return self._grant(token)
+        if not self._is_waiting:
+            self._is_waiting = self._may_wait
+            return None
+        self._watches_holder = False
+        claim = self._locks._claims.only((self._name, self._owner))
+        return Queued(claim, lambda one: one is None or one.turn != "waiting", self._waiting_ttl.total_seconds())
+
+    def read_row(self, value: Any) -> Answer:
+        if value is None:
+            return None
+        if self._watches_holder:
+            return self._grant(value.token)
+        if value.turn == "granted":
+            return self._grant(value.holder.token)
+        self._watches_holder = True  # below cluster version 11, a handover does not change the claim
+        holder = self._locks.holders.only(self._name)
+        return Queued(holder, lambda one: one is None or one.owner == self._owner, self._waiting_ttl.total_seconds())
+
+    def _grant(self, token: int) -> Granted | None:
+        if self._is_waiting and self._waiting_ttl < self._ttl:
+            self._is_waiting = False
+            return None
+        self.token = token
+        return Granted(self._ttl.total_seconds())
+
+    def renew(self) -> bytes:
+        return _encode(self._locks.renew, self._name, self.token, self._ttl)
+
+    def read_renewal(self, reply: bytes) -> Granted | None:
+        return Granted(self._ttl.total_seconds()) if _decode(self._locks.renew, reply) else None
+
+    def falls_back(self, error: ReplogError) -> bool:
+        return False
+
+    def give_back(self, outcome: Outcome | Exception) -> bytes:
+        return _encode(self._locks.release, self._name, self._owner)
+
+    def read_receipt(self, reply: bytes) -> bool:
+        return bool(_decode(self._locks.release, reply))
+
+
+@attrs.define
+class Worker:
+    """What the requests of one worker for successive jobs share.
+
+    Attributes:
+        is_cluster_old: Whether the cluster was last seen below version 11.
+    """
+
+    name: str
+    is_cluster_old: bool = False
+
+
+class JobRequests:
+    """The requests for one job. Implements ``Requests``.
+
+    Below cluster version 11 the worker uses ``take`` and ``extend``, whose replies do not have the lease's length. It
+    returns to ``_next`` and ``_renew`` before it trusts any lease that was granted under version 11.
+
+    Args:
+        taker: A new unique id, with which the worker can give back a job whose id it never received.
+
+    Attributes:
+        grant: The job, once it is granted.
+        value: Its decoded value.
+    """
+
+    length_name = "lease or time_limit"
+    grant: Grant
+    value: Any
+
+    def __init__(self, queue: Any, worker: Worker, taker: str, log: Logger) -> None:
+        self._queue, self._worker, self._taker, self._log = queue, worker, taker, log
+        self.subject: str = queue._replog_path.rstrip(".")
+        self._is_old = worker.is_cluster_old
+        """Whether the current request has the form for an old cluster."""
+        self._has_fallen_back = False
+        self._refusal: bytes | None = None
+        """The command that fails a job which the worker cannot decode, until it is answered."""
+
+    def ask(self) -> bytes:
+        if self._refusal is not None:
+            return self._refusal
+        if self._is_old:
+            return _encode(self._queue.take, self._taker)
+        return _encode(self._queue._next, self._taker, self._worker.name)
+
+    def read_answer(self, reply: bytes) -> Answer:
+        queue = self._queue
+        if self._refusal is not None:
+            self._refusal = None
+            return None
+        grant = queue._grant_of(reply) if self._is_old else _decode(queue._next, reply)
+        if grant is None:
+            if self._is_old:
+                return Queued(queue._counts.only("ready"), bool)
+            return Queued(queue._idle.only(self._taker), _is_absent)
+        if self._is_old and unpack(reply)[1].get("started") is not None:  # only version 11 records the start
+            self._is_old = self._worker.is_cluster_old = False
+            return None
+        self.grant, self._has_fallen_back = grant, False
+        try:
+            self.value = queue._value_of(grant)
+        except Exception as error:
+            self._log.warning("job_not_decoded", job=grant.id, attempt=grant.attempt, exc_info=error)
+            self._refusal = self._fail(f"the worker cannot decode the job: {_describe(error)}")
+            return None
+        return _granted(grant.term)
+
+    def read_row(self, value: Any) -> Answer:
+        return None
+
+    def renew(self) -> bytes:
+        self._is_old, self._has_fallen_back = self._has_fallen_back, False  # the cluster may be upgraded at any time
+        return _encode(self._queue.extend if self._is_old else self._queue._renew, self.grant.id, self.grant.attempt)
+
+    def read_renewal(self, reply: bytes) -> Granted | None:
+        if self._is_old:
+            return _granted(Term(self._queue._lease)) if _decode(self._queue.extend, reply) else None
+        term = _decode(self._queue._renew, reply)
+        return None if term is None else _granted(term)
+
+    def falls_back(self, error: ReplogError) -> bool:
+        if self._is_old or not isinstance(error, CommandFailed) or not error.text.startswith("LookupError"):
+            return False
+        self._is_old = self._has_fallen_back = self._worker.is_cluster_old = True
+        return True
+
+    def give_back(self, outcome: Outcome | Exception) -> bytes:
+        if outcome is Outcome.UNUSED:
+            return _encode(self._queue.withdraw, self._taker)
+        if isinstance(outcome, Exception):
+            return self._fail(_describe(outcome))
+        if outcome is Outcome.TIMED_OUT:
+            return self._fail("the time limit was exceeded")
+        method = self._queue.ack if outcome is Outcome.FINISHED else self._queue.release
+        return _encode(method, self.grant.id, self.grant.attempt)
+
+    def read_receipt(self, reply: bytes) -> bool:
+        return bool(_decode(self._queue.ack, reply))  # all four commands return a bool
+
+    def _fail(self, text: str) -> bytes:
+        text = text[:ERROR_LENGTH_MAX].encode(errors="replace").decode()
+        return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text)
+
+
+def _granted(term: Term) -> Granted:
+    return Granted(term.length.total_seconds(), term.is_last)
+
+
+def _describe(error: Exception) -> str:
+    return traceback.format_exception_only(error)[0].strip()

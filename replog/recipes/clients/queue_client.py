@@ -1,0 +1,170 @@
+"""The worker's side of a ``Queue``: the iterator over jobs, and the block in which one job runs."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from types import TracebackType
+from typing import Any, Generic, Self
+
+from replog.process.logger import Logger
+from replog.recipes.job import T
+from replog.recipes.leases import LeaseLost
+
+from .lease_link import Link
+from .lease_machine import LeaseMachine, Outcome
+from .lease_requests import JobRequests, Worker
+from .lease_stop import Stop
+
+log = Logger(__name__)
+
+
+class Deliveries(Generic[T]):
+    """An iterator, async or blocking, over the jobs that one worker takes. ``Queue.jobs`` creates it."""
+
+    def __init__(self, queue: Any, link: Link, name: str | None) -> None:
+        if not isinstance(name, str | None):
+            raise TypeError(f"name must be a str, not {type(name).__name__}")
+        name = f"{socket.gethostname()}:{os.getpid()}" if name is None else name
+        self._queue, self._link = queue, link
+        self._worker, self._stop = Worker(name.encode(errors="replace").decode()), Stop()
+
+    def stop(self) -> None:
+        """Take no more jobs. A running job is not disturbed, and the iteration ends after it.
+
+        This returns at once. A signal handler, another task or another thread may call it, any number of times.
+        """
+        self._stop.set()
+
+    def __aiter__(self) -> Self:
+        self._link.tasks()
+        return self
+
+    def __iter__(self) -> Self:
+        self._link.threads()
+        return self
+
+    def __next__(self) -> Delivery[T]:
+        requests, machine = self._new_lease()
+        if self._stop.is_set or not self._link.threads().acquire(machine, stop=self._stop):
+            raise StopIteration
+        return self._deliver(requests, machine)
+
+    async def __anext__(self) -> Delivery[T]:
+        requests, machine = self._new_lease()
+        if self._stop.is_set or not await self._link.tasks().acquire(machine, stop=self._stop):
+            raise StopAsyncIteration
+        return self._deliver(requests, machine)
+
+    def _deliver(self, requests: JobRequests, machine: LeaseMachine) -> Delivery[T]:
+        return Delivery(requests.subject, self._link, requests, machine, partial(machine.end, Outcome.UNUSED))
+
+    def _new_lease(self) -> tuple[JobRequests, LeaseMachine]:
+        requests = JobRequests(self._queue, self._worker, secrets.token_hex(8), log)
+        return requests, LeaseMachine(requests, self._link.now_s, log, has_result=True)
+
+
+class Delivery(Generic[T]):
+    """One attempt at a job, used as a context manager that renews the job's lease.
+
+    - If the block finishes, the job is acknowledged.
+    - If it raises an ``Exception``, the exception is logged and suppressed, and the job is retried after its backoff.
+    - If it is cancelled or interrupted, the job is released, as by ``Queue.release``.
+    - If the lease is lost or the time limit is near, an async block is cancelled. A blocking block runs on and can test
+      ``is_lost``. A block that has seen ``is_lost`` true counts as interrupted, even if it then finishes.
+
+    The lease is renewed only inside the block. If it has ended before, entering raises ``LeaseLost``.
+
+    Attributes:
+        id: The job's id, which is the same in every attempt.
+        value: What was pushed.
+        attempt: The number of this attempt, from 1.
+    """
+
+    def __init__(
+        self, queue: str, link: Link, job: JobRequests, renewal: LeaseMachine, withdraw: Callable[[], None]
+    ) -> None:
+        self.id, self.attempt = job.grant.id, job.grant.attempt
+        self.value: T = job.value
+        self._queue, self._link, self._machine, self._withdraw = queue, link, renewal, withdraw
+        self._is_used = False
+        self._block: AbstractContextManager[None]
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease has ended, so that another worker may have the job.
+
+        After a block that has finished, it is also true if the cluster has not confirmed the acknowledgement.
+        """
+        return self._machine.is_lost
+
+    async def __aenter__(self) -> Self:
+        driver = self._link.tasks()
+        if not self._enter(driver.renewing(self._machine)):
+            await driver.give_back(self._machine)
+            raise self._too_late()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        try:
+            return bool(self._block.__exit__(kind, error, traceback))
+        finally:
+            await self._link.tasks().give_back(self._machine)
+            self._check_result()
+
+    def __enter__(self) -> Self:
+        driver = self._link.threads()
+        if not self._enter(driver.renewing(self._machine)):
+            driver.give_back(self._machine)
+            raise self._too_late()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        try:
+            return bool(self._block.__exit__(kind, error, traceback))
+        finally:
+            self._link.threads().give_back(self._machine)
+            self._check_result()
+
+    def _enter(self, renewing: AbstractContextManager[None]) -> bool:
+        """Begin the block. Return False, and end the lease, if it is too late for that."""
+        if self._is_used:
+            raise RuntimeError("a job can be entered only once; take the next one from jobs()")
+        self._is_used = True
+        if self.is_lost:
+            self._withdraw()
+            return False
+        self._block = self._worked_on(renewing)
+        self._block.__enter__()
+        return True
+
+    def _too_late(self) -> LeaseLost:
+        return LeaseLost(
+            f"the lease on job {self.id} ended before its block was entered; take a job only when it can start"
+        )
+
+    @contextmanager
+    def _worked_on(self, renewing: AbstractContextManager[None]) -> Iterator[None]:
+        outcome: Outcome | Exception = Outcome.INTERRUPTED
+        try:
+            with renewing:
+                yield
+                outcome = Outcome.FINISHED
+        except Exception as error:
+            outcome = error
+            log.warning("job_failed", part=self._queue, job=self.id, attempt=self.attempt, exc_info=error)
+        finally:
+            self._machine.end(outcome)
+
+    def _check_result(self) -> None:
+        self._machine.check_result()
+        if self._machine.is_lost:
+            log.warning("job_lease_lost", part=self._queue, job=self.id, attempt=self.attempt)

@@ -1,0 +1,44 @@
+"""Makes the methods and arguments that a release added fail until the upgrade to that release is finalized.
+
+A node of the earlier release fails such a call, so the nodes that could run it must fail it too.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+
+from replog.service.calls.methods import ADDED_ATTRIBUTE
+from replog.service.context import current_frame, has_cluster_version
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
+    """Return a decorator for a method that needs ``cluster_version``. Put it below ``command`` or ``query``.
+
+    With ``keyword``, only the calls that pass this keyword-only argument fail, whatever its value. The exception has
+    the type that the earlier release raises.
+    """
+
+    def decorate(function: _F) -> _F:
+        assert not keyword or inspect.signature(function).parameters[keyword].kind is inspect.Parameter.KEYWORD_ONLY
+        what = f"{function.__qualname__}({keyword}=...)" if keyword else function.__qualname__
+
+        @functools.wraps(function)
+        def gated(*args: Any, **kwargs: Any) -> Any:
+            if (not keyword or keyword in kwargs) and not has_cluster_version(cluster_version):
+                current_frame(what)
+                raise (TypeError if keyword else LookupError)(
+                    f"{what} is not available until the upgrade is finalized: upgrade every node, then run "
+                    "`replog upgrade finalize`"
+                )
+            return function(*args, **kwargs)
+
+        if not keyword:
+            vars(gated)[ADDED_ATTRIBUTE] = True
+        return cast("_F", gated)
+
+    return decorate

@@ -1,0 +1,163 @@
+"""``KV``, a key-value store with revisions and expiry."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from itertools import islice
+from typing import Any, ClassVar, Final, Generic
+
+import attrs
+from typing_extensions import TypeVar
+
+from replog.errors import Rejected
+from replog.recipes.leases import duration_checked
+from replog.service.calls.methods import command, query
+from replog.service.context import next_id
+from replog.service.tables.table import Selection, Table, row_version_checked
+
+from .value_part import ValuePart
+
+ValueT = TypeVar("ValueT", default=Any)
+
+SCAN_ROWS_MAX: Final = 10_000
+
+
+class RevisionMismatch(Rejected):
+    """A key does not have the expected revision. ``args[0]`` is its revision, or 0 if the key does not exist."""
+
+
+@attrs.frozen
+class Entry(Generic[ValueT]):
+    """A value in a ``KV``.
+
+    Attributes:
+        value: The value.
+        revision: A number that rises with every write to the store. It is not reused after a deletion or a restore.
+        expires: When the key is deleted, in log time, or None.
+    """
+
+    value: ValueT
+    revision: int
+    expires: datetime | None = None
+
+
+class KV(ValuePart, Generic[ValueT]):
+    """A key-value store with string keys. ``KV[V]()`` declares the type of the values; ``KV()`` takes built-in ones.
+
+    ``client.watch(App.kv)`` reports the changes of all keys, and ``client.watch(App.kv.under(prefix))`` of some.
+
+    Args:
+        name: The name under which the store is kept and called. Pass the old name when you rename the attribute.
+        row_version: The version of the store's last migration, once you have deleted its ``migrate`` line.
+    """
+
+    _replog_value_variable: ClassVar = ValueT  # type: ignore[misc]
+    _replog_value_tables = ("_entries",)
+    _replog_repair_with = ("put", "delete")
+
+    _entries = Table[str, Entry[ValueT]](name="entries")
+    _revision = Table[None, int](name="revision")
+
+    def __init__(self, *args: Any, name: str = "", row_version: int = 1, **kwargs: Any) -> None:
+        super().__init__(*args, name=name, **kwargs)
+        vars(self)["_replog_row_version"] = row_version_checked(row_version)  # a subclass may be frozen
+
+    @query
+    def get(self, key: str) -> ValueT | None:
+        """Return the value of a key, or None."""
+        entry = self._entries.get(key)
+        return None if entry is None else entry.value
+
+    @query
+    def entry(self, key: str) -> Entry[ValueT] | None:
+        """Return the value of a key with its revision and expiry, or None."""
+        return self._entries.get(key)
+
+    @query
+    def scan(self, prefix: str = "", after: str | None = None, limit: int = 1000) -> dict[str, ValueT]:
+        """Return keys with their values, in key order.
+
+        Args:
+            prefix: Only keys that start with this.
+            after: Only keys above this one. Pass the last key of a page to get the next page.
+            limit: The most keys to return, up to 10,000.
+        """
+        if not 0 <= limit <= SCAN_ROWS_MAX:
+            raise Rejected(f"limit must be from 0 to {SCAN_ROWS_MAX:,}, not {limit}")
+        rows = self._entries.scan(prefix=prefix, start=None if after is None else after + "\0")
+        return {key: entry.value for key, entry in islice(rows, limit)}
+
+    @command
+    def put(self, key: str, value: ValueT, ttl: timedelta | None = None, expect: int | None = None) -> int:
+        """Set a key, and return its new revision.
+
+        Args:
+            key: At most about 480 bytes.
+            value: The new value.
+            ttl: Delete the key after this time. Without it the key stays, even if it had a time to live.
+            expect: The revision that the key must have, or 0 if it must not exist.
+
+        Raises:
+            RevisionMismatch: The key has another revision.
+        """
+        if ttl is not None:
+            ttl = duration_checked("ttl", ttl)
+        self.delete(key, expect)
+        revision = self._revision[None] = next_id(self._revision.get(None, 0))
+        self._entries[key] = Entry(value, revision, None if ttl is None else self.now + ttl)
+        if ttl is not None:
+            self.after(ttl, self._expire, key)
+        return revision
+
+    @command
+    def compare_and_set(self, key: str, expected: ValueT | None, value: ValueT, ttl: timedelta | None = None) -> bool:
+        """Set a key if its value equals ``expected``, where None means missing. Return whether it was set.
+
+        A stored None matches nothing. To replace one conditionally, use ``put`` with ``expect``.
+        """
+        is_match = key not in self._entries if expected is None else self.get(key) == expected
+        if not is_match:
+            return False
+        self.put(key, value, ttl)
+        return True
+
+    @command
+    def delete(self, key: str, expect: int | None = None) -> bool:
+        """Delete a key, and return whether it existed.
+
+        Args:
+            key: The key.
+            expect: The revision that the key must have.
+
+        Raises:
+            RevisionMismatch: The key has another revision.
+        """
+        entry = self._entries.get(key)
+        revision = 0 if entry is None else entry.revision
+        if expect not in (None, revision):
+            raise RevisionMismatch(revision)
+        if entry is not None:
+            del self._entries[key]
+            if entry.expires is not None:
+                self.cancel(self._expire, key)
+        return entry is not None
+
+    @command
+    def _expire(self, key: str) -> None:
+        entry = self._entries.get(key)
+        if entry is not None and entry.expires is not None and entry.expires <= self.now:
+            del self._entries[key]
+
+    @property
+    def watch_prefix(self) -> bytes:
+        """The prefix of the store's keys in the state, for ``watch``."""
+        return self._entries.watch_prefix
+
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[str, ValueT | None]:
+        """Decode a stored key and its value, for ``watch``."""
+        name, entry = self._entries.decode_change(key, value)
+        return name, None if entry is None else entry.value
+
+    def under(self, prefix: str) -> Selection[str, ValueT]:
+        """Select the keys that start with ``prefix``, for ``watch``."""
+        return Selection(self._entries.under(prefix).watch_prefix, self.decode_change)

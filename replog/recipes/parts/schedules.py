@@ -1,0 +1,133 @@
+"""``Schedules``: the cron schedules of a queue.
+
+Each schedule has one timer. Its command pushes a job and sets the next timer atomically, so a due time gives exactly
+one job. The next time is the first one after the current log time, so all times missed in an outage give one job.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Annotated, ClassVar, Final, Generic
+
+import attrs
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.errors import Rejected
+from replog.recipes.job import T
+from replog.service.calls.methods import command, query
+from replog.service.context import allow_on_full_disk
+from replog.service.service import Part
+from replog.service.values.time_zones import with_rules
+from replog.service.values.value_codecs import Mismatch, Parsed
+
+from .cluster_version_gate import added_in
+from .cron import Cron
+from .value_table import Undecodable, ValueTable
+
+SCHEDULES_MAX: Final = 1000
+# The examples are rare, because a frequent timer hides a service's later timers from the simulator.
+CronExpression = Annotated[str, Parsed("cron expression", Cron, examples=("@yearly", "30 2 29 2 *"))]
+
+
+@attrs.frozen
+class Schedule(Generic[T]):
+    """A cron schedule of a ``Queue``.
+
+    Attributes:
+        name: The name that identifies it in its queue.
+        cron: The cron expression.
+        value: What each of its jobs gets.
+        zone: The name of the time zone.
+        due: When it pushes the next job, in UTC.
+    """
+
+    name: str
+    cron: str
+    value: T
+    zone: str
+    due: datetime
+
+
+@attrs.frozen
+class _Row(Generic[T]):
+    cron: str
+    value: T
+    zone: tzinfo
+    due: datetime
+
+
+class Schedules(Part, Generic[T], ABC):
+    """A part that calls its ``push`` at the times of cron expressions."""
+
+    _replog_repair_with: ClassVar[tuple[str, ...]] = ("schedule", "unschedule")
+    _cron_schedules = ValueTable[str, _Row[T]](name="cron_schedules")
+
+    @abstractmethod
+    def push(self, value: T) -> int:
+        """Add a job, and return its id."""
+
+    @command
+    @added_in(CLUSTER_VERSION_11)
+    def schedule(self, name: str, cron: CronExpression, value: T, zone: tzinfo = UTC) -> datetime:
+        """Push a job at each time that matches a cron expression. Return the next such time.
+
+        A call replaces the schedule with the same name. Repeating it neither adds nor skips a job. After an outage, all
+        missed times give one job. A time that daylight saving skips or repeats gives one job.
+
+        Args:
+            name: The name of the schedule.
+            cron: Five fields as in crontab, such as ``30 2 * * MON-FRI``, or a shorthand such as ``@daily``.
+            value: What each job gets.
+            zone: The time zone of the expression, such as ``ZoneInfo("Europe/Berlin")``. The caller sends its rules.
+
+        Raises:
+            ValueError: At the caller, if the expression is invalid or never matches.
+            Rejected: The queue already has 1,000 other schedules.
+        """
+        if name in self._cron_schedules:
+            allow_on_full_disk()  # a worker repeats the call when it starts
+            self._push_scheduled(name)  # its timer may be overdue, behind those of a full slot
+        elif len(self._cron_schedules) >= SCHEDULES_MAX:
+            raise Rejected(f"a queue has at most {SCHEDULES_MAX:,} schedules; remove one with unschedule")
+        return self._plan_schedule(name, cron, value, zone)
+
+    @command
+    @added_in(CLUSTER_VERSION_11)
+    def unschedule(self, name: str) -> bool:
+        """Remove a schedule, and keep the jobs that it has pushed. Return False if there is no such schedule."""
+        allow_on_full_disk()  # also if the schedule is gone already
+        self.cancel(self._push_scheduled, name)
+        return self._cron_schedules.pop(name, None) is not None
+
+    @query
+    @added_in(CLUSTER_VERSION_11)
+    def schedules(self) -> list[Schedule[T]]:
+        """Return the schedules, ordered by name."""
+        rows = list(self._cron_schedules.scan())
+        for name, row in rows:
+            if type(row.value) is Undecodable:
+                raise ValueError(f"the value of the schedule {name!r} no longer fits its class; replace or remove it")
+        return [Schedule(name, row.cron, row.value, str(row.zone), row.due) for name, row in rows]
+
+    @command
+    @added_in(CLUSTER_VERSION_11)
+    def _push_scheduled(self, name: str) -> None:
+        row = self._cron_schedules.get(name)
+        if row is not None and row.due <= self.now:
+            self._plan_schedule(name, row.cron, row.value, row.zone)
+            try:
+                self.push(row.value)
+            except Rejected:  # The schedule must go on. A timer of its own repeats the call, and reports its failure.
+                self.after(timedelta(0), self.push, row.value)
+
+    def _plan_schedule(self, name: str, cron: str, value: T, zone: tzinfo) -> datetime:
+        """Store a schedule, and set its timer to the first due time after now."""
+        try:
+            rules = with_rules(zone)
+        except Mismatch as error:  # only in a direct call from another command
+            raise error.of("schedule: zone") from None
+        due = Cron(cron).next_after(self.now, rules)
+        self._cron_schedules[name] = _Row(cron, value, rules, due)
+        self.at(due, self._push_scheduled, name)
+        return due

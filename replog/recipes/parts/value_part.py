@@ -1,0 +1,70 @@
+"""``ValuePart``: a part that stores values of the application's type, which a new version can migrate."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import attrs
+
+from replog.service.service import Part
+from replog.service.tables.atomic import Fallback
+from replog.service.tables.table import RowMigration, Table, with_migration
+from replog.service.values.annotations import Replacement, Resolver
+from replog.service.versions.converted_methods import old_shape
+
+_T = TypeVar("_T")
+
+
+class ValuePart(Part):
+    """The base class of ``KV`` and ``Queue``. The rows of their tables have the value in a field named ``value``."""
+
+    _replog_row_version = 1
+
+    def migrate(
+        self, *, to: int, old: type[_T], up: Callable[[_T], Any], down: Callable[[Any], _T] | None = None
+    ) -> None:
+        """Declare how values of an earlier version are converted. Call it in the class body, like ``Table.migrate``.
+
+        Args:
+            to: The service version that changes the type of the values.
+            old: Their type before that version.
+            up: Converts an old value to a new one.
+            down: Converts a new value back. With it, the clients and workers of the earlier version keep working. It
+                is not needed if the service names the old class with ``previous=``.
+
+        Raises:
+            ValueError: ``to`` is below 2, or already has a migration.
+            TypeError: The part belongs to another class.
+        """
+        if self._replog_path:
+            raise TypeError(
+                f"migrate was called on the part {self._replog_path[:-1]} of a class that is already defined, which "
+                "would change that class too. Declare the part again in the body of the new class, and migrate that one"
+            )
+        self._replog_migrations = with_migration(self._replog_migrations, RowMigration(to, old, up, down))
+
+    if not TYPE_CHECKING:
+        migrate = Fallback(migrate)  # a subclass of release 0.2 may have its own member of this name
+
+    def _replog_attach(self, attribute: str, resolver: Resolver) -> None:
+        vars(self)["_replog_migrations"] = [one._replace(resolver=resolver) for one in self._replog_migrations]
+        for name in self._replog_value_tables:
+            if isinstance(table := getattr(self, name), Table):  # a subclass may have its own member of that name
+                table._advised_name = attribute
+                table._row_version = max(table._row_version, self._replog_row_version)
+                for migration in self._replog_migrations:
+                    table._migrations = with_migration(table._migrations, self._replog_of_rows(table, migration))
+
+    def _replog_of_rows(self, table: Table[Any, Any], values: RowMigration) -> RowMigration:
+        """Return the migration of a table's rows that follows from a migration of the values."""
+        resolver = table._resolver.replacing({self._replog_value_variable: Replacement(partial(old_shape, values))})
+        down = None if values.down is None else partial(_with_value, values.down)
+        row_type = typing.get_args(table._annotation)[1]
+        return RowMigration(values.to, row_type, partial(_with_value, values.up), down, resolver)
+
+
+def _with_value(convert: Callable[[Any], Any], row: Any) -> Any:
+    return attrs.evolve(row, value=convert(row.value))

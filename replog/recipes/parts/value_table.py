@@ -1,0 +1,77 @@
+"""``ValueTable``: a table of jobs or schedules, which keeps working if a deploy makes one of their values invalid.
+
+The library changes the other fields of such a row, and only carries its ``value`` along. So a value that the
+application's class now refuses stays encoded, and is stored again unchanged. Below cluster version 11, reading the row
+fails as in any table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Any
+
+import attrs
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.service.context import Frame, current_frame, has_cluster_version
+from replog.service.tables.table import K, Table, V
+from replog.service.values.codec_rules import Mode, in_mode, mode
+from replog.service.values.record_codecs import LOCAL_ERRORS
+from replog.service.values.value_codecs import Shape, pack, unpack
+
+
+@attrs.frozen
+class Undecodable:
+    """Stands for a stored value that its class refuses. ``plain`` is that value as it is stored."""
+
+    plain: Any
+    row_version: int
+
+
+class ValueTable(Table[K, V]):
+    """A table whose row class is generic in its field ``value``. A row that is read may have an ``Undecodable``."""
+
+    @cached_property
+    def _bare_row(self) -> Shape:
+        """The codec of a row that has an int in place of its value."""
+        row_class: Any = self._codec.row.classes[0]
+        return self._resolver.shape(row_class[int], f"the row of the table {self.name}")
+
+    def _decode_row(self, data: bytes) -> V:
+        token = mode.set(Mode.NO_RESTORING)  # a job is input to a worker, which must not get an invalid one
+        try:
+            return super()._decode_row(data)
+        except LOCAL_ERRORS:
+            raise
+        except Exception:
+            if not has_cluster_version(CLUSTER_VERSION_11):
+                raise
+        finally:
+            mode.reset(token)
+        row_version, plain = unpack(data)
+        row = self._bare_row.structure(plain | {"value": 0})
+        return attrs.evolve(row, value=Undecodable(plain["value"], row_version))  # type: ignore[no-any-return]
+
+    def _encode_row(self, row: Any, version: int) -> bytes:
+        if type(row.value) is Undecodable:  # a migration stops here, because a wrong ``up`` would lose every job
+            plain = self._bare_row.unstructure(attrs.evolve(row, value=0)) | {"value": row.value.plain}
+            row = in_mode(Mode.NO_RESTORING, super()._decode_row, pack((row.value.row_version, plain)))
+        return super()._encode_row(row, version)
+
+    def _lend(self, frame: Frame, stored_key: bytes, data: bytes) -> V:
+        row: Any = super()._lend(frame, stored_key, data)
+        if type(row.value) is Undecodable:
+            frame.loans.pop(stored_key, None)  # a loan is checked by encoding the row
+        return row  # type: ignore[no-any-return]
+
+    def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
+        decode_key = self._codec.decode_key
+        return ((decode_key(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
+
+    def __setitem__(self, key: K, row: Any) -> None:
+        if type(row.value) is Undecodable:
+            plain = self._bare_row.unstructure(attrs.evolve(row, value=0)) | {"value": row.value.plain}
+            self._write(current_frame("a table"), self._stored_key(key), pack((row.value.row_version, plain)))
+        else:
+            super().__setitem__(key, row)

@@ -1,0 +1,426 @@
+"""Commands, queries and invariants: their decorators, and the encoding of a call and its reply.
+
+A request is the MessagePack array ``[method name, {parameter: value}, version, compatible since, fields]``. Further
+items are ignored, and the last three are optional. It holds only the arguments that the caller passed, so adding a
+parameter with a default changes no request. A reply is ``[0, result]``, or ``[1, rejection]``.
+
+A call with an idempotency key is the envelope ``[[scope, key], request as bytes]``. A release without idempotency keys
+cannot decode that, whereas it would ignore a further item and run a repeat.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import cached_property, partial
+from inspect import Parameter
+from typing import Any, Final, Literal, NamedTuple, TypeVar, overload
+
+import msgspec
+
+from replog.errors import Rejected
+from replog.service.context import running
+from replog.service.values import constraints
+from replog.service.values.annotations import Resolver, packed_default
+from replog.service.values.codec_rules import Mode, has_current_rules, in_mode
+from replog.service.values.lazy_annotations import signature_of
+from replog.service.values.value_codecs import (
+    ANY,
+    NONE,
+    STR,
+    Items,
+    Mismatch,
+    Pairs,
+    Shape,
+    Union,
+    pack,
+    representative,
+    unpack,
+)
+
+from . import large_results, rejections
+from .optional_fields import list_optional_fields
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+_SEQUENCES: Final = (list, tuple)
+_RESULT: Final = 0
+_REJECTION: Final = 1
+_NO_RESULT: Final = pack((_RESULT, None))
+_ARRAY_OF_THREE: Final = b"\x93"
+MARKER_ATTRIBUTE: Final = "_replog_marker"
+ADDED_ATTRIBUTE: Final = "_replog_is_added"
+"""Marks a method that a release added to a recipe. A subclass may already have a plain method of that name."""
+
+
+class Marker(NamedTuple):
+    """The settings that ``@command``, ``@query`` or ``@invariant`` stores on a method. 0 and "" mean unset."""
+
+    kind: Literal["command", "query", "invariant"]
+    since: int = 1
+    until: int = 0
+    name: str = ""
+    internal: int = 0
+
+
+def _marker(
+    kind: Literal["command", "query"], since: int, until: int | None, name: str, internal: bool | int = False
+) -> Marker:
+    if type(since) is not int or since < 1:
+        raise ValueError(f"since must be a version number of at least 1, not {since!r}")
+    if until is not None and (type(until) is not int or until <= since):
+        raise ValueError(f"until must be a version number of at least {since + 1}, not {until!r}")
+    if type(name) is not str or (name and not name.isidentifier()):
+        raise ValueError(f"a method's name must be a Python identifier, without the name of its part, not {name!r}")
+    if not isinstance(internal, int) or internal < 0:
+        raise ValueError(f"internal must be True, False or a version number, not {internal!r}")
+    return Marker(kind, since, until or 0, name, int(internal))
+
+
+def _decorate(function: Any, marker: Marker) -> Any:
+    if function is None:
+        return lambda function: _decorate(function, marker)
+    if not inspect.isfunction(function):
+        raise TypeError(f"@replog.{marker.kind} must decorate an ordinary method, not {function!r:.100}")
+    is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+    if is_async or (inspect.isgeneratorfunction(function) and marker.kind != "invariant"):
+        raise TypeError(f"{function.__qualname__} must be a plain function: no async def, no yield")
+    vars(function)[MARKER_ATTRIBUTE] = marker
+    return function
+
+
+@overload
+def command(function: _F, /) -> _F: ...
+@overload
+def command(
+    *, since: int = 1, until: int | None = None, name: str = "", internal: bool | int = False
+) -> Callable[[_F], _F]: ...
+def command(
+    function: Any = None, /, *, since: int = 1, until: int | None = None, name: str = "", internal: bool | int = False
+) -> Any:
+    """Mark a method of a ``Service`` or ``Part`` as a command, which runs on every replica and may write.
+
+    Args:
+        function: The method. All its parameters need type annotations.
+        since: The service version that introduces the command. Until it is active, a call raises ``CommandFailed``.
+        until: The service version that replaces this form of the command. It runs while an older version is active,
+            and afterwards for the clients and timers of older versions. Give it the ``name`` of its replacement.
+        name: The name in requests and timers. Defaults to the method's name. Pass the old name when you rename it.
+        internal: Let only timers and other commands run it. For a command that clients can call today, pass the
+            service version from which they cannot. True is enforced by the nodes from cluster version 11 on.
+    """
+    return _decorate(function, _marker("command", since, until, name, internal))
+
+
+@overload
+def query(function: _F, /) -> _F: ...
+@overload
+def query(*, since: int = 1, until: int | None = None, name: str = "") -> Callable[[_F], _F]: ...
+def query(function: Any = None, /, *, since: int = 1, until: int | None = None, name: str = "") -> Any:
+    """Mark a method of a ``Service`` or ``Part`` as a query, which runs on one replica and only reads.
+
+    Args:
+        function: The method. All its parameters need type annotations.
+        since: The service version that introduces the query. Until it is active, a call raises ``CommandFailed``.
+        until: The service version that replaces this form of the query. It runs while an older version is active, and
+            afterwards for the clients of older versions. Give it the ``name`` of its replacement.
+        name: The name in requests. Defaults to the method's name. Pass the old name when you rename it.
+    """
+    return _decorate(function, _marker("query", since, until, name))
+
+
+def invariant(function: _F, /) -> _F:
+    """Mark a method as an invariant, which ``Sandbox`` and the simulator check between commands.
+
+    Args:
+        function: A method without parameters. To report a violation it raises an exception, as ``assert`` does, returns
+            False, or returns or yields messages.
+    """
+    return _decorate(function, Marker("invariant"))  # type: ignore[no-any-return]
+
+
+class Request(msgspec.Struct, array_like=True, gc=False):
+    """A call, with its arguments still as plain data.
+
+    Attributes:
+        version: The version of the caller's class. It is 0 for ``replog call``, which has no class. A timer has the
+            version that set it, or 0, which counts as 1.
+        compatible_since: The oldest version in which the method's types are compatible with the caller's.
+        fields: The optional fields that the caller's record classes have (``optional_fields``). Anything but bytes
+            means that they are unknown.
+    """
+
+    method: str
+    arguments: dict[str, Any]
+    version: int = 0
+    compatible_since: int = 0
+    fields: Any = None
+
+
+class KeyedRequest(Request):
+    """A call with an idempotency key. Keys of different scopes are unrelated. ``inner`` is the request without it."""
+
+    scope: str = ""
+    key: str = ""
+    inner: bytes = b""
+
+
+_ENVELOPE_START: Final = b"\x92\x92"
+_decode_envelope: Final = msgspec.msgpack.Decoder(tuple[tuple[str, str], bytes]).decode
+_encode_request: Final = msgspec.msgpack.Encoder().encode
+_decode_request: Final = msgspec.msgpack.Decoder(Request).decode
+
+
+def decode_request(data: bytes) -> Request:
+    """Decode a request. Raise ``ValueError`` if it is malformed."""
+    try:
+        if data[:2] != _ENVELOPE_START:
+            return _decode_request(data)
+        (scope, key), inner = _decode_envelope(data)
+        return KeyedRequest(**msgspec.structs.asdict(_decode_request(inner)), scope=scope, key=key, inner=inner)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise ValueError(
+            f"the request is not an encoded method call ({error}); use client.call or `replog call`"
+        ) from None
+
+
+def with_version(request: bytes, version: int) -> bytes:
+    """Add the caller's version to a request that holds only a method's name and its arguments."""
+    return _ARRAY_OF_THREE + request[1:] + pack(version)
+
+
+def encode_rejection(rejection: Rejected, version: int) -> bytes:
+    return pack((_REJECTION, rejections.unstructure(rejection, version)))
+
+
+def is_rejection(reply: bytes) -> bool:
+    """Return whether a service's reply holds a rejection."""
+    return reply.startswith(pack((_REJECTION, None))[:-1])
+
+
+class Method:
+    """A command or query, with the codecs of its arguments and result.
+
+    Attributes:
+        name: The name in requests, such as ``set``, or ``locks.acquire`` for a method of a part.
+        function: The undecorated method.
+        since, until: The first version that has this form of the method, and the one that replaces it, or 0.
+        internal: The version from which only timers and other commands can run it, or 0.
+        part: The part that the method belongs to, or None if it belongs to the service.
+        is_public: Whether ``replog call`` lists the method and the simulator calls it. Underscores and
+            ``internal`` hide it.
+        earlier: The form that runs until version ``since`` is active, or None. It is an overridden method, or has
+            ``until``.
+        declared_in: For each class that has the function, its version and a function that returns the oldest version
+            with compatible types. Subclasses share a function.
+    """
+
+    def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
+        self.name, self.function, self.part = name, function, part
+        self.is_command, self.since = marker.kind == "command", marker.since
+        self.until, self.internal = marker.until, marker.internal
+        self.is_public = not self.internal and not any(word.startswith("_") for word in name.split("."))
+        self.earlier: Method | None = None
+        self.declared_in: list[tuple[int, Callable[[], int]]] = []
+        self._resolver = resolver
+        self._title = function.__qualname__.rpartition("<locals>.")[2]
+        signature = signature_of(function)
+        if not signature.parameters:
+            raise TypeError(f"{self._title} must take self as its first parameter")
+        self.signature = signature.replace(parameters=list(signature.parameters.values())[1:])
+        every = self.signature.parameters.values()
+        self._positional = [one.name for one in every if one.kind is Parameter.POSITIONAL_OR_KEYWORD]
+        self._is_simple = all(one.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY) for one in every)
+        """Whether every argument can be passed by keyword, which avoids the slow ``Signature.bind``."""
+        variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        self.required = {one.name for one in every if one.default is Parameter.empty and one.kind not in variadic}
+        counts = range(len(self._positional) + 1) if self._is_simple else ()
+        self._counts = {count for count in counts if self.required.issubset(self._positional[:count])}
+        """The numbers of positional arguments that make a valid call by themselves."""
+
+    @cached_property
+    def parameters(self) -> dict[str, Shape]:
+        """The codec of each parameter's type, ordered by parameter name."""
+        hints, resolver, found = self._resolver.hints(self.function, self._title), self._resolver.strict(), {}
+        for name, parameter in sorted(self.signature.parameters.items()):
+            where = f"{self._title}: the parameter {name}"
+            if name not in hints:
+                raise TypeError(f"{where} needs a type annotation")
+            found[name] = shape = resolver.shape(hints[name], where)
+            if parameter.kind is Parameter.VAR_POSITIONAL:
+                found[name] = Items(tuple, shape, tuple)
+            elif parameter.kind is Parameter.VAR_KEYWORD:
+                found[name] = Pairs(STR, shape)
+        return found
+
+    @cached_property
+    def result(self) -> Shape:
+        hint = self._resolver.hints(self.function, self._title).get("return", Any)
+        return self._resolver.shape(hint, f"{self._title}: the result")
+
+    @cached_property
+    def optional_fields(self) -> bytes | None:
+        """The ``fields`` of a request. None for a query, and for a command that takes no record."""
+        return list_optional_fields(self.parameters) if self.is_command else None
+
+    def compile(self) -> None:
+        """Compile the annotations now, to report an unsupported one early."""
+        _ = self.parameters, self.result, self.optional_fields
+
+    def default_of(self, parameter: str) -> bytes | None:
+        """Return the encoded default of a parameter, or None if it has none that fits its type."""
+        return packed_default(self.parameters[parameter], self.signature.parameters[parameter].default)
+
+    def forms(self) -> list[Method]:
+        """Return this method and its earlier forms, newest first."""
+        return [self] if self.earlier is None else [self, *self.earlier.forms()]
+
+    def internal_text(self) -> str:
+        """Return the message for a client that calls an internal command."""
+        return f"{self.name} is an internal command, which only timers and other commands can run"
+
+    # --- the caller's side ---
+
+    @cached_property
+    def _versions(self) -> tuple[int, int]:
+        """The versions that each call sends: the caller's service version, and the oldest one with compatible types.
+
+        If subclasses inherit the method, these are the highest and the lowest among all of them.
+
+        Raises:
+            TypeError: The command is internal.
+        """
+        if self.internal:
+            raise TypeError(self.internal_text())
+        return max(version for version, _ in self.declared_in), min(since() for _, since in self.declared_in)
+
+    def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
+        """Validate the arguments of a call and return the request."""
+        version, since = self._versions
+        call = self.name, self.unstructure(self._bind(args, kwargs)), version, since
+        return _encode_request(call if self.optional_fields is None else (*call, self.optional_fields))
+
+    def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
+        given = dict(zip(self._positional, args))  # noqa: B905 - the keyword would double the cost
+        if not kwargs and len(args) in self._counts:
+            return given
+        given.update(kwargs)
+        is_complete = len(given) == len(args) + len(kwargs) and self.required <= given.keys()
+        if self._is_simple and is_complete and kwargs.keys() <= self.parameters.keys():
+            return given
+        try:
+            return self.signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self._title}: {error}") from None
+
+    def unstructure(self, given: Mapping[str, Any]) -> dict[str, Any]:
+        """Convert a call's arguments, given by parameter name, to the built-in types that MessagePack can encode.
+
+        Outside a command, this also checks their constraints, and raises ``ValueError`` for a violation.
+        """
+        plain = {}
+        for name, shape in self.parameters.items():
+            if name in given:
+                try:
+                    plain[name] = value if type(value := given[name]) is shape.plain_class else shape.unstructure(value)
+                    if name in self._constrained and running.get(None) is None:
+                        constraints.check(shape, plain[name])
+                except Mismatch as error:
+                    raise error.of(f"{self._title}: {name}") from None
+        return plain
+
+    @cached_property
+    def _constrained(self) -> set[str]:
+        """The parameters whose types have constraints."""
+        return {name for name, shape in self.parameters.items() if constraints.needs_check(shape)}
+
+    @cached_property
+    def _has_unions(self) -> bool:
+        return any(isinstance(part, Union) for shape in self.parameters.values() for part in shape.walk())
+
+    def encode_timer(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
+        """Return the name and the request of a timer. Equal calls have the same name.
+
+        Both omit the arguments that equal their defaults. The name also ignores time zones and trailing zeros.
+        """
+        plain = self.unstructure(given := self._bind(args, kwargs))
+        if self._has_unions and has_current_rules():
+            # Cluster version 11 picks other members of some unions. A timer that was set before it keeps its name.
+            released = in_mode(Mode.RELEASED, self.unstructure, given)
+            if released != plain and all(self._is_equal(name, released[name], plain[name]) for name in plain):
+                timer_name, _ = in_mode(Mode.RELEASED, partial(self.encode_timer, args), kwargs)
+                return timer_name, pack((self.name, plain))
+        for name in plain.keys() - self.required:
+            if pack(plain[name]) == self.default_of(name):
+                del plain[name]
+        request = pack((self.name, plain))
+        respelled = {name: one for name in plain if (one := representative(given[name])) is not given[name]}
+        return pack((self.name, plain | self.unstructure(respelled))) if respelled else request, request
+
+    def _is_equal(self, name: str, one: Any, other: Any) -> bool:
+        """Return whether two encodings of the argument ``name`` decode to equal values."""
+        return bool(self.parameters[name].structure(one) == self.parameters[name].structure(other))
+
+    def decode_reply(self, reply: bytes, *, is_trusted: bool = True) -> Any:
+        """Return the result in a reply, or raise the ``Rejected`` exception in it.
+
+        Pass ``is_trusted=False`` for bytes that a client supplied, which limits the classes that they can instantiate.
+        """
+        if reply == _NO_RESULT and self.result is NONE:
+            return None
+        try:
+            status, plain = unpack(reply)
+            if status == _RESULT:
+                return self.result.structure(plain)
+            scope, versions = self._resolver.names_seen_by(self.function), [version for version, _ in self.declared_in]
+            rejection = rejections.structure(plain, scope, versions, is_trusted=is_trusted)
+        except (msgspec.DecodeError, TypeError, ValueError, ArithmeticError) as error:
+            problem = error.of("the result") if isinstance(error, Mismatch) else error
+            raise TypeError(
+                f"{self._title} ran, but its reply does not fit this program's types ({problem}); check that the "
+                "cluster runs the same service and version as this program"
+            ) from error
+        try:
+            raise rejection
+        finally:
+            del rejection  # it would form a reference cycle with its traceback
+
+    # --- the replica's side ---
+
+    def structure(self, given: dict[str, Any]) -> None:
+        """Convert a request's decoded MessagePack arguments to the parameters' declared types, in place."""
+        parameters = self.parameters
+        for name, value in given.items():
+            if name not in parameters:
+                raise TypeError(f"{self._title} has no parameter {name:.60}")
+            if type(value) is not parameters[name].unchecked_class:
+                try:
+                    given[name] = parameters[name].structure(value)
+                except Mismatch as error:
+                    raise error.of(f"{self._title}: {name}") from None
+
+    def run(self, service: object, given: dict[str, Any]) -> bytes:
+        """Call the method with the arguments of a request, and return the reply."""
+        self.structure(given)
+        owner = service if self.part is None else self.part
+        if self._is_simple:
+            result = self.function(owner, **given)
+        else:
+            bound = inspect.BoundArguments(self.signature, given)
+            bound.apply_defaults()
+            result = self.function(owner, *bound.args, **bound.kwargs)
+        if result is None and self.result is NONE:
+            return _NO_RESULT
+        try:
+            is_large = type(result) in _SEQUENCES and len(result) >= large_results.ITEMS_MIN
+            if is_large and not self.is_command and large_results.is_sequence_shape(self.result, result):
+                result = deque(result)  # drops the list, which would keep every item alive
+                return pack((_RESULT, large_results.pack_items(self.result, result)))
+            return pack((_RESULT, self.result.unstructure(result)))
+        except Mismatch as error:
+            if self.result is ANY:
+                raise TypeError(
+                    f"{self._title} returned a value that needs a return annotation (the result{error.path} {error}); "
+                    f"annotate the result, as in `def {self.function.__name__}(...) -> {type(result).__name__}:`"
+                ) from None
+            raise error.of(f"{self._title}: the result") from None

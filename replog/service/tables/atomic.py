@@ -1,0 +1,40 @@
+"""``self.atomic()``: a savepoint within a command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from replog.service.context import current_frame
+
+
+@contextmanager
+def savepoint() -> Iterator[None]:
+    """Undo the block's writes and timers if an exception leaves it. A query has nothing to undo."""
+    frame = current_frame("self.atomic()")
+    if frame.time_ms is None:
+        yield
+        return
+    point, lent_count = frame.staged.savepoint(), len(frame.lent_keys)
+    try:
+        yield
+    except Exception:
+        # The block may have changed its rows in place. Those changes are meant to be lost.
+        for stored_key in (*frame.staged.roll_back(point), *frame.lent_keys[lent_count:]):
+            frame.loans.pop(stored_key, None)
+        raise
+
+
+class Fallback:
+    """A method that gives way to a member of the same name in any other class, also in a base class listed later."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self.__wrapped__, self.__doc__ = function, function.__doc__
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._owner, self._name = owner, name
+
+    def __get__(self, instance: object, cls: type) -> Any:
+        own = self.__wrapped__.__get__(instance, cls)
+        return getattr(super(self._owner, cls if instance is None else instance), self._name, own)

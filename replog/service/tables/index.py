@@ -1,0 +1,234 @@
+"""Secondary indexes of tables.
+
+An index entry is stored under ``table#index/`` followed by the encoded value and the row's encoded key. Its value is
+that key again, because long values and keys are shortened in the entry's own key.
+
+A migration that changes an index's entries keeps a second copy of them for a while (``upcoming_indexes``).
+"""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+from collections.abc import Callable, Iterator
+from datetime import date
+from operator import itemgetter
+from types import EllipsisType
+from typing import Any, Final, Generic, TypeVar
+from uuid import UUID
+
+from replog.errors import Rejected
+from replog.service.context import Frame, current_frame
+from replog.service.values import keys
+
+from .pages import KeyRange, Page, read_page
+
+K = TypeVar("K")
+V = TypeVar("V")
+_I = TypeVar("_I")
+
+ORDERED_BYTES_MAX: Final = 180
+"""An index orders values, and the keys of rows with equal values, by this many bytes of their encoding."""
+COPY: Final = b"+"
+"""Precedes the key of an entry in the second copy of an index."""
+CHANGED: Final = b"!"
+"""Precedes an index's prefix in the key that exists while the index has a second copy."""
+_COMPARABLE: Final = frozenset({str, bytes, int, bool, type(None), UUID, date})
+"""Classes whose equal values have one encoding. Equal datetimes may differ in ``fold``, and a subclass in anything."""
+
+
+class Duplicate(Rejected):
+    """A write would give two rows the same value in a unique index. ``args`` are the index's name and the value."""
+
+
+def shortened(encoded: bytes) -> bytes:
+    """Replace the end of a long encoding with a hash, so that an index entry fits in a key."""
+    if len(encoded) <= ORDERED_BYTES_MAX:
+        return encoded
+    return encoded[:ORDERED_BYTES_MAX] + hashlib.blake2b(encoded, digest_size=16).digest()
+
+
+def _rows_at_start(frame: Frame, scan: int, stored_keys: Iterator[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield stored keys with their rows as they were when the command's index scan number ``scan`` began."""
+    for stored_key in stored_keys:
+        found = None
+        if stored_key in frame.replaced_rows:
+            for last_scan, data in reversed(frame.replaced_rows[stored_key].items()):
+                if last_scan < scan:
+                    break
+                found = data
+        if (found := found or frame.state.get(stored_key)) is not None:
+            yield stored_key, found
+
+
+class Index(Generic[K, V, _I]):
+    """A secondary index, which each write to its table maintains. ``Table.index`` creates it.
+
+    Before the version that adds the index is active, each lookup reads the whole table instead.
+    """
+
+    def __init__(self, table: Any, value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
+        if type(since) is not int or since < 1:
+            raise ValueError(f"since must be a version number of at least 1, not {since!r}")
+        self._table, self._value_of, self._is_unique, self._since = table, value_of, is_unique, since
+        self.name = ""
+        self._prefix = b""
+
+    def _attach(self, name: str) -> None:
+        self.name, self._prefix = name, keys.stored_prefix(f"{self._table.name}#{name.rpartition('.')[2]}/")
+
+    def _copy_for(self, table: Any) -> Index[K, V, _I]:
+        index = copy.copy(self)
+        index._table = table
+        return index
+
+    def __repr__(self) -> str:
+        return f"<replog.Index {self.name}>"
+
+    def find(self, value: _I, *, reverse: bool = False) -> Iterator[tuple[K, V]]:
+        """Iterate over the ``(key, row)`` pairs whose indexed value equals ``value``, in key order.
+
+        Args:
+            value: The value to look for.
+            reverse: Iterate in descending order.
+        """
+        return self._rows(self._position(value), None, None, reverse)
+
+    def scan(
+        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """Iterate over ``(key, row)`` pairs in order of their indexed values.
+
+        Only the first 180 bytes of a value count for the order and the bounds.
+
+        Args:
+            start: The inclusive lower bound of the values. For tuples, a shorter tuple is allowed.
+            stop: The exclusive upper bound of the values.
+            prefix: Only values that start with this string, these bytes, or the items of this tuple.
+            reverse: Iterate in descending order.
+        """
+        return self._rows(*self._range(start, stop, prefix), reverse)
+
+    def page(
+        self,
+        limit: int,
+        cursor: str | None = None,
+        *,
+        value: _I | EllipsisType = ...,
+        start: Any = None,
+        stop: Any = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Page[K, V]:
+        """Return the next rows of a ``find`` or ``scan``, with the cursor of the page that follows.
+
+        A page resumes after the previous page's last row, also among equal values, and also if that row is gone.
+
+        Args:
+            limit: The most rows to return.
+            cursor: The cursor of the previous page, or None for the first page.
+            value: Only rows whose indexed value equals this one, as for ``find``.
+            start: As for ``scan``.
+            stop: As for ``scan``.
+            prefix: As for ``scan``.
+            reverse: As for ``scan``.
+
+        Raises:
+            Rejected: ``limit`` is below 1, or ``cursor`` is not from this index.
+            TypeError: Both ``value`` and ``prefix`` are given.
+        """
+        shared, first, last = self._range(start, stop, prefix)
+        if value is not ...:
+            if prefix is not None:
+                raise TypeError(f"a page of the index {self.name} takes value or prefix, not both")
+            shared = self._position(value)
+        return read_page(self._rows, self._prefix, (shared, first, last), reverse, limit, cursor, self._entry_of)
+
+    def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
+        first, last = None if start is None else self._position(start), None if stop is None else self._position(stop)
+        return self._prefix + (b"" if prefix is None else keys.encode_prefix(prefix)[:ORDERED_BYTES_MAX]), first, last
+
+    def _entry_of(self, key: K, row: V) -> bytes:
+        return self._entry(keys.encode(key), row)
+
+    def _position(self, value: object) -> bytes:
+        try:
+            encoded = keys.encode(value)
+        except TypeError as error:
+            raise TypeError(f"the index {self.name}: {error}") from None
+        return self._prefix + (encoded if len(encoded) <= ORDERED_BYTES_MAX else shortened(encoded))
+
+    def _entry(self, key: bytes, row: V) -> bytes:
+        """Return the key of a row's index entry: the encoded indexed value, followed by the row's encoded ``key``."""
+        return self._position(self._value_of(row)) + shortened(key)
+
+    def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
+        frame = current_frame("an index")
+        if not self._prefix:
+            raise RuntimeError("an index must be assigned to a class attribute of its service or part")
+        table = frame.layout.tables[self._table.name]
+        stored_keys = map(table._prefix.__add__, self._keys(frame, prefix, start, stop, bool(reverse)))
+        scan = frame.index_scans = frame.index_scans + 1
+        return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))  # type: ignore[no-any-return]
+
+    def _source(self, frame: Frame) -> bytes | None:
+        """Return what precedes the keys of the entries that cover every row: ``b""``, or ``COPY`` during a migration.
+
+        Returns None if there are no such entries. That is so before the index's version, and during a migration that
+        began below cluster version 11.
+        """
+        if self._since > frame.version:
+            return None
+        migration = frame.state.versions.migration
+        if migration is None or not frame.layout.is_rebuilt(self, migration.from_version, frame.version):
+            return b""
+        if not migration.prepared_for:
+            return None
+        return COPY if self._is_changed(frame) else b""
+
+    def _is_changed(self, frame: Frame) -> bool:
+        """Return whether the migration has found that the new version has other entries than the old one."""
+        return frame.state.get(CHANGED + self._prefix) is not None
+
+    def _keys(
+        self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
+    ) -> Iterator[bytes]:
+        """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds."""
+        source = b"" if frame.layout.version == 1 else self._source(frame)
+        if source:
+            prefix, start, stop = source + prefix, start and source + start, stop and source + stop
+        if source is not None:
+            return map(itemgetter(1), frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
+        table = frame.layout.tables[self._table.name]
+        rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
+        entries = ((self._entry(key, table._decode_row(data)), key) for key, data in rows)
+        wanted = [
+            (at, key) for at, key in entries if at.startswith(prefix) and (start or b"") <= at < (stop or b"\xff")
+        ]
+        return (key for _, key in sorted(wanted, reverse=reverse))
+
+    def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
+        """Return the writes that update this index when a row changes. Raise ``Duplicate`` on a unique violation.
+
+        ``old`` is empty for an insert and ``new`` is empty for a deletion. Otherwise each holds one row.
+        """
+        old_value: Any = self._value_of(old[0]) if old else None
+        value: Any = self._value_of(new[0]) if new else None
+        if old and new and (cls := type(value)) is type(old_value):
+            is_comparable = _COMPARABLE.issuperset(map(type, old_value + value)) if cls is tuple else cls in _COMPARABLE
+            if (is_comparable or cls is float) and old_value == value:
+                return []
+        old_position, position = self._position(old_value) if old else b"", self._position(value) if new else b""
+        if old_position == position:
+            return []
+        if self._is_unique and value is not None and any(map(key.__ne__, self._keys(frame, position))):
+            raise Duplicate(self.name, value)
+        end = key if len(key) <= ORDERED_BYTES_MAX else shortened(key)
+        moves: list[tuple[bytes, bytes | None]] = [(old_position + end, None)] if old else []
+        if new:
+            moves.append((position + end, key))
+        return moves if frame.layout.version == 1 else self._in_each_copy(frame, moves)
+
+    def _in_each_copy(self, frame: Frame, moves: list[tuple[bytes, bytes | None]]) -> list[tuple[bytes, bytes | None]]:
+        """Return writes of entries, followed by the same writes to the second copy if the index has one."""
+        return moves + [(COPY + entry, key) for entry, key in moves] if self._source(frame) == COPY else moves

@@ -1,0 +1,52 @@
+"""Detects a command that changes a list, set or dict inside a row and does not store the change.
+
+A table holds encoded rows, so such a change would be lost silently. A command's ``Frame`` therefore keeps a *loan* for
+each mutable row that the command has read or assigned: the table, the row object and the bytes that it stood for.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from replog.service.context import Frame
+from replog.service.values.record_kinds import mutable_ids
+
+
+def check_loans(frame: Frame) -> None:
+    """Raise ``TypeError`` if the command changed a row in place and did not store it under any key."""
+    changed, stored = {}, set()
+    for stored_key, loans in frame.loans.items():
+        for table, row, data in loans:
+            if _is_changed(frame, table, row, data):
+                changed[id(row)] = table, stored_key
+            else:
+                stored.add(id(row))
+    for identity, (table, stored_key) in changed.items():
+        if identity not in stored:
+            raise _lost_change(table, stored_key)
+
+
+def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
+    """Raise ``TypeError`` if ``new_row`` derives from the latest copy of a row, but an earlier copy has been changed.
+
+    Only a shared list, set or dict shows where a row comes from. A row that shares none may derive from any copy.
+    """
+    loans = frame.loans.get(stored_key, ())
+    if len(loans) < 2 or (parts := set(mutable_ids(new_row))).isdisjoint(mutable_ids(loans[-1][1])):
+        return
+    for table, row, data in loans[:-1]:
+        if parts.isdisjoint(mutable_ids(row)) and _is_changed(frame, table, row, data):
+            raise _lost_change(table, stored_key)
+
+
+def _is_changed(frame: Frame, table: Any, row: object, data: bytes) -> bool:
+    encoded = table._encode_row(row, frame.version)
+    # A row that awaits its migration is stored in an older encoding.
+    return bool(encoded != data and encoded != table._encode_row(table._decode_row(data), frame.version))
+
+
+def _lost_change(table: Any, stored_key: bytes) -> TypeError:
+    return TypeError(
+        f"the command changed {table.name}[{table._key_of(stored_key)!r}] in place, which stores nothing; "
+        "assign the changed row to the table, or change a copy"
+    )

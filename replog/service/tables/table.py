@@ -1,0 +1,479 @@
+"""Typed, ordered tables in the replicated state.
+
+A row is stored under ``name/`` followed by its encoded key. Its value is ``[version, row]``. The *row version* is the
+service version of the last migration that the row has had, or 1. From it a reader knows which migrations the row still
+needs, and a watcher knows whether its own row type is out of date.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable, ItemsView, Iterator, MutableMapping, Sequence, ValuesView
+from functools import cached_property
+from operator import itemgetter
+from typing import Any, Generic, NamedTuple, TypeVar, overload
+
+from replog.service.context import Frame, current_frame, running
+from replog.service.values import keys
+from replog.service.values.annotations import Resolver
+from replog.service.values.record_codecs import Keyed, Record
+from replog.service.values.value_codecs import ANY, Mismatch, Shape, pack, unpack
+from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
+
+from .index import Duplicate as Duplicate  # release 0.2 defined it here
+from .index import Index
+from .pages import KeyRange, Page, read_page
+from .row_loans import check_overwrite
+
+K = TypeVar("K")
+V = TypeVar("V")
+_I = TypeVar("_I")
+_T = TypeVar("_T")
+
+
+class RowMigration(NamedTuple):
+    """The conversion of a table's rows from the type ``old`` to their type in version ``to``."""
+
+    to: int
+    old: Any
+    up: Callable[[Any], Any]
+    down: Callable[[Any], Any] | None
+    resolver: Resolver | None = None
+    """Resolves ``old`` if the migration was declared in another class."""
+
+
+class _Codec(NamedTuple):
+    key: Shape
+    decode_key: Callable[[bytes], Any]
+    row: Shape
+    is_mutable: bool
+    old_rows: dict[int, Shape]
+    """The row shape before each migration, by the version that it migrates to."""
+
+
+def row_version_checked(row_version: int) -> int:
+    """Return the ``row_version`` argument of a table unchanged. Raise ``ValueError`` if it is invalid."""
+    if type(row_version) is not int or row_version < 1:
+        raise ValueError(f"row_version must be a version number of at least 1, not {row_version!r}")
+    return row_version
+
+
+def with_migration(migrations: Sequence[RowMigration], new: RowMigration) -> list[RowMigration]:
+    """Return the migrations with one more, oldest first. Raise ``ValueError`` if its version is invalid or taken."""
+    if type(new.to) is not int or new.to < 2 or any(migration.to == new.to for migration in migrations):
+        raise ValueError(f"migrate(to=...) must be a version of at least 2 that has no migration yet, not {new.to!r}")
+    return sorted([*migrations, new], key=itemgetter(0))
+
+
+class Table(MutableMapping[K, V], Generic[K, V]):
+    """A mapping in the replicated state, ordered by key. Declare it in a service as ``Table[Key, Row]()``.
+
+    A table can be read inside a query, and also written inside a command. An iterator sees the rows as they were when
+    it was created, so a command may write while it iterates. ``len`` reads the whole table.
+
+    Keys are strings, bytes, numbers, UUIDs, dates, enums or tuples of these, of at most about 480 bytes. Row classes
+    must be frozen. A command that changes a list, set or dict in a row must assign the row again, or it fails.
+
+    Args:
+        name: The name under which the rows are stored. Defaults to the attribute's name.
+        row_version: The version of the table's last migration, once you have deleted its ``migrate`` line.
+    """
+
+    def __init__(self, *, name: str = "", row_version: int = 1) -> None:
+        if name and not name.isidentifier():
+            raise ValueError(f"a table's name must be a Python identifier, not {name!r}")
+        self.name, self._row_version = name, row_version_checked(row_version)
+        self._prefix = b""
+        self._migrations: list[RowMigration] = []
+
+    # --- declarations ---
+
+    def index(self, value_of: Callable[[V], _I], *, unique: bool = False, since: int = 1) -> Index[K, V, _I]:
+        """Declare a secondary index. Assign the result to an attribute of the same class.
+
+        Args:
+            value_of: Returns a row's indexed value, which has one of the types that keys can have.
+            unique: Raise ``Duplicate`` from a write that would repeat a value. None may repeat.
+            since: The service version that adds the index. Activating that version builds it.
+
+        Raises:
+            TypeError: ``value_of`` is not callable.
+        """
+        if not callable(value_of):
+            raise TypeError(f"index takes a function such as `lambda row: row.owner`, not {value_of!r:.100}")
+        return Index(self, value_of, is_unique=unique, since=since)
+
+    def migrate(self, *, to: int, old: type[_T], up: Callable[[_T], V], down: Callable[[V], _T] | None = None) -> None:
+        """Declare how rows of an earlier version are converted. Call it in the class body, below the table.
+
+        Reads convert rows at once, and the cluster rewrites them in the background once ``to`` is active.
+
+        Args:
+            to: The service version that changes the row type.
+            old: The row type before that version.
+            up: Converts an old row to a new one.
+            down: Converts a new row back. Until ``to`` is active, rows must be stored as the old code stores them. It
+                also converts the rows in the calls of older clients. It is not needed if the service names the old
+                class with ``previous=``.
+
+        Raises:
+            ValueError: ``to`` is below 2, or already has a migration.
+            TypeError: The table belongs to another class.
+        """
+        migrations = with_migration(self._migrations, RowMigration(to, old, up, down))
+        if self._prefix:
+            raise TypeError(
+                f"migrate was called on the table {self.name} of a class that is already defined, which would change "
+                f"that class too. In the body of the new class, declare {self.name} = replog.Table[Key, NewRow]() and "
+                "call migrate on that table"
+            )
+        self._migrations = migrations
+
+    def _attach(self, name: str, resolver: Resolver, annotation: Any) -> None:
+        """Name the table, and remember how to resolve its types."""
+        self.name, self._prefix = name, keys.stored_prefix(f"{name}/")
+        self._resolver, self._annotation = resolver, vars(self).get("__orig_class__", annotation)
+        self._advised_name = name  # what a message puts before ``.migrate(``
+
+    def _inherit_migrations(self, previous: Table[Any, Any]) -> None:
+        """Take over the migrations of the previous class's table, for rows that are several versions old."""
+        inherited = [one._replace(resolver=one.resolver or previous._resolver) for one in previous._migrations]
+        self._row_version = max(self._row_version, previous._row_version)
+        merged = {migration.to: migration for migration in (*inherited, *self._migrations)}
+        self._migrations = sorted(merged.values(), key=itemgetter(0))
+
+    @cached_property
+    def _codec(self) -> _Codec:
+        if not self._prefix:
+            raise RuntimeError("a Table must be declared as a class attribute of a replog.Service or replog.Part")
+        declared = self._annotation
+        types = typing.get_args(self._resolver.evaluate(declared, self.name) if type(declared) is str else declared)
+        if len(types) != 2:
+            raise TypeError(f"the table {self.name} needs a key type and a row type, as in replog.Table[str, int]()")
+        key = self._resolver.shape(types[0], f"the key of the table {self.name}")
+        row = self._resolver.shape(types[1], f"the row of the table {self.name}")
+        for shape in row.walk():
+            if isinstance(shape, Record) and not shape.is_frozen and not isinstance(shape, Keyed):
+                raise TypeError(
+                    f"the table {self.name} stores {shape.name}, which must be frozen: a change to a row that was read "
+                    "would be lost. Use @attrs.frozen, or frozen=True for a dataclass, msgspec struct or pydantic model"
+                )
+        is_mutable = any(shape is ANY or {list, set, dict}.intersection(shape.classes) for shape in row.walk())
+        old_rows = {
+            one.to: (one.resolver or self._resolver).shape(one.old, f"the row of {self.name} before version {one.to}")
+            for one in self._migrations
+        }
+        decode_key = keys.decoder(key, self._prefix, f"the key of the table {self.name}")
+        return _Codec(key, decode_key, row, is_mutable, old_rows)
+
+    # --- encoding ---
+
+    def _stored_key(self, key: object) -> bytes:
+        if type(key) is not (shape := self._codec.key).unchecked_class:
+            try:
+                shape.unstructure(key)
+            except Mismatch as error:
+                raise error.of(f"a key of the table {self.name}") from None
+        return self._prefix + keys.encode(key)
+
+    def _key_of(self, stored_key: bytes) -> K:
+        return self._codec.decode_key(stored_key)  # type: ignore[no-any-return]
+
+    def _row_shape(self, version: int) -> Shape:
+        """Return the codec of the row type that ``version`` of the service stores."""
+        return next((shape for to, shape in self._codec.old_rows.items() if to > version), self._codec.row)
+
+    def _row_version_at(self, version: int) -> int:
+        """Return the format version with which rows are tagged when written while service ``version`` is active."""
+        return max([self._row_version, *(migration.to for migration in self._migrations if migration.to <= version)])
+
+    def _encode_row(self, row: Any, version: int) -> bytes:
+        shape = self._codec.row
+        try:
+            for migration in reversed(self._migrations):
+                if migration.to > version and migration.down is not None:
+                    shape.unstructure(row)
+                    row, shape = migration.down(row), self._codec.old_rows[migration.to]
+            row_version = self._row_version_at(version) if self._migrations else self._row_version
+            return pack((row_version, shape.unstructure(row)))
+        except Mismatch as error:
+            raise error.of(f"{self.name}[...]") from None
+
+    def _decode_row(self, data: bytes) -> V:
+        version, plain = unpack(data)
+        row = (self._row_shape(version) if self._migrations else self._codec.row).structure(plain)
+        for migration in self._migrations:
+            if migration.to > version:
+                row = migration.up(row)
+        return row  # type: ignore[no-any-return]
+
+    def _lend(self, frame: Frame, stored_key: bytes, data: bytes) -> V:
+        """Decode a stored row and return it to the application.
+
+        A row with mutable parts is remembered, so that the command fails if it changes the row without storing it.
+        """
+        row = self._decode_row(data)
+        if self._codec.is_mutable and frame.time_ms is not None:
+            frame.loans.setdefault(stored_key, []).append((self, row, data))
+            frame.lent_keys.append(stored_key)
+        return row
+
+    def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
+        """Decode stored keys and rows lazily, as ``_key_of`` and ``_lend`` do."""
+        decode_key, structure = self._codec.decode_key, self._codec.row.structure
+        if self._migrations or (self._codec.is_mutable and frame.time_ms is not None):
+            return ((decode_key(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
+        return ((decode_key(stored_key), structure(unpack(data)[1])) for stored_key, data in rows)
+
+    # --- the mapping ---
+
+    @overload
+    def get(self, key: K, /) -> V | None: ...
+    @overload
+    def get(self, key: K, /, default: V) -> V: ...
+    @overload
+    def get(self, key: K, /, default: _T) -> V | _T: ...
+    def get(self, key: K, /, default: Any = None) -> Any:
+        """Return a row.
+
+        Args:
+            key: The row's key.
+            default: What to return if there is no such row.
+        """
+        stored_key, frame = self._stored_key(key), running.get(None) or current_frame("a table")
+        data = frame.state.get(stored_key) if len(stored_key) <= KEY_BYTES_MAX else None
+        if data is None:
+            return default
+        return self._lend(frame, stored_key, data) if self._codec.is_mutable else self._decode_row(data)
+
+    def __getitem__(self, key: K) -> V:
+        row = self.get(key, self)
+        if row is self:
+            raise KeyError(key)
+        return row  # type: ignore[return-value]
+
+    def __contains__(self, key: object) -> bool:
+        stored_key = self._stored_key(key)
+        return len(stored_key) <= KEY_BYTES_MAX and current_frame("a table").state.get(stored_key) is not None
+
+    def __setitem__(self, key: K, row: V) -> None:
+        codec, frame = self._codec, running.get(None) or current_frame("a table")
+        is_plain = type(key) is codec.key.unchecked_class  # this is the hot path, so the simple cases make no calls
+        stored_key = self._prefix + keys.encode(key) if is_plain else self._stored_key(key)
+        if len(stored_key) > KEY_BYTES_MAX:
+            raise ValueError(
+                f"a key of the table {self.name} must encode to at most {KEY_BYTES_MAX - len(self._prefix)} bytes, not "
+                f"{len(stored_key) - len(self._prefix):,}; store long values in the row"
+            )
+        if codec.old_rows:
+            data = self._encode_row(row, frame.version)
+        else:
+            try:
+                data = pack(
+                    (self._row_version, row if type(row) is codec.row.plain_class else codec.row.unstructure(row))
+                )
+            except Mismatch as error:
+                raise error.of(f"{self.name}[...]") from None
+        if codec.is_mutable:
+            check_overwrite(frame, stored_key, row)
+            self._write(frame, stored_key, data)
+            frame.loans[stored_key] = [(self, row, data)]
+        elif frame.time_ms is not None and frame.upcoming is None and self.name in frame.layout.unindexed:
+            frame.state.put(stored_key, data)
+        else:
+            self._write(frame, stored_key, data)
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._write(current_frame("a table"), self._stored_key(key), None)
+
+    def _write(self, frame: Frame, stored_key: bytes, data: bytes | None) -> None:
+        """Store or delete a row with its index entries. Nothing is written if an index refuses the row."""
+        if frame.time_ms is None:
+            raise TypeError(f"a query cannot write to the table {self.name}; make the method a @replog.command")
+        is_indexed = self.name not in frame.layout.unindexed
+        replaced = frame.state.get(stored_key) if is_indexed or frame.upcoming is not None else None
+        changes = [(stored_key, data)]
+        if is_indexed:
+            if frame.index_scans and replaced is not None:
+                frame.replaced_rows.setdefault(stored_key, {}).setdefault(frame.index_scans, replaced)
+            # Index the new row as it will be read back, so that a later write finds its entries again. The given row
+            # can differ: it may have an int for a float, or a time zone where only the offset is stored.
+            old = [] if replaced is None else [self._decode_row(replaced)]
+            new = [] if data is None else [self._decode_row(data)]
+            # ``indexes_of`` is called only to refuse a table of another service.
+            for index in frame.layout.by_table.get(self.name) or frame.layout.indexes_of(self, frame.version):
+                if index._since <= frame.version:
+                    changes += index._changes(frame, stored_key[len(self._prefix) :], old, new)
+        for key, value in changes:
+            if value is None:
+                frame.state.delete(key)
+            else:
+                frame.state.put(key, value)
+        if frame.upcoming is not None:
+            frame.upcoming.follow(frame, self.name, stored_key, replaced, data)
+        if frame.loans:
+            frame.loans.pop(stored_key, None)
+
+    def __iter__(self) -> Iterator[K]:
+        rows, decode_key = current_frame("a table").state.scan(self._prefix), self._codec.decode_key
+        return (decode_key(stored_key) for stored_key, _ in rows)
+
+    def __reversed__(self) -> Iterator[K]:
+        return (key for key, _ in self.scan(reverse=True))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in current_frame("a table").state.scan(self._prefix))
+
+    def __bool__(self) -> bool:
+        return any(True for _ in current_frame("a table").state.scan(self._prefix))
+
+    def __repr__(self) -> str:
+        return f"<replog.Table {self.name}>"
+
+    def items(self) -> ItemsView[K, V]:
+        """Return a view of the ``(key, row)`` pairs, in key order."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        """Return a view of the rows, in key order."""
+        return _Values(self)
+
+    def setdefault(self, key: K, default: V, /) -> V:
+        """Return a row, after storing it if it is missing.
+
+        Args:
+            key: The row's key.
+            default: The row to store.
+        """
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def clear(self) -> None:
+        """Delete all rows. One command may write at most 65,536 rows and index entries."""
+        for key in self:
+            del self[key]
+
+    def scan(
+        self, *, start: Any = None, stop: Any = None, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """Iterate over ``(key, row)`` pairs in key order. Rows are read lazily.
+
+        Args:
+            start: The inclusive lower bound. For tuple keys, a shorter tuple is allowed.
+            stop: The exclusive upper bound.
+            prefix: Only keys that start with this string, these bytes, or the items of this tuple.
+            reverse: Iterate in descending order.
+        """
+        return self._rows(*self._range(start, stop, prefix), reverse)
+
+    def page(
+        self,
+        limit: int,
+        cursor: str | None = None,
+        *,
+        start: Any = None,
+        stop: Any = None,
+        prefix: Any = None,
+        reverse: bool = False,
+    ) -> Page[K, V]:
+        """Return the next rows of a ``scan``, with the cursor of the page that follows.
+
+        Args:
+            limit: The most rows to return.
+            cursor: The cursor of the previous page, or None for the first page.
+            start: As for ``scan``.
+            stop: As for ``scan``.
+            prefix: As for ``scan``.
+            reverse: As for ``scan``.
+
+        Raises:
+            Rejected: ``limit`` is below 1, or ``cursor`` is not from this table.
+        """
+        keys_in = self._range(start, stop, prefix)
+        return read_page(
+            self._rows, self._prefix, keys_in, reverse, limit, cursor, lambda key, _: self._stored_key(key)
+        )
+
+    def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
+        first, last = None if start is None else self._bound(start), None if stop is None else self._bound(stop)
+        return self._prefix if prefix is None else self.under(prefix).watch_prefix, first, last
+
+    def _rows(self, shared: bytes, first: bytes | None, last: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
+        frame = current_frame("a table")
+        return self._lend_all(frame, frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse)))
+
+    def _bound(self, bound: object) -> bytes:
+        is_partial = isinstance(bound, tuple) and any(issubclass(cls, tuple) for cls in self._codec.key.classes)
+        return self._prefix + keys.encode(bound) if is_partial else self._stored_key(bound)
+
+    # --- watching ---
+
+    @property
+    def watch_prefix(self) -> bytes:
+        """The prefix of the table's keys in the state. With ``decode_change``, it lets ``watch`` take a table."""
+        _ = self._codec
+        return self._prefix
+
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[K, V | None]:
+        """Decode a change, for ``watch``.
+
+        Args:
+            key: The stored key.
+            value: The stored row, or None for a deletion.
+
+        Raises:
+            TypeError: The row has had a migration that this class lacks, or needs one that this class no longer has.
+        """
+        newest = self._row_version_at(VERSION_MAX)
+        if value is not None and not self._row_version <= (version := unpack(value)[0]) <= newest:
+            advice = "upgrade this program" if version > newest else "wait until the cluster has migrated its rows"
+            raise TypeError(
+                f"cannot decode a row of the table {self.name}: it is stored with the row type of version {version}, "
+                f"and this program has the row type of version {newest}; {advice}"
+            )
+        return self._key_of(key), None if value is None else self._decode_row(value)
+
+    def only(self, key: K) -> Selection[K, V]:
+        """Select one row, for ``watch``.
+
+        Args:
+            key: The row's key.
+        """
+        return Selection(self._stored_key(key), self.decode_change)
+
+    def under(self, prefix: str | bytes | tuple[Any, ...]) -> Selection[K, V]:
+        """Select a range of rows, for ``watch``.
+
+        Args:
+            prefix: The string, bytes or tuple items that their keys start with.
+        """
+        self._bound(prefix)
+        return Selection(self._prefix + keys.encode_prefix(prefix), self.decode_change)
+
+
+class Selection(Generic[K, V]):
+    """Some rows of a table, to pass to ``watch``."""
+
+    def __init__(self, watch_prefix: bytes, decode: Callable[[bytes, bytes | None], tuple[K, V | None]]) -> None:
+        self.watch_prefix, self._decode = watch_prefix, decode
+
+    def decode_change(self, key: bytes, value: bytes | None) -> tuple[K, V | None]:
+        """Decode a stored key and its value, which is None for a deletion."""
+        return self._decode(key, value)
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: Table[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping.scan()
+
+
+class _Values(ValuesView[V]):
+    _mapping: Table[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return map(itemgetter(1), self._mapping.scan())

@@ -1,0 +1,235 @@
+"""The exact JSON form of typed values, in both directions. ``docs/reference/json.md`` specifies it.
+
+*Data* is what ``json.loads`` returns. A value is converted through its plain data (see ``value_codecs``), so the shapes
+alone decide what is valid and how an object is built. ``json_scalars`` and ``json_containers`` have one ``Form`` for
+each kind of shape, with its writer, its reader and its schema side by side.
+
+Nothing here may run inside ``apply``: the form of a time zone depends on the host's files.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import tzinfo
+from decimal import Decimal
+from typing import Any, Final, NoReturn
+
+from replog.service.calls.methods import Method
+from replog.service.calls.rejections import shape_of
+from replog.service.values import constraints
+from replog.service.values.codec_rules import Mode, in_mode
+from replog.service.values.record_kinds import is_record
+from replog.service.values.time_zones import ZONE
+from replog.service.values.value_codecs import ANY, SCALARS, Mismatch, Shape
+
+from .json_containers import check_names, form_of
+from .json_scalars import DIGITS_MAX, shown
+from .json_scalars import JsonError as JsonError
+from .json_schemas import Schemas as Schemas
+
+DEPTH_MAX: Final = 100
+"""How deeply the arrays and objects of an input may be nested."""
+_TOO_DEEP: Final = f"is nested more than {DEPTH_MAX} levels deep"
+
+dumps: Final = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
+"""Returns data as one line of ASCII, which has no control character that a terminal would obey."""
+
+
+def loads(text: str | bytes, subject: str = "the value", *, is_exact: bool = False) -> Any:
+    """Parse JSON text. With ``is_exact``, every number becomes a ``Decimal``, so none is rounded.
+
+    Raises:
+        JsonError: The text is malformed or too deeply nested, or an object has a key twice.
+    """
+    try:
+        data = json.loads(
+            text if isinstance(text, str) else text.decode(),
+            object_pairs_hook=_object,
+            parse_constant=_refuse_constant,
+            parse_float=Decimal if is_exact else None,
+            parse_int=Decimal if is_exact else _integer,
+        )
+    except RecursionError:
+        raise JsonError(_TOO_DEEP, subject) from None
+    except (ValueError, ArithmeticError) as error:
+        cause = error if isinstance(error, ValueError) else "a number is out of range"
+        raise JsonError(f"is not valid JSON: {cause}", subject) from None
+    _check_depth(data, subject)
+    return data
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for key, item in pairs:
+        if key in found:
+            raise ValueError(f"an object has the key {shown(key)} twice")
+        found[key] = item
+    return found
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} needs quotes")
+
+
+def _integer(text: str) -> int:
+    if len(text) > DIGITS_MAX:
+        raise ValueError(f"a number has more than {DIGITS_MAX:,} digits")
+    return int(text)
+
+
+def _check_depth(data: Any, subject: str) -> None:
+    level = [data]
+    for _ in range(DEPTH_MAX + 1):
+        containers = [one.values() if type(one) is dict else one for one in level if type(one) in (list, dict)]
+        if not containers:
+            return
+        level = [item for container in containers for item in container]
+    raise JsonError(_TOO_DEEP, subject)
+
+
+def to_json(shape: Shape, value: Any) -> Any:
+    """Convert a value to JSON data. Raise ``Mismatch`` if it does not have the type ``shape``."""
+    return form_of(shape).write(in_mode(Mode.DISPLAY, shape.unstructure, value))
+
+
+def from_json(shape: Shape, data: Any, subject: str = "the value") -> Any:
+    """Convert JSON data to a value that ``shape`` can encode. ``subject`` names the value in an error.
+
+    Raises:
+        JsonError: The data does not fit the type, or a record's constructor refuses it.
+    """
+    _check_depth(data, subject)
+    try:
+        try:
+            return _checked(shape, _read(shape, data, None))
+        except JsonError:
+            raise
+        except Exception as error:  # a constructor may raise anything
+            _read_and_check(shape, data, None)
+            raise _refusal(error) from None
+    except JsonError as error:
+        error.subject = subject
+        raise
+
+
+def _checked(shape: Shape, plain: Any) -> Any:
+    constraints.check(shape, shape.unstructure(value := constraints.structure_input(shape, plain)))
+    return value
+
+
+def _read(shape: Shape, data: Any, step: str | int | None) -> Any:
+    try:
+        return form_of(shape).read(data, _read)
+    except JsonError as error:
+        error.path[:0] = [] if step is None else [step]
+        raise
+
+
+def _read_and_check(shape: Shape, data: Any, step: str | int | None) -> Any:
+    """Do what ``_read`` does, and build every nested value, to find the innermost one that is refused."""
+    try:
+        _checked(shape, plain := form_of(shape).read(data, _read_and_check))
+    except Exception as error:
+        located = error if isinstance(error, JsonError) else _refusal(error)
+        located.path[:0] = [] if step is None else [step]
+        raise located from None
+    return plain
+
+
+def _refusal(error: Exception) -> JsonError:
+    if not isinstance(error, Mismatch):
+        return JsonError(_TOO_DEEP if isinstance(error, RecursionError) else f"is invalid: {error!s:.300}")
+    refusal = JsonError(str(error))
+    refusal.path += [int(step) if step.isdecimal() else step for step in re.findall(r"\w+", error.path)]
+    return refusal
+
+
+def from_text(shape: Shape, text: str, subject: str = "the value") -> Any:
+    """Convert text from a command line or a form field to a value.
+
+    The text is JSON, but a string needs no quotes, and numbers are exact. If the type has only strings, the text is
+    taken as it is.
+
+    Raises:
+        JsonError: The text does not fit the type.
+    """
+    form = form_of(shape)
+    types = form.usual_types | form.rare_types
+    if types == {"string"}:
+        return from_json(shape, text, subject)
+    try:
+        data = loads(text, subject, is_exact=True)
+    except JsonError:
+        if text.lstrip().startswith(("{", "[")) and types & {"array", "object"}:
+            raise
+        return from_json(shape, text, subject)
+    try:
+        return from_json(shape, data, subject)
+    except JsonError:
+        if (
+            "string" in types
+            and type(data) is not str
+            and not (type(data) in (list, dict) and types & {"array", "object"})
+        ):
+            with suppress(JsonError):
+                return from_json(shape, text, subject)
+        raise
+
+
+def to_text(shape: Shape, value: Any) -> str:
+    """Return the text that ``from_text`` converts to ``value``. A string has quotes only if it needs them."""
+    data, form = to_json(shape, value), form_of(shape)
+    if type(data) is not str:
+        return dumps(data)
+    if form.usual_types | form.rare_types != {"string"}:
+        with suppress(JsonError):
+            if to_json(shape, from_text(shape, data)) == data:
+                return data
+        return dumps(data)
+    return data
+
+
+def arguments_from_json(method: Method, data: Any) -> dict[str, Any]:
+    """Convert a JSON object to the arguments of a call, by parameter name. Raise ``JsonError`` if it does not fit."""
+    try:
+        check_names(data, method.signature.parameters, sorted(method.required), "parameter")
+    except JsonError as error:
+        error.subject = ""
+        raise
+    values = {}
+    for name, item in data.items():
+        try:
+            values[name] = from_json(method.parameters[name], item, "")
+        except JsonError as error:
+            error.path.insert(0, name)
+            raise
+    return values
+
+
+def arguments_to_json(method: Method, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the arguments of a call to a JSON object, in the order of the parameters."""
+    names = [name for name in method.signature.parameters if name in values]
+    return {name: to_json(method.parameters[name], values[name]) for name in names}
+
+
+def untyped_to_json(value: Any) -> Any:
+    """Convert a value that has no annotation, such as a field of a rejection, to the form of its own class.
+
+    The result does not say which class that was, so it cannot be converted back.
+    """
+    cls = value.__class__
+    if isinstance(value, enum.Enum) or is_record(cls):
+        return to_json(shape_of(cls), value)
+    if isinstance(value, dict):
+        pairs = [[untyped_to_json(key), untyped_to_json(item)] for key, item in value.items()]
+        named = {str(key): item for key, item in pairs if type(key) in (str, int)}
+        return named if len(named) == len(pairs) else pairs
+    if isinstance(value, (set, frozenset)):
+        return sorted(map(untyped_to_json, value), key=lambda one: (0, one) if type(one) is int else (1, dumps(one)))
+    if isinstance(value, (list, tuple)):
+        return list(map(untyped_to_json, value))
+    return to_json(ZONE if isinstance(value, tzinfo) else SCALARS.get(cls, ANY), value)

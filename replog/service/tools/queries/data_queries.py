@@ -1,0 +1,381 @@
+"""The built-in queries behind ``replog table`` and ``replog timer``. ``client.data.data_reader`` sends them.
+
+A node has the service's classes, so it parses the operator's text and converts rows to their JSON form. A request is a
+call of ``?data`` whose arguments are one of the ``Ask`` structs. The answer is an ``Outcome`` as JSON. Bad input is an
+answer too, so that it leaves no traceback in the node's log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Annotated, Any, Final, Generic, TypeVar, assert_never
+
+import msgspec
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.repairs import NOT_FINALIZED, RepairRefused, RowRepair, etag_of
+from replog.errors import ConfigError, error_text
+from replog.service.calls.methods import decode_request
+from replog.service.context import Frame, entered
+from replog.service.table_repair import duplicate_text, entry_prefixes, table_refusal, timer_refusal
+from replog.service.tables.index import Duplicate, Index
+from replog.service.tables.table import Table
+from replog.service.tools.json import json_form
+from replog.service.tools.json.cli_values import closest
+from replog.service.values.record_codecs import Record
+from replog.state_machine import KEY_BYTES_MAX
+
+from .key_ranges import KeyRange, RowFilter, key_range
+from .query_context import QueryContext
+
+METHOD: Final = "?data"
+PAGE_ROWS_MAX: Final = 1000
+_PAGE_BYTES: Final = 2**20
+"""A page ends with the row that brings its stored size to this."""
+_T = TypeVar("_T")
+
+
+class AskTables(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the ``TableInfo`` of all tables, or of one, with the rows counted up to ``count_max``."""
+
+    table: str | None = None
+    count_max: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+class AskPage(msgspec.Struct, frozen=True, tag=True):
+    """Asks for a ``RowPage``. ``after`` is the cursor of the previous one."""
+
+    table: str
+    wanted: RowFilter
+    after: bytes | None
+    limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_ROWS_MAX)]
+
+
+class AskRow(msgspec.Struct, frozen=True, tag=True):
+    """Asks for one ``Row``, or None."""
+
+    table: str
+    key: str
+
+
+class AskPrefix(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the stored prefix of a table's keys, or of those that start with ``prefix``."""
+
+    table: str
+    prefix: str | None
+
+
+class AskDecoded(msgspec.Struct, frozen=True, tag=True):
+    """Asks for stored rows as ``[key, row]`` pairs in their JSON form, with the types of the service's ``version``.
+
+    A row that is too large for a request is given as None, alone. The node reads it, and it must still have ``etag``.
+    """
+
+    table: str
+    version: int
+    rows: Sequence[tuple[bytes, bytes | None]]
+    etag: str = ""
+
+
+class AskPlan(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the ``RowPlan`` that stores a row, or that deletes it if ``row`` is None."""
+
+    table: str
+    key: str
+    row: str | None
+
+
+class AskTimerCalls(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the ``TimerCall`` in each of these payloads."""
+
+    payloads: list[bytes]
+
+
+class AskMethods(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the names of the service's methods, including the internal ones."""
+
+
+Question = AskMethods | AskTables | AskPage | AskRow | AskPrefix | AskDecoded | AskPlan | AskTimerCalls
+
+
+class Outcome(msgspec.Struct, Generic[_T], frozen=True):
+    """An answer. If the input was invalid or the request is refused, ``result`` is None and that field says why."""
+
+    result: _T | None = None
+    invalid: str = ""
+    refused: str = ""
+
+
+class TableInfo(msgspec.Struct, frozen=True):
+    """A table of a service.
+
+    Attributes:
+        fields: The names of the row's fields, or None if the row type is not one record class.
+        internal: Why the table cannot be repaired, or "" if it can.
+        version: The active version of the service.
+        rows: The number of rows that were counted.
+        has_more_rows: Whether the count stopped at its limit.
+    """
+
+    name: str
+    key_type: str
+    row_type: str
+    fields: list[str] | None
+    indexes: list[str]
+    internal: str
+    version: int
+    rows: int
+    has_more_rows: bool
+
+
+class Row(msgspec.Struct, frozen=True):
+    """A key and its row, in their JSON form.
+
+    Attributes:
+        key_text: The key as the command line takes it.
+        etag: A hash of the stored row.
+        error: Why the service's code cannot decode the row, or "". ``row`` then has the stored bytes.
+    """
+
+    key: Any
+    row: Any
+    key_text: str
+    etag: str
+    error: str = ""
+
+
+class RowPage(msgspec.Struct, frozen=True):
+    """Rows that were read from one state, and the cursor of the next page, which is None at the end."""
+
+    rows: list[Row]
+    next: str | None
+
+
+class RowPlan(msgspec.Struct, frozen=True):
+    """A repair that was checked against the current state, with the row before and after it."""
+
+    key: Any
+    before: Row | None
+    after: Row | None
+    repair: RowRepair
+
+
+class TimerCall(msgspec.Struct, frozen=True):
+    """A timer's arguments in their JSON form, or None if they do not fit its method, and why it is internal, or ""."""
+
+    arguments: dict[str, Any] | None
+    internal: str
+
+
+def answer(context: QueryContext, arguments: dict[str, Any]) -> bytes:
+    """Answer the ``Question`` that ``arguments`` encodes."""
+    outcome: Outcome[Any]
+    try:
+        with entered(context.frame) as frame:
+            outcome = Outcome(_result(frame, msgspec.convert(arguments, Question)))
+    except (ConfigError, json_form.JsonError) as error:
+        outcome = Outcome(invalid=_text(error))
+    except RepairRefused as error:
+        outcome = Outcome(refused=_text(error))
+    return msgspec.json.encode(outcome)
+
+
+def _text(error: Exception) -> str:
+    return str(error).encode(errors="backslashreplace").decode()
+
+
+def _result(frame: Frame, question: Question) -> Any:
+    match question:
+        case AskTables():
+            names = sorted(frame.layout.tables) if question.table is None else [question.table]
+            return [_info(frame, _table(frame, name), question.count_max) for name in names]
+        case AskPage():
+            return _page(frame, _table(frame, question.table), question)
+        case AskRow():
+            table = _table(frame, question.table)
+            stored_key = _stored_key(table, question.key)
+            return _row(table, stored_key, frame.state.get(stored_key))
+        case AskPrefix():
+            return key_range(frame, _table(frame, question.table), None, RowFilter(prefix=question.prefix)).prefix
+        case AskDecoded():
+            return _decoded(frame, question)
+        case AskPlan():
+            return _plan(frame, _table(frame, question.table), question)
+        case AskTimerCalls():
+            return [TimerCall(_arguments(frame, one), timer_refusal(frame, one)) for one in question.payloads]
+        case AskMethods():
+            return sorted(frame.layout.methods)
+        case _:
+            assert_never(question)
+
+
+# --- names and keys ---
+
+
+def _table(frame: Frame, name: str) -> Table[Any, Any]:
+    tables: dict[str, Table[Any, Any]] = frame.layout.tables
+    if not name:
+        raise ConfigError("give the name of a table; `replog table list` shows them")
+    if name not in tables:
+        in_parts = [known for known in sorted(tables) if name in (known.rpartition(".")[0], known.rpartition(".")[2])]
+        advice = f"; did you mean {' or '.join(in_parts)}?" if in_parts else closest(name, tables)
+        raise ConfigError(f"the service has no table {name!r:.100}{advice or '; `replog table list` shows them'}")
+    return tables[name]
+
+
+def _indexes(frame: Frame, table: Table[Any, Any]) -> dict[str, Index[Any, Any, Any]]:
+    return {one.name.rpartition(".")[2].lstrip("_"): one for one in frame.layout.indexes_of(table, frame.version)}
+
+
+def _index(frame: Frame, table: Table[Any, Any], name: str) -> Index[Any, Any, Any]:
+    indexes = _indexes(frame, table)
+    if (index := indexes.get(name.rpartition(".")[2].lstrip("_"))) is None:
+        advice = closest(name, indexes) or f"; it has {', '.join(indexes) or 'none'}"
+        raise ConfigError(f"the table {table.name} has no index {name!r:.100}{advice}")
+    return index
+
+
+def _stored_key(table: Table[Any, Any], text: str) -> bytes:
+    key = json_form.from_text(table._codec.key, text, "key")
+    try:
+        stored_key = table._stored_key(key)
+    except ValueError as error:
+        raise ConfigError(f"key is invalid: {error}") from None
+    if len(stored_key) > KEY_BYTES_MAX:
+        raise ConfigError(f"key must encode to at most {KEY_BYTES_MAX - len(table._prefix)} bytes")
+    return stored_key
+
+
+# --- reading ---
+
+
+def _info(frame: Frame, table: Table[Any, Any], count_max: int) -> TableInfo:
+    key, row = table._codec.key, table._codec.row
+    count = sum(1 for _ in islice(frame.state.scan(table._prefix), count_max + 1))
+    fields = [field.name for field in row.fields] if isinstance(row, Record) else None
+    indexes, internal = list(_indexes(frame, table)), table_refusal(frame, table)
+    counted = min(count, count_max), count > count_max
+    return TableInfo(table.name, key.name, row.name, fields, indexes, internal, frame.version, *counted)
+
+
+def _row(table: Table[Any, Any], stored_key: bytes, data: bytes | None) -> Row | None:
+    if data is None:
+        return None
+    key = key_text = f"0x{stored_key[len(table._prefix) :].hex()}"
+    try:
+        value = table._key_of(stored_key)
+        key, key_text = json_form.to_json(table._codec.key, value), json_form.to_text(table._codec.key, value)
+        return Row(key, json_form.to_json(table._codec.row, table._decode_row(data)), key_text, etag_of(data))
+    except Exception as error:  # a constructor or a migration may raise anything
+        return Row(key, f"0x{data.hex()}", key_text, etag_of(data), error_text(error).decode())
+
+
+def _page(frame: Frame, table: Table[Any, Any], question: AskPage) -> RowPage:
+    wanted = question.wanted
+    index = None if wanted.index is None else _index(frame, table, wanted.index)
+    if question.after is not None and not question.after.startswith((table if index is None else index)._prefix):
+        raise ConfigError("the cursor is from a scan of another table or index")
+    selected = key_range(frame, table, index, wanted).after(question.after, is_reverse=wanted.is_reverse)
+    rows: list[Row] = []
+    cursor, size = None, 0
+    for stored_key, data in _stored_rows(frame, table, index, selected, is_reverse=wanted.is_reverse):
+        if cursor is not None and (len(rows) >= question.limit or size >= _PAGE_BYTES):
+            return RowPage(rows, cursor.hex())
+        row = _row(table, stored_key, data)
+        assert row is not None, stored_key
+        rows.append(row)
+        size += len(data)
+        if index is None:
+            cursor = stored_key
+        else:  # the position of a row that cannot be decoded is unknown, so no page ends with it
+            cursor = None if row.error else index._entry(stored_key[len(table._prefix) :], table._decode_row(data))
+    return RowPage(rows, None)
+
+
+def _stored_rows(
+    frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, selected: KeyRange, *, is_reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    if index is None:
+        yield from frame.state.scan(selected.prefix, start=selected.start, stop=selected.stop, is_reverse=is_reverse)
+        return
+    for key in index._keys(frame, *selected, is_reverse):
+        if (data := frame.state.get(table._prefix + key)) is not None:
+            yield table._prefix + key, data
+
+
+def _decoded(frame: Frame, question: AskDecoded) -> list[tuple[Any, Any]]:
+    if question.version != frame.version:
+        raise RepairRefused(f"version {frame.version} of the service was activated meanwhile; try again")
+    table, pairs = _table(frame, question.table), []
+    key_shape, row_shape, to_json = table._codec.key, table._codec.row, json_form.to_json
+    for stored_key, given in question.rows:
+        frame.state.checkpoint()  # the row's class or migration may be slow, and this loop reads nothing
+        data = frame.state.get(stored_key) if given is None else given
+        if data is None or (given is None and etag_of(data) != question.etag):
+            raise RepairRefused("a row that is larger than [node] command_bytes_max has changed meanwhile; try again")
+        try:
+            pairs.append((to_json(key_shape, table._key_of(stored_key)), to_json(row_shape, table._decode_row(data))))
+        except Exception as error:
+            row = _row(table, stored_key, data)
+            raise RepairRefused(
+                f"the service's code cannot decode the row {row and row.key_text:.200} of {table.name} "
+                f"({error_text(error).decode()}); set or delete that row, or deploy code that accepts it"
+            ) from None
+    return pairs
+
+
+def _arguments(frame: Frame, payload: bytes) -> dict[str, Any] | None:
+    try:
+        request = decode_request(payload)
+        method = frame.layout.timer_method(request, frame.version)
+        method.structure(request.arguments)
+        return json_form.arguments_to_json(method, request.arguments)
+    except Exception:  # the payload is truncated, or the timer will fail
+        return None
+
+
+# --- planning a repair ---
+
+
+def _plan(frame: Frame, table: Table[Any, Any], question: AskPlan) -> RowPlan:
+    if refusal := table_refusal(frame, table):
+        raise RepairRefused(refusal)
+    if frame.state.versions.cluster < CLUSTER_VERSION_11:
+        raise RepairRefused(NOT_FINALIZED)
+    stored_key = _stored_key(table, question.key)
+    key, old = stored_key[len(table._prefix) :], frame.state.get(stored_key)
+    new = None if question.row is None else _checked_row(frame, table, key, question.row)
+    if old is None and new is None:
+        raise RepairRefused(f"the table {table.name} has no row {question.key:.100}")
+    repair = RowRepair(table.name, stored_key, new, etag_of(old), frame.version, "", _entries(frame, table, key, old))
+    shown_key = json_form.to_json(table._codec.key, table._key_of(stored_key))
+    return RowPlan(shown_key, _row(table, stored_key, old), _row(table, stored_key, new), repair)
+
+
+def _checked_row(frame: Frame, table: Table[Any, Any], key: bytes, text: str) -> bytes:
+    """Encode a row, and check that the table's indexes take it."""
+    shape = table._codec.row
+    if text.startswith('"'):  # as ``replog table get`` prints it; ``from_text`` would keep the quotes of a str
+        row = json_form.from_json(shape, json_form.loads(text, "row"), "row")
+    else:
+        row = json_form.from_text(shape, text, "row")
+    try:
+        data = table._encode_row(row, frame.version)
+        for index in _indexes(frame, table).values():
+            index._changes(frame, key, [], [table._decode_row(data)])
+    except Duplicate as duplicate:
+        raise RepairRefused(duplicate_text(duplicate)) from None
+    except Exception as error:
+        raise ConfigError(f"row cannot be stored or indexed: {error_text(error).decode()}") from None
+    return data
+
+
+def _entries(frame: Frame, table: Table[Any, Any], key: bytes, old: bytes | None) -> list[bytes] | None:
+    """Search the indexes for the entries of a row, if the code cannot compute them. Otherwise return None."""
+    try:
+        for index in _indexes(frame, table).values() if old is not None else ():
+            index._entry(key, table._decode_row(old or b""))
+    except Exception:
+        return [entry for prefix in entry_prefixes(table) for entry, of in frame.state.scan(prefix) if of == key]
+    return None

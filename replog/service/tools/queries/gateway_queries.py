@@ -1,0 +1,329 @@
+"""The built-in queries behind the HTTP gateway, which has no access to the service's classes.
+
+A node describes the methods, and converts between the exact JSON form and requests, replies and rows. It does so in
+queries, so invalid arguments never enter the log.
+
+    ?http.version                             the active version
+    ?http.describe                            a ``Description``
+    ?http.call    {method, body, kinds}       runs a query, or returns a command as ``Encoded``
+    ?http.render  {method, version, reply}    a command's reply as ``Result`` or ``Rejection``
+    ?http.rows    {table, changes}            stored [key, row] pairs as ``Rows``
+    ?http.keep    {piece}                     keeps a piece of a request that exceeds ``command_bytes_max``
+    ?http.join    {digests}                   answers the request that these pieces make
+
+A gateway and a node may run different releases. So a new field of an answer needs a default.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final, Literal
+
+import msgspec
+
+from replog.errors import Rejected
+from replog.service.calls.methods import Method, decode_request, is_rejection
+from replog.service.calls.rejections import attributes_of
+from replog.service.class_members import Layout
+from replog.service.context import ITEMS_PER_CHECKPOINT, running, with_checkpoints
+from replog.service.tables.table import Table
+from replog.service.tools.json import json_form
+from replog.service.tools.json.json_scalars import closest
+from replog.service.values.time_zones import ZONE
+from replog.service.values.value_codecs import ANY, INT, SCALARS, STR, Items, Nullable, Pairs, Shape, pack, unpack
+from replog.service.versions.caller_version_check import compatible_since
+
+from .query_context import QueryContext
+
+QUERY_PREFIX: Final = "?http."
+SCHEMA_PATH: Final = "#/components/schemas/"
+KEPT_BYTES_MAX: Final = 48 * 2**20
+"""How many bytes of pieces a node keeps. It drops the oldest beyond that, and their sender starts again."""
+_PIECES_MAX: Final = 1_000
+_ZONE_NAME: Final = "replog.TimeZoneName"
+
+_pieces: Final[dict[bytes, bytes]] = {}
+"""The pieces of large requests by their digest, oldest first. They are not part of the state."""
+
+
+class _Answer(msgspec.Struct, frozen=True, tag=True):
+    pass
+
+
+class Version(_Answer, frozen=True):
+    """The active version of the service."""
+
+    version: int
+
+
+class MethodDescription(msgspec.Struct, frozen=True):
+    """A command or query, with the JSON Schemas of its arguments and its result."""
+
+    name: str
+    is_command: bool
+    doc: str
+    arguments: dict[str, Any]
+    result: dict[str, Any]
+
+
+class TableDescription(msgspec.Struct, frozen=True):
+    """A table, with the JSON Schemas of its keys and rows."""
+
+    name: str
+    key: dict[str, Any]
+    row: dict[str, Any]
+
+
+class Description(_Answer, frozen=True):
+    """What the active version offers to HTTP callers. ``schemas`` has the records and enums that schemas refer to."""
+
+    service: str
+    doc: str
+    version: int
+    methods: list[MethodDescription]
+    tables: list[TableDescription]
+    schemas: dict[str, Any]
+
+
+class Encoded(_Answer, frozen=True):
+    """A command that is ready to submit.
+
+    Attributes:
+        version: The version whose types the arguments have. A version with other types refuses the request.
+        is_scalar: Whether the result is a plain ``str``, ``int`` or ``bool``, which needs no node to render it.
+    """
+
+    request: bytes
+    version: int
+    is_scalar: bool
+
+
+class Result(_Answer, frozen=True):
+    """The result of a method, as JSON."""
+
+    json: str
+
+
+class Rejection(_Answer, frozen=True):
+    """A ``Rejected`` exception, with its arguments and attributes as parsed JSON."""
+
+    name: str
+    message: str
+    args: list[Any]
+    fields: dict[str, Any]
+
+
+class Rows(_Answer, frozen=True):
+    """The prefix of a table's stored keys, and each change as JSON."""
+
+    prefix: bytes
+    changes: list[str]
+
+
+class Refusal(_Answer, frozen=True):
+    """The reason why a request was not answered. ``pointer`` locates an invalid argument in the body."""
+
+    reason: Literal["unknown", "invalid", "forbidden", "incomplete"]
+    message: str
+    pointer: str = ""
+
+
+Answer = Version | Description | Encoded | Result | Rejection | Rows | Refusal
+
+
+def piece_digest(piece: bytes) -> bytes:
+    """Return the name under which a node keeps a piece of a large request."""
+    return hashlib.blake2b(piece, digest_size=16).digest()
+
+
+ANSWERS: Final[Mapping[str, Callable[[QueryContext, dict[str, Any]], Answer]]] = {
+    "version": lambda context, given: Version(context.frame.version),
+    "describe": lambda context, given: _describe(context.layout, context.frame.version),
+    "call": lambda context, given: _call(context, given["method"], given["body"], given["kinds"]),
+    "render": lambda context, given: _render(
+        _replying_method(context.layout, given["method"], given["version"], context.frame.version), given["reply"]
+    ),
+    "rows": lambda context, given: _rows(context.frame.layout, given["table"], given["changes"]),
+    "keep": lambda context, given: _keep(context, given["piece"]),
+    "join": lambda context, given: _join(context, given["digests"]),
+}
+"""The gateway's queries, by their names after ``QUERY_PREFIX``."""
+
+
+def handler(name: str) -> Callable[[QueryContext, dict[str, Any]], bytes]:
+    """Return the function that runs one of the ``ANSWERS`` and encodes its result."""
+
+    def answer(context: QueryContext, given: dict[str, Any]) -> bytes:
+        token = running.set(context.frame)  # lets the node pause the conversion of a large value
+        try:
+            return pack(ANSWERS[name](context, given))
+        finally:
+            running.reset(token)
+
+    return answer
+
+
+# --- what is reachable ---
+
+
+def _reachable_method(layout: Layout, name: str, version: int) -> Method | None:
+    try:
+        method = layout.method(name, version)
+    except LookupError:
+        return None
+    return method if method.is_public else None
+
+
+def _reachable_methods(layout: Layout, version: int) -> list[Method]:
+    found = (_reachable_method(layout, name, version) for name in sorted(layout.at(version).methods))
+    return list({method.name: method for method in found if method is not None}.values())
+
+
+def is_reachable_table(name: str) -> bool:
+    """Return whether HTTP callers may read a table. An underscore at the start of its name, or its part's, hides it."""
+    return "._" not in f".{name}"
+
+
+def _reachable_tables(layout: Layout) -> dict[str, Table[Any, Any]]:
+    return {name: table for name, table in sorted(layout.tables.items()) if is_reachable_table(name)}
+
+
+class _Schemas(json_form.Schemas):
+    """Leaves out the rare forms whose schemas admit values that Python refuses.
+
+    ``Any`` is any JSON, because its exact schema admits a set of lists. A time zone argument is a name or an offset,
+    because no schema can state that a zone's rules are consistent.
+    """
+
+    def of(self, shape: Shape, *, is_input: bool = False) -> dict[str, Any]:
+        schema = {} if shape is ANY else super().of(shape, is_input=is_input)
+        if is_input and shape.classes == ZONE.classes:
+            forms = self.definitions[schema["$ref"].removeprefix(SCHEMA_PATH)]["anyOf"]
+            self.definitions[_ZONE_NAME] = {"anyOf": [form for form in forms if form["type"] == "string"]}
+            return {"$ref": SCHEMA_PATH + _ZONE_NAME}
+        return schema
+
+
+def _describe(layout: Layout, version: int) -> Description:
+    schemas, active = _Schemas(SCHEMA_PATH), layout.at(version)
+    methods = [
+        MethodDescription(
+            one.name,
+            one.is_command,
+            inspect.getdoc(one.function) or "",
+            schemas.of_arguments(one),
+            schemas.of(one.result),
+        )
+        for one in _reachable_methods(layout, version)
+    ]
+    tables = [
+        TableDescription(name, schemas.of(table._codec.key), schemas.of(table._codec.row))
+        for name, table in _reachable_tables(active).items()
+    ]
+    doc = inspect.cleandoc(active.cls.__doc__ or "")
+    return Description(active.cls.__name__, doc, version, methods, tables, schemas.definitions)
+
+
+# --- calls ---
+
+
+def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str]) -> Answer:
+    layout, version = context.layout, context.frame.version
+    method = _reachable_method(layout, name, version)
+    if method is None:
+        hint = closest(name, [one.name for one in _reachable_methods(layout, version)])
+        service = layout.at(version).cls.__name__
+        return Refusal("unknown", f"version {version} of {service} has no method {name!r:.100}{hint}")
+    if (kind := "command" if method.is_command else "query") not in kinds:
+        return Refusal("forbidden", kind)
+    try:
+        arguments = method.unstructure(json_form.arguments_from_json(method, json_form.loads(body, "the body")))
+    except json_form.JsonError as error:
+        return Refusal("invalid", str(error), error.pointer)
+    if not method.is_command:
+        return _render(method, context.run_query(pack((method.name, arguments))))
+    request = pack((method.name, arguments, version, compatible_since(layout, method.name, version)))
+    result = method.result.parts[0] if isinstance(method.result, Nullable) else method.result
+    return Encoded(request, version, is_scalar=result in (STR, INT, SCALARS[bool]))
+
+
+def _replying_method(layout: Layout, name: str, encoded_in: int, active: int) -> Method:
+    """Return the method whose types fit the reply to a request that version ``encoded_in`` encoded.
+
+    The command ran under a version from ``encoded_in`` to ``active`` whose types extend those of the request. The
+    newest such version can read the replies of all the others.
+    """
+    is_known = encoded_in >= layout.oldest
+    for version in range(active, encoded_in - 1, -1) if is_known else ():
+        method = _reachable_method(layout, name, version)
+        if method is not None and compatible_since(layout, method.name, version) <= encoded_in:
+            return method
+    raise LookupError(f"this node's code no longer has the types of {name:.100} in version {encoded_in}")
+
+
+def _render(method: Method, reply: bytes) -> Result | Rejection:
+    if type(method.result) in (Items, Pairs) and not is_rejection(reply):
+        return Result(_collection_json(method.result, unpack(reply)[1]))
+    try:
+        result = method.decode_reply(reply, is_trusted=False)
+    except Rejected as rejection:
+        fields = {name: value for name, value in attributes_of(rejection).items() if name != "rejection_name"}
+        is_text = len(rejection.args) == 1 and isinstance(rejection.args[0], str)
+        return Rejection(
+            rejection.rejection_name,
+            rejection.args[0] if is_text else f"{method.name} raised {rejection.rejection_name}",
+            [json_form.untyped_to_json(value) for value in rejection.args],
+            {name: json_form.untyped_to_json(value) for name, value in fields.items()},
+        )
+    return Result(json_form.dumps(json_form.to_json(method.result, result)))
+
+
+def _collection_json(shape: Shape, plain: list[Any]) -> str:
+    """Convert a stored list, set or dict to JSON in steps, between which the node may pause the query."""
+    items = iter(with_checkpoints(plain))
+    texts: list[str] = []
+    while (some := list(islice(items, ITEMS_PER_CHECKPOINT))) or not texts:
+        texts.append(json_form.dumps(json_form.to_json(shape, shape.structure(some))))
+    return texts[0][0] + ",".join(text[1:-1] for text in texts) + texts[0][-1]
+
+
+# --- watches ---
+
+
+def _rows(layout: Layout, name: str, changes: Sequence[tuple[bytes, bytes | None]]) -> Rows | Refusal:
+    tables = _reachable_tables(layout)
+    if (table := tables.get(name)) is None:
+        return Refusal("unknown", f"{layout.cls.__name__} has no table {name!r:.100}{closest(name, tables)}")
+    return Rows(table.watch_prefix, [_change(table, key, row) for key, row in changes])
+
+
+def _change(table: Table[Any, Any], stored_key: bytes, stored_row: bytes | None) -> str:
+    key, row = table.decode_change(stored_key, stored_row)
+    change = {"key": json_form.to_json(table._codec.key, key), "is_deleted": stored_row is None}
+    return json_form.dumps(
+        change if stored_row is None else change | {"value": json_form.to_json(table._codec.row, row)}
+    )
+
+
+# --- large requests ---
+
+
+def _keep(context: QueryContext, piece: bytes) -> Version:
+    _pieces[piece_digest(piece)] = piece
+    while len(_pieces) > _PIECES_MAX or sum(map(len, _pieces.values())) > KEPT_BYTES_MAX:
+        del _pieces[next(iter(_pieces))]
+    return Version(context.frame.version)
+
+
+def _join(context: QueryContext, digests: Sequence[bytes]) -> Answer:
+    pieces = [_pieces[digest] for digest in digests if digest in _pieces]
+    if len(pieces) < len(digests) or sum(map(len, pieces)) > KEPT_BYTES_MAX:
+        return Refusal("incomplete", "the node no longer has all pieces of a large value")
+    whole = decode_request(b"".join(pieces))
+    found = ANSWERS[whole.method.removeprefix(QUERY_PREFIX)](context, whole.arguments)
+    for digest in digests:  # only now, because the node starts a long query a second time
+        _pieces.pop(digest, None)
+    return found

@@ -1,0 +1,144 @@
+"""Converts the text of a scan's options to a range of stored keys, in a table or in one of its indexes."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+from contextlib import suppress
+from decimal import Decimal
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from replog.errors import ConfigError
+from replog.service.calls.rejections import shape_of
+from replog.service.context import Frame
+from replog.service.tables.index import ORDERED_BYTES_MAX, Index
+from replog.service.tables.table import Table
+from replog.service.tools.json import json_form
+from replog.service.values import keys
+from replog.service.values.value_codecs import ANY, BYTES, SCALARS, STR, Fixed, Items, Nullable, Shape
+
+_SAMPLED_ROWS: Final = 20
+"""How many rows at each end of an index show the type of its values, which no annotation declares."""
+
+
+class RowFilter(msgspec.Struct, frozen=True, kw_only=True):
+    """Which rows of a table to read. Keys and values are text, as on the command line.
+
+    Attributes:
+        index: The index whose values the other fields refer to, and whose order the rows have. By default, the key.
+        value: Only rows with this key or indexed value.
+        prefix: Only those that start with this string, these bytes, or the items of this tuple.
+        start, stop: The inclusive lower and the exclusive upper bound.
+    """
+
+    index: str | None = None
+    value: str | None = None
+    prefix: str | None = None
+    start: str | None = None
+    stop: str | None = None
+    is_reverse: bool = False
+
+
+class KeyRange(NamedTuple):
+    """The stored keys that have ``prefix`` and lie within the bounds."""
+
+    prefix: bytes
+    start: bytes | None
+    stop: bytes | None
+
+    def after(self, cursor: bytes | None, *, is_reverse: bool) -> KeyRange:
+        """Return what is left of the range once a scan has passed the key ``cursor``."""
+        if cursor is None:
+            return self
+        if is_reverse:
+            return self._replace(stop=cursor if self.stop is None else min(self.stop, cursor))
+        return self._replace(start=max(self.start or b"", cursor + b"\x00"))
+
+
+def key_range(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, wanted: RowFilter) -> KeyRange:
+    """Return the keys of the rows, or of the entries of ``index``, that ``wanted`` selects.
+
+    Raises:
+        ConfigError, JsonError: An option does not fit the type of the keys or indexed values.
+    """
+    base = (table if index is None else index)._prefix
+    if wanted.value is not None and wanted.prefix is not None:
+        raise ConfigError("give a value or a prefix, not both")
+    if (wanted.value, wanted.prefix, wanted.start, wanted.stop) == (None,) * 4:
+        return KeyRange(base, None, None)
+    shape = table._codec.key if index is None else _indexed_shape(frame, table, index)
+
+    def position(text: str | None, subject: str) -> bytes | None:
+        if text is None:
+            return None
+        value = json_form.from_text(shape, text, subject) if subject == "value" else _leading(shape, text, subject)
+        try:
+            return base + keys.encode(value) if index is None else index._position(value)
+        except (TypeError, ValueError) as error:
+            raise ConfigError(f"{subject} is invalid: {error}") from None
+
+    prefix = position(wanted.value, "value") or base
+    if wanted.prefix is not None:
+        prefix += _prefix(shape, wanted.prefix)[: None if index is None else ORDERED_BYTES_MAX]
+    return KeyRange(prefix, position(wanted.start, "start"), position(wanted.stop, "stop"))
+
+
+def _present(shape: Shape) -> Shape:
+    return shape.parts[0] if isinstance(shape, Nullable) else shape
+
+
+def _is_tuple(shape: Shape) -> bool:
+    return any(issubclass(cls, tuple) for cls in _present(shape).classes)
+
+
+def _prefix(shape: Shape, text: str) -> bytes:
+    shape = _present(shape)
+    if shape is ANY:  # the index has no value that the prefix could match
+        shape = STR
+    if not (_is_tuple(shape) or shape.classes in (STR.classes, BYTES.classes)):
+        raise ConfigError(f"a prefix needs strings, bytes or tuples, and these are {shape.name}; use start and stop")
+    return keys.encode_prefix(_leading(shape if _is_tuple(shape) else SCALARS[shape.classes[0]], text, "prefix"))
+
+
+def _leading(shape: Shape, text: str, subject: str) -> Any:
+    """Convert a bound. For a tuple, that is an array of its first items, or its first item alone."""
+    if not _is_tuple(shape) or text.lstrip().startswith("{"):
+        return json_form.from_text(shape, text, subject)
+    shape = _present(shape)
+    if not text.lstrip().startswith("["):
+        return tuple(json_form.from_text(part, text, subject) for part in shape.parts[:1])
+    items = json_form.loads(text, subject, is_exact=True)
+    parts = list(shape.parts) * (len(items) if isinstance(shape, Items) else 1)
+    if len(items) > len(parts):
+        raise ConfigError(f"{subject} has {len(items)} items, and {shape.name} has only {len(parts)}")
+    return tuple(json_form.from_json(parts[at], item, f"{subject}[{at}]") for at, item in enumerate(items))
+
+
+def _indexed_shape(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any]) -> Shape:
+    values = []
+    for is_reverse in (False, True):
+        for key in islice(index._keys(frame, index._prefix, reverse=is_reverse), _SAMPLED_ROWS):
+            with suppress(Exception):  # the scan reports a row that cannot be decoded
+                values.append(index._value_of(table._decode_row(frame.state.get(table._prefix + key, b""))))
+    return _common_shape(values)
+
+
+def _common_shape(values: Sequence[Any]) -> Shape:
+    """Return a shape that reads values like these. All numbers are decimals, since equal ones have one encoding."""
+    present = [value for value in values if value is not None]
+    kinds = {
+        Decimal if type(one) in (int, float) else tuple if isinstance(one, tuple) else type(one) for one in present
+    }
+    if len(kinds) != 1:
+        return ANY
+    cls: Any = kinds.pop()
+    if cls is not tuple:
+        shape = shape_of(cls) if issubclass(cls, enum.Enum) else SCALARS.get(cls, ANY)
+    elif len(set(map(len, present))) == 1:
+        shape = Fixed([_common_shape(column) for column in zip(*present, strict=True)])
+    else:
+        shape = Items(tuple, _common_shape([item for value in present for item in value]), tuple)
+    return shape if len(present) == len(values) or shape is ANY else Nullable(shape)

@@ -1,0 +1,39 @@
+"""The table of built-in queries. Their names start with ``?``, which no method's name can.
+
+A tool and a node may run different releases, so a name and its arguments never change. The queries that a node answers
+for any state machine are in ``replog.apply.inspection``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from replog.service.calls.methods import Request
+
+from . import cli_queries, data_queries, gateway_queries
+from .query_context import QueryContext
+
+_Handler = Callable[[QueryContext, dict[str, Any]], bytes]
+
+ROUTES: Final[Mapping[str, _Handler]] = {
+    # ``replog call``, ``replog watch`` and ``replog log``
+    "?methods": cli_queries.list_methods,
+    "?encode": cli_queries.encode_call,
+    "?render": cli_queries.render_reply,
+    "?query": cli_queries.run_query,
+    "?calls": cli_queries.decode_logged_calls,
+    "?tables": cli_queries.list_tables,
+    "?rows": cli_queries.decode_changes,
+    # ``replog table``, ``replog timer`` and the console
+    data_queries.METHOD: data_queries.answer,
+    # ``replog gateway``
+    **{gateway_queries.QUERY_PREFIX + name: gateway_queries.handler(name) for name in gateway_queries.ANSWERS},
+}
+
+
+def answer(context: QueryContext, request: Request) -> bytes:
+    """Answer a built-in query. Raise ``LookupError`` if it is unknown, as one of a later release may be."""
+    if (handler := ROUTES.get(request.method)) is None:
+        raise LookupError(f"this release has no query {request.method:.100}")
+    return handler(context, request.arguments)

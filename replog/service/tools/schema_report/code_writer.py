@@ -1,0 +1,284 @@
+"""Writes the Python code that ``replog schema check`` proposes: copies of old classes, and conversions between types.
+
+It works from facts alone, because the old classes are gone. It writes ``TODO`` for a value that it cannot derive.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import inspect
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from replog.service.schema.facts import CHOICE, FLAGS, OPTIONAL, RECORD, SEQUENCES, TUPLE, UNION, Type, accepts
+from replog.service.values.annotations import known_classes
+from replog.service.values.record_kinds import is_model, kind_of
+from replog.service.values.source_code import is_plain_name
+
+TODO: Final = "TODO"
+_CASTS: Final = ("str", "int", "float", "Decimal")
+_MODULES: Final = ("attrs", "enum", "replog")
+_STANDARD_NAMES: Final = {
+    **dict.fromkeys(("date", "datetime", "time", "timedelta", "timezone", "tzinfo"), "datetime"),
+    **dict.fromkeys(("Any", "Literal", "NotRequired", "TypedDict"), "typing"),
+    "Decimal": "decimal",
+    "UUID": "uuid",
+}
+
+
+def is_class(own: Type) -> bool:
+    """Return whether a type is a record or an enum."""
+    return own.kind in (RECORD, CHOICE, FLAGS) and not own.annotation.startswith("Literal[")
+
+
+def is_same(one: Type, other: Type) -> bool:
+    """Return whether two types are stored alike, and their classes have the same names."""
+    is_alike = accepts(one, other, may_gain_defaults=False) and accepts(other, one, may_gain_defaults=False)
+    return is_alike and {own.annotation for own in walk(one)} == {own.annotation for own in walk(other)}
+
+
+def walk(root: Type) -> list[Type]:
+    """Return a type and the types nested in it, once each."""
+    found = [root]
+    for own in found:
+        found += [part for step, part in own.parts.items() if part not in found and not step.startswith(" ")]
+    return found
+
+
+def pair_by_type(old: Mapping[str, Type], new: Mapping[str, Type]) -> dict[str, str]:
+    """Map each field of ``new`` to the field of ``old`` that has its name, or that it has probably replaced."""
+    pairs = {step: step for step in new if step in old}
+    removed, added = [step for step in old if step not in new], [step for step in new if step not in old]
+    if len(removed) == len(added) == 1:
+        return pairs | {added[0]: removed[0]}
+    for step in added:
+        alike = [one for one in removed if old[one].annotation == new[step].annotation]
+        if len(alike) == 1 == sum(new[one].annotation == new[step].annotation for one in added):
+            pairs[step] = alike[0]
+    return pairs
+
+
+class CodeWriter:
+    """Writes annotations and conversions for old types, and collects the copies of old classes that they need.
+
+    Args:
+        current: The types of the new code. An old class that is among them needs no copy.
+        version: The version of the old types, which ends the name of each copy.
+    """
+
+    def __init__(self, current: Iterable[Type], version: int) -> None:
+        self._current = [own for root in current for own in walk(root) if is_class(own)]
+        self._suffix = f"V{version}"
+        self._copies: dict[str, str] = {}
+        """The name of each copy, by the name of the old class."""
+        self._unfinished: set[str] = set()
+        self.definitions: list[str] = []
+        """The statements that define the copies, in the order in which they must run."""
+
+    # --- old types ---
+
+    def annotation(self, old: Type) -> str:
+        """Return the annotation for an old type."""
+        if is_class(old):
+            return self._class_name(old)
+        parts = [self.annotation(part) for step, part in old.parts.items() if not step.startswith(" ")]
+        if old.kind == UNION:
+            for part, name in zip(old.parts.values(), parts, strict=True):
+                naming = f'{name}.__name__ = "{part.annotation}"  # a union stores the name of the class'
+                if is_class(part) and name != part.annotation and naming not in self.definitions:
+                    self.definitions.append(naming)
+        if old.kind in (UNION, OPTIONAL):
+            return " | ".join(parts + ["None"] * (old.kind == OPTIONAL))
+        name = "tuple" if old.kind.startswith(TUPLE) else old.kind
+        return f"{name}[{', '.join(parts + ['...'] * (old.kind == 'tuple'))}]" if parts else old.annotation
+
+    def declaration(self, step: str, old: Type, *, is_key: bool = False) -> str:
+        """Return the declaration of an old field or parameter, such as ``size: int = 1``."""
+        annotation = self.annotation(old)
+        if self._unfinished.intersection(re.findall(r"\w+", annotation)):
+            annotation = repr(annotation)
+        default = re.sub(r"\b\w+(?=[.(])", lambda name: self._copies.get(name[0], name[0]), old.default_code)
+        if not (default or old.is_required or is_key):  # such as ``*args``, or a default of another type
+            default = {"tuple": "()", "dict": "{}"}.get(old.kind, "None")
+        return f"{step[1:]}: {annotation}{default and ' = '}{default}"
+
+    def _class_name(self, old: Type) -> str:
+        if any(own.annotation == old.annotation and is_same(own, old) for own in self._current):
+            return old.annotation
+        if old.annotation not in self._copies:
+            name = self._copies[old.annotation] = re.sub(r"\W", "", old.annotation) + self._suffix
+            self._unfinished.add(name)
+            header, *body = self._definition(name, old)
+            self.definitions.append("\n    ".join([header, *(body or ["pass"])]))
+            self._unfinished.remove(name)
+        return self._copies[old.annotation]
+
+    def _definition(self, name: str, old: Type) -> Iterator[str]:
+        if old.kind != RECORD:
+            yield f"class {name}(enum.{'Flag' if old.kind == FLAGS else 'Enum'}):"
+            for position, (member, value) in enumerate(_members(old).items()):
+                yield f"{member} = {f'({position},)' if value == 'a member' else value}"
+        elif old.is_keyed:
+            yield f"class {name}(TypedDict):"
+            for step, part in old.parts.items():
+                line = self.declaration(step, part, is_key=True)
+                yield line if part.is_required else line.replace(": ", ": NotRequired[", 1) + "]"
+        else:
+            yield f"@attrs.frozen(kw_only=True)\nclass {name}:"
+            yield from (self.declaration(step, part) for step, part in old.parts.items())
+
+    # --- conversions ---
+
+    def upgrade(self, value: str, old: Type, new: Type, *, is_stored: bool = False) -> str:
+        """Return an expression that converts ``value`` from an old type to a new one.
+
+        With ``is_stored``, it runs no validator of a pydantic model, because a stored row must stay readable.
+        """
+        return _Conversion(self, is_downgrade=False, is_stored=is_stored).of(value, old, new)
+
+    def downgrade(self, value: str, new: Type, old: Type) -> str:
+        """Return an expression that converts ``value`` from a new type to an old one."""
+        return _Conversion(self, is_downgrade=True).of(value, new, old)
+
+
+class _Conversion:
+    """Writes the expressions for one direction."""
+
+    def __init__(self, writer: CodeWriter, *, is_downgrade: bool, is_stored: bool = False) -> None:
+        self._writer, self._is_downgrade, self._is_stored = writer, is_downgrade, is_stored
+        self._open: list[int] = []
+        """The types that are being converted, to detect recursion."""
+
+    def of(self, value: str, source: Type, target: Type) -> str:
+        if is_same(source, target) or (target.kind == "Any" and not any(map(is_class, walk(source)))):
+            return value
+        if id(source.parts) in self._open[:-1] and source.kind == RECORD:
+            return TODO
+        self._open.append(id(source.parts))
+        try:
+            return self._nested(value, source, target) or self._named(value, source, target) or TODO
+        finally:
+            self._open.pop()
+
+    def _nested(self, value: str, source: Type, target: Type) -> str:
+        """Convert an optional value, a union or a collection. Return "" for other types."""
+        item = f"item{len(self._open) if len(self._open) > 2 else ''}"
+        if source.kind == OPTIONAL:
+            none = "None" if target.kind == OPTIONAL else TODO
+            return f"({none} if {value} is None else {self.of(value, source.parts['[0]'], target)})"
+        if target.kind == OPTIONAL:
+            return self.of(value, source, target.parts["[0]"])
+        if target.kind == UNION != source.kind:
+            member = target.parts.get(f"({source.annotation})")
+            return self.of(value, source, member) if member else TODO
+        if source.kind == UNION:
+            cases = [
+                f"{self.of(value, part, target)} if isinstance({value}, {self._name(part, is_target=False)}) else "
+                for part in source.parts.values()
+            ]
+            return f"({''.join(cases[:-1])}{cases[-1].rpartition(' if isinstance(')[0]})"
+        if source.kind in SEQUENCES and target.kind in SEQUENCES:
+            loop = f"{self.of(item, source.parts['[0]'], target.parts['[0]'])} for {item} in {value}"
+            return f"[{loop}]" if target.kind == "list" else f"{target.kind}({loop})"
+        if source.kind == target.kind == "dict":
+            key, row = (self.of(f"{item}[{at}]", source.parts[f"[{at}]"], target.parts[f"[{at}]"]) for at in (0, 1))
+            return f"{{{key}: {row} for {item} in {value}.items()}}"
+        if source.kind == target.kind and source.kind.startswith(TUPLE):
+            return f"({', '.join(self.of(value + at, one, target.parts[at]) for at, one in source.parts.items())},)"
+        return ""
+
+    def _named(self, value: str, source: Type, target: Type) -> str:
+        """Convert a record, an enum or a scalar. Return "" if the types have nothing in common."""
+        if target.kind == RECORD:
+            cls = known_classes.get(name := self._name(target))
+            method = ".model_construct" if self._is_stored and cls is not None and is_model(cls) else ""
+            return f"{name}{method}({', '.join(self._arguments(value, source, target))})"
+        if source.kind == RECORD:
+            step = next((step for step, part in source.parts.items() if part.kind == target.kind), "")
+            return step and self.of(_field(value, source, step), source.parts[step], target)
+        if source.kind == target.kind == CHOICE and is_class(source) == is_class(target):
+            stored = f"{value}.name" if is_class(source) else value
+            if renamed := ", ".join(f"{old}: {new}" for old, new in _replaced_members(source, target).items()):
+                stored = f"{{{renamed}}}.get({stored}, {stored})"
+            return f"{self._name(target)}[{stored}]" if is_class(target) else stored
+        if is_class(source) or is_class(target):
+            plain = f"{value}.value" if is_class(source) else value
+            return f"{self._name(target)}({plain})" if is_class(target) else plain
+        if CHOICE in (source.kind, target.kind):
+            return value
+        return f"{target.kind}({value})" if source.kind in _CASTS and target.kind in _CASTS else ""
+
+    def _arguments(self, value: str, source: Type, target: Type) -> Iterator[str]:
+        """Yield the constructor's arguments. A value that is not a record becomes the first field of its type."""
+        pairs = pair_by_type(source.parts, target.parts) if source.kind == RECORD else {}
+        if source.kind == RECORD:
+            given = {step: (_field(value, source, old), source.parts[old]) for step, old in pairs.items()}
+        else:
+            alike = [step for step, part in target.parts.items() if part.kind == source.kind]
+            given = dict.fromkeys(alike[:1], (value, source))
+        aliases = self._aliases(target)
+        for step, part in target.parts.items():
+            if step in given or part.is_required:
+                name, code = aliases.get(step[1:], step[1:]), self.of(*given[step], part) if step in given else TODO
+                if step in pairs and source.is_keyed and not source.parts[pairs[step]].is_required:
+                    yield f"**({{{name!r}: {code}}} if {pairs[step][1:]!r} in {value} else {{}})"
+                else:
+                    yield f"{name}={code}" if is_plain_name(name) else f"**{{{name!r}: {code}}}"
+
+    def _aliases(self, record: Type) -> dict[str, str]:
+        """Return the keyword that a record's constructor takes for each field."""
+        if self._is_downgrade and self._name(record) != record.annotation and not record.is_keyed:
+            return {step[1:]: step[1:].lstrip("_") for step in record.parts}  # a copy is an attrs class
+        cls = known_classes.get(self._name(record))
+        kind = cls and kind_of(cls)
+        return {field.name: field.alias for field in kind.fields(cls)} if kind else {}
+
+    def _name(self, own: Type, *, is_target: bool = True) -> str:
+        is_old = is_target == self._is_downgrade
+        return (self._writer.annotation(own) if is_old else own.annotation).partition("[")[0]
+
+
+def _field(value: str, record: Type, step: str) -> str:
+    return f"{value}[{step[1:]!r}]" if record.is_keyed else value + step
+
+
+def _members(choice: Type) -> dict[str, str]:
+    """Return the text of each member's value, by name."""
+    return {step.removeprefix(" == ").strip("'"): part.kind for step, part in choice.parts.items()}
+
+
+def _replaced_members(source: Type, target: Type) -> dict[str, str]:
+    """Map the code for each member that ``target`` lacks to that for the new member with its value, or the only one."""
+    gone, added = (
+        {step.removeprefix(" == "): part.kind for step, part in one.parts.items() if step not in other.parts}
+        for one, other in ((source, target), (target, source))
+    )
+    if len(gone) == len(added) == 1:
+        return dict(zip(gone, added, strict=True))
+    by_value = {content: name for name, content in added.items() if content != "a member"}
+    return {name: by_value.get(content, TODO) for name, content in gone.items()}
+
+
+def imports_for(statements: Iterable[str], names: Mapping[str, Any]) -> list[str]:
+    """Return the imports that a module with the globals ``names`` lacks for some statements."""
+    trees = []
+    for statement in statements:
+        with suppress(SyntaxError):  # a name or default that has no form in Python is left to the user
+            trees.append(ast.parse(statement))
+    used = {node.id for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Name)}
+    defined = {node.name for tree in trees for node in ast.walk(tree) if isinstance(node, ast.ClassDef)}
+    lines = []
+    for name in sorted(used - defined - names.keys() - vars(builtins).keys()):
+        if name in _MODULES:
+            lines.append(f"import {name}")
+        elif module := _STANDARD_NAMES.get(name) or getattr(known_classes.get(name), "__module__", ""):
+            lines += [f"from {module} import {name}"] if module != names.get("__name__") else []
+    return sorted(lines, key=lambda line: (line.startswith("from"), line))
+
+
+def qualified(code: str, names: Mapping[str, Any]) -> str:
+    """Adapt code to a module in which ``datetime`` is the module and not the class."""
+    return re.sub(r"\bdatetime\b", "datetime.datetime", code) if inspect.ismodule(names.get("datetime")) else code

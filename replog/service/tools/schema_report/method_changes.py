@@ -1,0 +1,298 @@
+"""Reports the changes to commands, queries and rejections, with the declarations that keep callers working."""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+import sys
+import textwrap
+from collections.abc import Mapping
+from typing import Any
+
+from replog.service.schema.description import INTERNAL, UNTIL, form_for, serves
+from replog.service.schema.facts import REMOVED, Facts, differences, type_at
+from replog.service.schema.rejection_finder import rejection_classes
+
+from .code_writer import TODO, is_same, pair_by_type
+from .comparison import Comparison, Verdict, is_library, summary
+from .table_changes import previous_differs
+
+
+def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
+    """Report each method. ``broken`` says for a command why its pending timers would break."""
+    old, now, new = (
+        _outside_parts(comparison, one.methods) for one in (comparison.old, comparison.now, comparison.new)
+    )
+    added = [name for name in new if name not in old and UNTIL not in name]
+    gone = [name for name in old if UNTIL not in name and form_for(new, name, comparison.active) is None]
+    successors = _successors(gone, added, old, new)
+    for name in sorted(old):
+        if UNTIL in name:
+            _report_older_form(comparison, name, broken)
+        else:
+            _report_method(comparison, name, successors.get(name, name), broken.get(name, ""))
+    for name in added:
+        if name not in successors.values():
+            _report_added(comparison, name, is_gated=name not in now)
+
+
+def _outside_parts(comparison: Comparison, methods: dict[str, Facts] | None) -> dict[str, Facts]:
+    return {name: facts for name, facts in (methods or {}).items() if not name.startswith(comparison.reported_parts)}
+
+
+def _successors(gone: list[str], added: list[str], old: dict[str, Facts], new: dict[str, Facts]) -> dict[str, str]:
+    """Guess the new name of each removed method: one with the same types, or else the only one of its kind."""
+    found: dict[str, str] = {}
+    for needs_same_types in (True, False):
+        for name in (name for name in gone if name not in found):
+            group = old[name]["kind"], name.rpartition(".")[0]
+            free = [one for one in added if one not in found.values()]
+            alike = [one for one in free if (new[one]["kind"], one.rpartition(".")[0]) == group]
+            if needs_same_types:
+                alike = [one for one in alike if serves(new[one], old[name])]
+            if alike and (needs_same_types or len(alike) == 1):
+                found[name] = difflib.get_close_matches(name, alike, n=1, cutoff=0)[0]
+    return found
+
+
+def _decorator(comparison: Comparison, name: str, keywords: str) -> None:
+    method = comparison.layout.methods[name]
+    kind = "command" if method.is_command else "query"
+    is_renamed = name.rpartition(".")[2] != method.function.__name__
+    present = "..., " if method.since > 1 or method.until or method.internal or is_renamed else ""
+    comparison.edit(name, "add keywords", f"@replog.{kind}({present}{keywords})\ndef {method.function.__name__}(...)")
+
+
+def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
+    method = comparison.layout.methods[name]
+    subject = f"{'command' if method.is_command else 'query'} {name}"
+    classes = {fact.code.partition(" = ")[0] for fact in (comparison.new.methods or {})[name].values()}
+    needs_version = method.is_command or any(one.annotation in classes for one in comparison.introduced)
+    if not needs_version or is_gated or is_library(method.function) or "previous" in comparison.keywords:
+        comparison.report("safe", subject, "is new")
+        return
+    advice = "A call during the deploy would run on some nodes and fail on others. since= refuses it until all have it."
+    comparison.report("missing", subject, "is new", advice)
+    comparison.require_version()
+    _decorator(comparison, name, f"since={comparison.target}")
+
+
+def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:
+    """Report a form that serves the clients of an earlier version, if the code has changed or removed it."""
+    name, _, until = key.partition(UNTIL)
+    old, now = (comparison.old.methods or {})[key], (comparison.now.methods or {}).get(key)
+    subject = f"{old['kind'].text} {name} for versions below {until}"
+    difference = REMOVED if now is None else summary(old, now)
+    if name in broken:
+        comparison.report("missing", subject, difference, f"Pending timers call it, {broken[name]}. Restore it.")
+    elif comparison.layout.oldest >= int(until) and now is None:
+        advice = f"Deploy this only when `replog upgrade status` shows no caller below version {until}."
+        comparison.report("warning", subject, difference, advice)
+    elif now is None:
+        advice = f"Restore it, or refuse those clients with min_version={until} once none of them is left."
+        comparison.report("missing", subject, difference, advice)
+        comparison.require_min_version(int(until))
+    elif not serves(now, old):
+        comparison.report("missing", subject, difference, "Its clients cannot change. Restore its types.")
+
+
+def _report_method(comparison: Comparison, name: str, successor: str, timer_problem: str) -> None:
+    layout, active, target = comparison.layout, comparison.active, comparison.target
+    old, new = (comparison.old.methods or {})[name], (comparison.new.methods or {}).get(successor)
+    now = form_for(comparison.now.methods or {}, name, active)
+    later = form_for(comparison.new.methods or {}, name, active)
+    subject = f"{old['kind'].text} {name}"
+    difference = REMOVED if new is None else summary(old, new)
+    if successor != name:
+        difference = "; ".join(filter(None, [f"was renamed to {successor}", difference]))
+    timers = f"Pending timers call it, {timer_problem}. " if timer_problem else ""
+    if later is not None and (rows := _misconverted_rows(comparison, old, later)):
+        now, difference = None, difference or f"uses {rows[0]}, which the migration would convert"
+    elif not difference and now is not None:
+        difference = summary(old, now)
+    is_deployable = serves(now, old)
+    verdict: Verdict = "warning" if is_deployable and not timers else "missing"
+    is_served = is_deployable and serves(later, old) and not timers
+    if name in layout.methods and is_library(layout.methods[name].function) and not timers:
+        if is_deployable and not is_served:  # otherwise the change of its part's values has been reported
+            comparison.report(verdict, subject, difference, f"Version {layout.version} refuses older clients.")
+    elif is_served:
+        _report_compatible(comparison, subject, difference, old, later or old, is_current=later is new)
+    elif not is_deployable and (running := layout.at(active).cls) is not layout.cls:
+        comparison.report("missing", subject, REMOVED if now is None else summary(old, now), previous_differs(running))
+    elif new is None:
+        advice = (
+            f"{timers}The clients and timers of version {active} may still call it. Keep it with its deployed body, "
+            f"and retire it with until={target}."
+        )
+        comparison.report(verdict, subject, difference, advice)
+        _propose_form(comparison, name, name.rpartition(".")[2], f"return {TODO}  # the deployed body")
+    elif successor != name and serves(new, old):
+        stored = name.rpartition(".")[2]
+        advice = (
+            f'{timers}Keep the name for its callers with name="{stored}". If {successor} does something else, restore '
+            f"{name} instead, and retire it with until={target}."
+        )
+        comparison.report(verdict, subject, difference, advice)
+        _decorator(comparison, successor, f'name="{stored}"')
+    elif new["kind"] != old["kind"]:
+        advice = f"{timers}Keep the {subject} as it is deployed, and give the {new['kind'].text} another name."
+        comparison.report(verdict, subject, difference, advice)
+    elif INTERNAL in new and INTERNAL not in old:
+        _report_internal(comparison, name, is_gated=is_deployable)
+    elif successor == name and now is not None and _is_converted(comparison, old, new):
+        comparison.report(verdict, subject, difference, "The migration's up= and down= also convert its calls.")
+    else:
+        short_name = _propose_older_form(comparison, name, successor)
+        advice = f"{timers}{short_name} keeps serving the clients and timers of version {active}."
+        if verdict == "warning":
+            advice = f"Version {layout.version} refuses the calls of older clients, unless you add {short_name}."
+        if layout.methods[successor]._constrained:
+            advice += " Add the constraints that its parameters had."
+        comparison.report(verdict, subject, difference, advice + _timer_advice(comparison, successor, short_name, old))
+
+
+def _report_compatible(
+    comparison: Comparison, subject: str, difference: str, old: Facts, serving: Facts, *, is_current: bool
+) -> None:
+    """Report a method whose old callers keep working. ``serving`` is the form that they will reach."""
+    members = [path for path in serving if path.startswith("result") and path not in old and path[-1] in "')"]
+    if not is_current and difference:
+        comparison.report("safe", subject, difference, f"The clients of version {comparison.active} keep their form.")
+    elif any(path.rpartition(" == " if " == " in path else "(")[0] in old for path in members):
+        advice = "An older client cannot decode the new member. Upgrade the clients before a result has it."
+        comparison.report("warning", subject, difference, advice)
+    elif difference:
+        comparison.report("safe", subject, difference)
+
+
+def _report_internal(comparison: Comparison, name: str, *, is_gated: bool) -> None:
+    advice = f"No client can call it once version {comparison.target} is active."
+    comparison.report("warning" if is_gated else "missing", f"command {name}", "becomes internal", advice)
+    if not is_gated:
+        comparison.require_version()
+        _decorator(comparison, name, f"internal={comparison.target}")
+
+
+def _converted_rows(comparison: Comparison, new: Facts) -> dict[str, str]:
+    """Return the paths at which a method has a row class that a proposed migration converts, with the class."""
+    classes = {path: fact.code.partition(" = ")[0] for path, fact in new.items()}
+    return {path: cls for path, cls in classes.items() if cls in comparison.converted_rows}
+
+
+def _misconverted_rows(comparison: Comparison, old: Facts, new: Facts) -> list[str]:
+    """Return the converted row classes for which a method had another type than the old row, or has a union."""
+    return [
+        cls
+        for path, cls in _converted_rows(comparison, new).items()
+        if path in old and (path.endswith(")") or not is_same(type_at(old, path), comparison.converted_rows[cls]))
+    ]
+
+
+def _is_converted(comparison: Comparison, old: Facts, new: Facts) -> bool:
+    """Return whether a method differs only within the row classes whose proposed migration converts calls too."""
+    inside = tuple(path + step for path in _converted_rows(comparison, new) if path in old for step in ".[( ")
+    return bool(inside) and all(f"{path} ".startswith(inside) for path, _ in differences(old, new))
+
+
+def _propose_older_form(comparison: Comparison, name: str, successor: str) -> str:
+    """Propose a method with the old types that calls the new one. Return its name."""
+    old, new = (comparison.old.methods or {})[name], (comparison.new.methods or {})[successor]
+    method, writer, own_name = comparison.layout.methods[successor], comparison.writer(name), name.rpartition(".")[2]
+    before, after = type_at(old, "arguments").parts, type_at(new, "arguments").parts
+    pairs, arguments = pair_by_type(before, after), []
+    for step, part in after.items():
+        if step in pairs or part.is_required:
+            value = writer.upgrade(pairs[step][1:], before[pairs[step]], part) if step in pairs else TODO
+            arguments.append(_argument(method.signature.parameters[step[1:]], value, method.signature))
+    call = f"self.{method.function.__name__}({', '.join(arguments)})"
+    result = type_at(old, "result")
+    converted = "result" if result.kind == "Any" else writer.downgrade("result", type_at(new, "result"), result)
+    body = f"return {call}" if converted == "result" else f"result = {call}\nreturn {converted}"
+    short_name = f"{own_name}_v{comparison.active}"
+    _propose_form(comparison, name, short_name, call if result.kind == "None" else body)
+    if successor != name and method.is_command and successor in (comparison.now.methods or {}):
+        _decorator(comparison, successor, f"since={comparison.target}")
+    return short_name
+
+
+def _propose_form(comparison: Comparison, name: str, function: str, body: str) -> None:
+    """Propose a method with the deployed types of ``name``, for the callers of the deployed version."""
+    old, writer, own_name = (comparison.old.methods or {})[name], comparison.writer(name), name.rpartition(".")[2]
+    parameters = ["self"]
+    for step, part in type_at(old, "arguments").parts.items():
+        if part.is_required and "*" not in parameters and any(" = " in one for one in parameters):
+            parameters.append("*")
+        parameters.append(writer.declaration(step, part))
+    keywords = f'name="{own_name}", ' * (function != own_name) + f"until={comparison.target}"
+    comparison.require_version()
+    comparison.edit(
+        name,
+        "add",
+        f"@replog.{old['kind'].text}({keywords}{', internal=True' * (INTERNAL in old)})\n"
+        f"def {function}({', '.join(parameters)}) -> {writer.annotation(type_at(old, 'result'))}:\n"
+        + textwrap.indent(body, "    "),
+    )
+
+
+def _argument(parameter: inspect.Parameter, value: str, signature: inspect.Signature) -> str:
+    if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+        return ("*" if parameter.kind is parameter.VAR_POSITIONAL else "**") + value
+    is_variadic = any(one.kind is one.VAR_POSITIONAL for one in signature.parameters.values())
+    is_positional = parameter.kind is parameter.POSITIONAL_ONLY or is_variadic
+    return value if is_positional and parameter.kind is not parameter.KEYWORD_ONLY else f"{parameter.name}={value}"
+
+
+def _timer_advice(comparison: Comparison, name: str, short_name: str, old: Facts) -> str:
+    """Return advice for the methods that set or cancel the timers of a command whose parameters have changed."""
+    method = comparison.layout.methods[name]
+    own = method.function.__name__
+    members: Any = inspect.getmembers_static(
+        type(method.part) if method.part else comparison.layout.cls, inspect.isfunction
+    )
+    setters = [
+        attribute
+        for attribute, function in members
+        if own in (names := function.__code__.co_names) and {"after", "at", "cancel"} & set(names)
+    ]
+    if not setters or not method.is_command or "previous" in comparison.keywords:
+        return ""
+    arguments = "".join(f", {step[1:]}" for step in type_at(old, "arguments").parts)
+    return (
+        f" In {' and '.join(setters)}, timers must keep the old form: write self.after(..., self.{short_name}"
+        f"{arguments}), and the same in at and cancel. Name self.{own} only where self.version >= {comparison.target}, "
+        "and then cancel both."
+    )
+
+
+def report_rejections(comparison: Comparison) -> None:
+    """Report the ``Rejected`` classes. A client finds each by its name, and reads its attributes."""
+    old, new = comparison.old.rejections, comparison.new.rejections
+    is_versioned = comparison.layout.at(comparison.active) is not comparison.layout
+    verdict: Verdict = "warning" if is_versioned else "missing"
+    classes = rejection_classes(comparison.layout)
+    added = [name for name in new if name not in old]
+    for name in sorted(old):
+        subject = f"rejection {name}"
+        if name in new and any(differences(old[name], new[name])):
+            advice = "Older clients read the old attributes. Keep them, or raise a new class beside this one."
+            comparison.report(verdict, subject, summary(old[name], new[name]), advice)
+        elif name in new and (difference := summary(old[name], new[name])):
+            comparison.report("safe", subject, difference)
+        elif name not in new:
+            alike = [one for one in added if not any(differences(old[name], new[one]))]
+            if alike := [one for one in alike if not _is_defined_beside(classes[one], name)]:
+                added.remove(other := difflib.get_close_matches(name, alike, n=1, cutoff=0)[0])
+                advice = f"Older clients catch it by the old name. If {other} is unrelated, keep the class {name}."
+                comparison.report(verdict, subject, f"was renamed to {other}", advice)
+                comparison.edit_class(classes[other], "add", f'rejection_name = "{name}"')
+            else:
+                comparison.report("safe", subject, "is no longer raised")
+    for name in added:
+        comparison.report("safe", f"rejection {name}", "is new", "An older client gets a plain replog.Rejected.")
+
+
+def _is_defined_beside(cls: type, rejection_name: str) -> bool:
+    """Return whether the module of ``cls`` still has a rejection of this name, which was therefore not renamed."""
+    values = getattr(sys.modules.get(cls.__module__), "__dict__", {}).values()
+    return any(isinstance(one, type) and vars(one).get("rejection_name") == rejection_name for one in values)

@@ -1,0 +1,114 @@
+"""The result of ``replog schema check``: each change, the edits that it needs, and the order of the steps."""
+
+from __future__ import annotations
+
+import contextvars
+from collections.abc import Iterator
+
+import attrs
+
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, describe_range
+from replog.service.class_members import Layout
+from replog.service.context import Frame, running
+from replog.service.schema.checked_state import CheckedState
+from replog.service.schema.deploy_check import deploy_problems
+from replog.service.schema.description import UNTIL
+from replog.service.schema.timer_check import broken_by_activation
+
+from .code_writer import TODO
+from .comparison import Change, Comparison, Edit
+from .method_changes import report_methods, report_rejections
+from .schema_file import Deployed
+from .table_changes import report_parts, report_tables
+from .unfinished_code import report_early_timers, report_undefined_names
+
+
+@attrs.frozen
+class Report:
+    """The changes between a deployed service and its new code. ``steps`` is empty if there is nothing to deploy."""
+
+    changes: list[Change]
+    edits: list[Edit]
+    steps: list[str]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether no declaration is missing."""
+        return all(change.verdict != "missing" for change in self.changes)
+
+
+def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = None) -> Report:
+    """Compare a service class with the deployed schema, by the rules of a node's start and of an activation.
+
+    Args:
+        state: A view of the cluster's rows and timers, or None if only a schema file is at hand.
+    """
+    active = deployed.version
+    if problem := _version_problem(layout, active, state):
+        return Report([problem], [], [])
+    comparison = Comparison(layout, deployed.schema, active, state)
+    frame, context = Frame(layout.at(active), state, active, None), contextvars.Context()  # type: ignore[arg-type]
+    if state is not None:
+        context.run(running.set, frame)  # rows are decoded as in a query
+    tables, timers = context.run(deploy_problems, frame, layout, deployed.schema)
+    if state is not None and layout.version > active:
+        timers = [*broken_by_activation(state, layout, active, layout.version), *timers]
+    report_parts(comparison, dict(timers))
+    report_tables(comparison, tables)
+    report_methods(comparison, dict(timers))
+    report_rejections(comparison)
+    report_undefined_names(comparison)
+    report_early_timers(comparison)
+    edits = comparison.edits()
+    return Report(comparison.changes, edits, list(_steps(comparison, edits)))
+
+
+def _version_problem(layout: Layout, active: int, state: CheckedState | None) -> Change | None:
+    oldest, newest = (
+        (active, active) if state is None else (state.versions.oldest_machine, state.versions.newest_machine)
+    )
+    subject, has = f"service {layout.cls.__name__}", f"has {describe_range(layout.oldest, layout.version)}"
+    if layout.version < newest:
+        advice = f"A version cannot be taken back. Start from the code that has version {newest}."
+        return Change("missing", subject, f"{has}, and version {newest} is deployed", advice)
+    if layout.oldest > oldest:
+        advice = f"Keep min_version={oldest} until version {layout.oldest} is active and its migration has ended."
+        return Change("missing", subject, f"{has}, and the deployed data needs version {oldest}", advice)
+    return None
+
+
+def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
+    layout, active, state = comparison.layout, comparison.active, comparison.state
+    version = int(comparison.keywords.get("version", layout.version))
+    if previous := comparison.keywords.get("previous"):
+        module = previous.rpartition(".")[0].replace(".", "/")
+        own = layout.cls.__module__.replace(".", "/")
+        yield f"Save the deployed {own}.py as {module}.py. If it imports classes that you changed, copy those too."
+    if edits or any(change.verdict == "missing" for change in comparison.changes):
+        todo = f", replace each {TODO}" * any(TODO in edit.code for edit in edits)
+        guesses = " Review the conversions: replog guesses them from names and types." * any(
+            "lambda" in edit.code or "until=" in edit.code for edit in edits
+        )
+        yield f"Make the changes above{todo}, and run this check again.{guesses}"
+    if not comparison.changes and version == active:
+        return
+    target = f"{layout.cls.__module__}:{layout.cls.__name__}"
+    yield f"Compare the behaviour: `replog upgrade rehearse BACKUP --archive FOLDER --state-machine {target}`."
+    yield "Restart the nodes with the new code, one at a time. After each, wait until `replog status` says HEALTHY."
+    if version > active:
+        if state is not None and state.versions.cluster < NEWEST_CLUSTER_VERSION:
+            yield "Run `replog upgrade finalize`."
+        migrated = [name for name, table in layout.tables.items() if layout.is_converted(table, active, version)]
+        if migrated or any(".migrate(" in edit.code for edit in edits):
+            yield "Upgrade the clients that watch a migrated table."
+        yield f"Try the activation on a backup: `replog upgrade rehearse BACKUP --activate --state-machine {target}`."
+        yield f"Run `replog upgrade activate {version}`. This cannot be undone."
+    yield "Upgrade the clients."
+    if state is None:
+        yield "Write the schema file again with `replog schema dump`, and commit it."
+    has_older_forms = any(f"{UNTIL}{version}" in name for name in comparison.new.methods or ())
+    if version > active and (has_older_forms or any("until=" in edit.code for edit in edits)):
+        yield (
+            f"When `replog upgrade status` shows no caller of version {active} and its timers have fired, you can set "
+            f"min_version={version} and delete the until={version} methods."
+        )

@@ -1,0 +1,246 @@
+"""Reports the changes to tables, indexes and parts, with the declarations that the node's check asks for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from replog.service.schema.description import INDEX, ROW_VERSION, UNTIL, Schema
+from replog.service.schema.facts import REMOVED, Facts, Type, differences, type_at
+from replog.service.schema.table_check import TableProblem
+
+from .code_writer import is_class, is_same, walk
+from .comparison import Comparison, Verdict, is_library, summary
+
+
+def report_parts(comparison: Comparison, broken: Mapping[str, str]) -> None:
+    """Report the parts that were added, renamed or removed. ``broken`` has the commands whose timers would break."""
+    old, now, new = _parts(comparison.old), _parts(comparison.now), _parts(comparison.new)
+    added = [name for name in new if name not in old]
+    for name in old:
+        if name in new or f"{name}.".startswith(comparison.reported_parts):
+            continue
+        comparison.reported_parts += (f"{name}.",)
+        timers = [command for command in broken if command.startswith(f"{name}.")]
+        verdict: Verdict = "warning" if name in now and not timers else "missing"
+        if other := next((one for one in added if old[name] <= new[one]), ""):
+            added.remove(other)
+            _report_renamed_part(comparison, verdict, name, other)
+            continue
+        advice = f"Version {comparison.target} deletes its rows and refuses its clients."
+        advice += f" Pending timers call {', '.join(timers)}; let them fire, or cancel them." * bool(timers)
+        comparison.report(verdict, f"part {name}", REMOVED, advice)
+        if name not in now:
+            comparison.require_previous()
+    for name in added:
+        if not f"{name}.".startswith(comparison.reported_parts):
+            comparison.reported_parts += (f"{name}.",)
+            comparison.report("safe", f"part {name}", "is new")
+
+
+def _report_renamed_part(comparison: Comparison, verdict: Verdict, name: str, other: str) -> None:
+    stored, cls = name.rpartition(".")[2], type(comparison.part_of(f"{other}."))
+    comparison.reported_parts += (f"{other}.",)
+    comparison.drops -= {table for table in comparison.drops if table.startswith(f"{name}.")}
+    advice = f'Its rows, timers and clients have the old name. Keep that name with name="{stored}".'
+    if not is_library(vars(next(base for base in cls.__mro__ if "__init__" in vars(base)))["__init__"]):
+        advice += f" {cls.__name__}.__init__ must take it, and call super().__init__(name=name)."
+    comparison.report(verdict, f"part {name}", f"was renamed to {other}", advice)
+    declared = cls.__name__ + "[...]" * bool(getattr(cls, "__parameters__", ()))
+    comparison.edit(other, "add keywords", f'{comparison.attribute_of(other)} = {declared}(..., name="{stored}")')
+
+
+def _parts(schema: Schema) -> dict[str, set[str]]:
+    """Return the names of the tables and methods in each part, outer parts first."""
+    parts: dict[str, set[str]] = {}
+    for name in sorted([*schema.tables, *(schema.methods or ())]):
+        for at in (at for at, character in enumerate(name) if character == "."):
+            parts.setdefault(name[:at], set()).add(name[at:].partition(UNTIL)[0])
+    return parts
+
+
+def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
+    """Report each table and index. ``problems`` are those for which a node would refuse the code."""
+    old, new = _outside_parts(comparison, comparison.old.tables), _outside_parts(comparison, comparison.new.tables)
+    problems = [one for one in problems if one.table in old]
+    if comparison.state is None:
+        problems += _rewritten_indexes(comparison, {one.table for one in problems})
+    added = [name for name in new if name not in old]
+    renamed = {}
+    for name in (one.table for one in problems if not one.path):
+        if other := next((other for other in added if _has_same_types(old[name], new[other])), ""):
+            renamed[name] = other
+            added.remove(other)
+            comparison.drops.discard(name)
+    gone = [one for one in problems if one.table not in renamed and (not one.path or _is_changed_index(one))]
+    migrated = {one.table for one in problems if one.path.startswith("row")}
+    for name in migrated:
+        before, after = (_classes([tables[name]], "row") for tables in (old, new))
+        comparison.introduced += [one for one in after if not _is_among(one, before)]
+    # Without the old class, replog refuses a method that has a class which a migration introduces.
+    in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
+    is_shared = any(_is_among(one, in_methods) for one in comparison.introduced)
+    if (gone or is_shared) and comparison.layout.at(comparison.active) is comparison.layout:
+        comparison.require_previous()
+    for name in sorted(old):
+        part = comparison.part_of(name)
+        if part is not None and comparison.attribute_of(name) in part._replog_value_tables[1:]:
+            continue  # the part's first table shows the change of its values
+        own = [one for one in problems if one.table == name]
+        if name in renamed:
+            _report_renamed(comparison, name, renamed[name])
+        elif own:
+            _report_problems(comparison, name, own)
+        else:
+            _report_accepted(comparison, name)
+    for name in added:
+        comparison.report("safe", f"table {name}", "is new")
+
+
+def _classes(members: Iterable[Facts], *roots: str) -> list[Type]:
+    return [one for facts in members for root in roots for one in walk(type_at(facts, root)) if is_class(one)]
+
+
+def _is_among(cls: Type, others: list[Type]) -> bool:
+    return any(one.annotation == cls.annotation and is_same(one, cls) for one in others)
+
+
+def _outside_parts(comparison: Comparison, tables: dict[str, Facts]) -> dict[str, Facts]:
+    return {name: facts for name, facts in tables.items() if not name.startswith(comparison.reported_parts)}
+
+
+def _only(facts: Facts, *roots: str) -> Facts:
+    return {path: fact for path, fact in facts.items() if path.startswith(roots)}
+
+
+def _has_same_types(old: Facts, new: Facts) -> bool:
+    return not any(differences(_only(old, "key", "row"), _only(new, "key", "row")))
+
+
+def _is_changed_index(problem: TableProblem) -> bool:
+    return problem.path.startswith(INDEX) and problem.problem != "is new"
+
+
+def _rewritten_indexes(comparison: Comparison, skipped_tables: Iterable[str] = ()) -> list[TableProblem]:
+    """Return the indexes whose functions use other names. Only rows could show that their values are the same."""
+    return [
+        TableProblem(name, path, f"has another function: it used ({fact.code}) and now uses ({now[path].code})")
+        for name, before in comparison.old.tables.items()
+        if name not in skipped_tables and (now := comparison.now.tables.get(name)) and not _migrates(comparison, name)
+        for path, fact in _only(before, INDEX).items()
+        if path in now and now[path].code != fact.code
+    ]
+
+
+def _migrates(comparison: Comparison, name: str) -> bool:
+    layout = comparison.layout
+    return name in layout.tables and layout.is_converted(layout.tables[name], comparison.active, layout.version)
+
+
+def _report_renamed(comparison: Comparison, name: str, other: str) -> None:
+    stored = name.rpartition(".")[2]
+    advice = f'Its rows are stored under the old name. Keep that name with name="{stored}".'
+    comparison.report("missing", f"table {name}", f"was renamed to {other}", advice)
+    comparison.edit(other, "add keywords", f'{comparison.attribute_of(other)} = replog.Table[...](name="{stored}")')
+
+
+def _report_accepted(comparison: Comparison, name: str) -> None:
+    """Report the changes to a table with which a node starts."""
+    subject, old, new = f"table {name}", comparison.old.tables[name], comparison.new.tables.get(name)
+    version, oldest = comparison.layout.version, comparison.layout.oldest
+    if new is None and name in comparison.now.tables:
+        comparison.report("warning", subject, "is dropped", f"Activating version {version} deletes its rows.")
+        return
+    if new is None:
+        comparison.report("safe", subject, "was removed, and has no rows")
+        return
+    if difference := summary(_only(old, "key", "row"), _only(new, "key", "row")):
+        advice = f"Version {version} migrates the rows." if _migrates(comparison, name) else ""
+        comparison.report("safe", subject, difference, advice)
+    elif _migrates(comparison, name):
+        comparison.report("safe", subject, f"is migrated by version {version}")
+    for path, problem in differences(_only(old, INDEX) | _only(old, "row"), _only(new, INDEX), oldest):
+        if path.startswith(INDEX):
+            comparison.report("safe", path.removeprefix("the "), problem, f"It takes effect in version {version}.")
+    for one in _rewritten_indexes(comparison) if comparison.state is not None else ():
+        if one.table == name:
+            advice = "Its first rows keep their values. If other rows do not, name the old class with previous=."
+            comparison.report("warning", one.path.removeprefix("the "), one.problem, advice)
+
+
+def _report_problems(comparison: Comparison, name: str, problems: list[TableProblem]) -> None:
+    subject, target = f"table {name}", comparison.target
+    if (running := comparison.layout.at(comparison.active).cls) is not comparison.layout.cls:
+        difference = "; ".join(f"{one.path} {one.problem}".strip() for one in problems)
+        comparison.report("missing", subject, difference, previous_differs(running))
+        return
+    if not problems[0].path:
+        advice = f'Version {target} must drop it, which deletes its rows. If you renamed it, add name="{name}" instead.'
+        comparison.report("missing", subject, REMOVED, advice)
+        return
+    old, now = comparison.old.tables[name], comparison.now.tables[name]
+    if any(one.path.startswith("key") for one in problems):
+        advice = (
+            f"A key cannot be migrated. Give this table its key type {old['key'].code or old['key'].text} back. Then "
+            "add a table with the new key, and a command that moves the rows in batches."
+        )
+        comparison.report("missing", subject, summary(_only(old, "key"), _only(now, "key")), advice)
+    if any(one.path.startswith("row") for one in problems):
+        advice = f"The stored rows need a migration in version {target}."
+        comparison.report("missing", subject, summary(_only(old, "row"), _only(now, "row")), advice)
+        _propose_migration(comparison, name)
+    for one in problems:
+        if one.path.startswith(INDEX):
+            _report_index(comparison, one)
+    if others := [one for one in problems if not one.path.startswith(("key", "row", INDEX))]:
+        advice = f"Version {comparison.active} is active, so a new migration needs to={target} and version={target}."
+        if int(stored := old[ROW_VERSION].text) > int(now[ROW_VERSION].text):
+            advice = f"Without its migrate line, the table must state that its rows have version {stored}."
+            holder = _value_part_of(comparison, name) or name
+            comparison.edit(holder, "add keywords", f"{comparison.attribute_of(holder)} = ...(row_version={stored})")
+            comparison.require_min_version(int(stored))
+        comparison.report("missing", subject, "; ".join(f"{one.path} {one.problem}" for one in others), advice)
+
+
+def _value_part_of(comparison: Comparison, table: str) -> str:
+    """Return the name of the ``Queue`` or ``KV`` whose values a table stores, or ""."""
+    part = comparison.part_of(table)
+    is_of_values = part is not None and comparison.attribute_of(table) in part._replog_value_tables
+    return table.rpartition(".")[0] if is_of_values else ""
+
+
+def previous_differs(running: type) -> str:
+    """Return the advice for a difference in the class that ``previous=`` names."""
+    return (
+        f"{running.__module__}.{running.__name__} runs until the new version is active, so it must be the deployed "
+        "code. Undo the change there, and in the classes that it imports."
+    )
+
+
+def _report_index(comparison: Comparison, problem: TableProblem) -> None:
+    name, target = problem.path.removeprefix(INDEX), comparison.target
+    advice = f"Activating version {target} builds it."
+    if _is_changed_index(problem):
+        advice = f"The old class must maintain it until version {target} is active."
+    elif "previous" not in comparison.keywords:
+        comparison.require_version()
+        table = comparison.attribute_of(problem.table)
+        comparison.edit(name, "add keywords", f"{name.rpartition('.')[2]} = {table}.index(..., since={target})")
+    comparison.report("missing", f"index {name}", problem.problem, advice)
+
+
+def _propose_migration(comparison: Comparison, name: str) -> None:
+    table: Any = comparison.layout.tables[name]
+    old, new = type_at(comparison.old.tables[name], "row"), type_at(comparison.new.tables[name], "row")
+    if part := _value_part_of(comparison, name):
+        name, old, new = part, old.parts[".value"], new.parts[".value"]
+    receiver, writer = comparison.attribute_of(name), comparison.writer(name)
+    arguments = [f"to={comparison.target}", f"old={writer.annotation(old)}"]
+    arguments.append(f"up=lambda old: {writer.upgrade('old', old, new, is_stored=True)}")
+    if "previous" not in comparison.keywords:
+        arguments.append(f"down=lambda new: {writer.downgrade('new', new, old)}")
+        comparison.converted_rows |= {new.annotation: old} if is_class(new) and "[" not in new.annotation else {}
+    is_declared = any(one.to == comparison.target for one in table._migrations)
+    code = f"{receiver}.migrate(\n{''.join(f'    {one},' + chr(10) for one in arguments)})"
+    comparison.require_version()
+    comparison.edit(name, "replace" if is_declared else "add", code)

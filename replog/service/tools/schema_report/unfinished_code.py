@@ -1,0 +1,109 @@
+"""Finds declarations that have the right types, but whose code would fail once it is deployed.
+
+It reads the names in the bytecode, and runs nothing. Where the names leave a doubt, it reports nothing.
+"""
+
+from __future__ import annotations
+
+import builtins
+import dis
+import inspect
+import sys
+from collections.abc import Iterator
+from types import CodeType, FunctionType
+from typing import Any, Final
+
+from replog.service.calls.methods import Method
+from replog.service.timer_calls import has_other_parameters
+
+from .comparison import Comparison, is_library
+
+_TIMER_METHODS: Final = frozenset({"after", "at", "cancel"})
+
+
+def report_undefined_names(comparison: Comparison) -> None:
+    """Report the old forms and the conversions that use an undefined name, such as the ``TODO`` of proposed code."""
+    layout = comparison.layout
+    used: list[tuple[str, Any]] = []
+    for name, table in layout.tables.items():
+        used += [(f"table {name}", function) for one in table._migrations for function in (one.up, one.down)]
+    for part in layout.parts:
+        subject = f"part {part._replog_path[:-1]}"
+        used += [(subject, function) for one in part._replog_migrations for function in (one.up, one.down)]
+    for name, method in layout.methods.items():
+        kind = "command" if method.is_command else "query"
+        used += [
+            (f"{kind} {name}", one) for one in dict.fromkeys(form.function for form in method.forms() if form.until)
+        ]
+    for subject, function in used:
+        if inspect.isfunction(function) and (names := _undefined_names(function)):
+            code = function.__code__
+            advice = f"Complete the code at line {code.co_firstlineno} of {code.co_filename}."
+            comparison.report("missing", subject, f"uses the undefined name {names[0]}", advice)
+
+
+def _undefined_names(function: FunctionType) -> list[str]:
+    used = (one.argval for one in _instructions(function.__code__) if one.opname == "LOAD_GLOBAL")
+    return [name for name in used if name not in function.__globals__ and not hasattr(builtins, name)]
+
+
+def report_early_timers(comparison: Comparison) -> None:
+    """Report code that runs in the deployed version, and sets or cancels a timer in the form of a later version."""
+    layout, active = comparison.layout, comparison.active
+    if layout.at(active) is not layout:
+        return
+    for name, method in layout.methods.items():
+        deployed = next((form for form in method.forms() if form.since <= active), None)
+        if not method.is_command or (deployed is not None and not has_other_parameters(deployed, method)):
+            continue
+        own = method.function.__name__
+        if setters := [one.__name__ for one in _running(comparison, method) if own in _timer_targets(one)]:
+            old_form = "the deployed command's old form" if deployed is None else f"self.{deployed.function.__name__}"
+            comparison.report(
+                "missing",
+                f"command {name}",
+                f"has timers that {' and '.join(setters)} would set or cancel before version {method.since} is active",
+                f"Name {old_form} there, with its arguments. Name self.{own} only where self.version >= "
+                f"{method.since}, and then cancel both.",
+            )
+
+
+def _running(comparison: Comparison, method: Method) -> Iterator[FunctionType]:
+    """Yield the functions beside ``method`` that the deployed version reaches without a test of ``self.version``."""
+    layout, owner = comparison.layout, comparison.layout.cls if method.part is None else type(method.part)
+    members: dict[str, Any] = {
+        name: value.fget if isinstance(value, property) else value for name, value in inspect.getmembers_static(owner)
+    }
+    members = {name: value for name, value in members.items() if inspect.isfunction(value) and not is_library(value)}
+    tests = {"version", *(name for name, value in members.items() if "version" in _attributes(value))}
+    reached = [
+        form.function
+        for one in layout.methods.values()
+        if one.part is method.part
+        for form in [form for form in one.forms() if form.since <= comparison.active][:1]
+    ]
+    for function in reached:
+        if tests.isdisjoint(names := _attributes(function)):
+            yield function
+            called = (members[name] for name in sorted(names & members.keys() - _timer_targets(function)))
+            reached += [one for one in called if one not in reached]
+
+
+def _attributes(function: FunctionType) -> set[str]:
+    return {one.argval for one in _instructions(function.__code__) if one.opname in ("LOAD_ATTR", "LOAD_METHOD")}
+
+
+def _timer_targets(function: FunctionType) -> set[str]:
+    """Return the attributes that a function which uses timers takes as values, and does not call."""
+    if _TIMER_METHODS.isdisjoint(_attributes(function)):
+        return set()
+    loads = (one for one in _instructions(function.__code__) if one.opname == "LOAD_ATTR")
+    # From Python 3.12 on, the lowest bit of the argument marks the load of a method for a call.
+    return {one.argval for one in loads if sys.version_info < (3, 12) or not (one.arg or 0) & 1}
+
+
+def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    yield from dis.get_instructions(code)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _instructions(constant)

@@ -1,0 +1,10 @@
+"""Validates values and converts them to and from their stored form. That form is a stored format.
+
+- ``value_codecs`` has the shapes, which validate and encode values. ``annotations`` derives them from type hints.
+- ``record_kinds`` inspects record classes, and ``record_codecs`` generates their conversions with ``source_code``.
+- ``pydantic_models`` makes records of pydantic's classes, and ``constraints`` checks the constraints in ``Annotated``.
+- ``ordered_sets`` and ``time_zones`` replace two kinds of value that would differ between hosts.
+- ``keys`` encodes keys so that they sort as in Python.
+- ``codec_rules`` selects the rules of the cluster version in force.
+- ``lazy_annotations`` handles the annotations of Python 3.14.
+"""

@@ -1,0 +1,381 @@
+"""Derives shapes from type annotations, and rejects the annotations that cannot be stored."""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import types
+import typing
+import weakref
+from collections import ChainMap, abc
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import tzinfo
+from typing import Any, Final, NamedTuple, TypeVar
+from zoneinfo import ZoneInfo
+
+# is_typeddict also recognises this package's own TypedDict, which pydantic needs on Python 3.11.
+from typing_extensions import ReadOnly, is_typeddict
+
+from . import constraints, pydantic_models, value_codecs
+from .codec_rules import Mode, in_mode
+from .lazy_annotations import annotations_of, unhide_types
+from .record_codecs import Field, Keyed, Record
+from .record_kinds import ABSENT, DeclaredField, checked_fields, is_model, is_record, kind_of, mutable_ids
+from .time_zones import ZONE, Zone
+from .value_codecs import ANY, NONE, SCALARS, Constraint, Mismatch, Shape
+
+_SUPPORTED: Final = (
+    "None, bool, int, float, str, bytes, Decimal, UUID, datetime, date, time, timedelta, tzinfo (for a ZoneInfo), an "
+    "Enum, a Literal, an attrs class, a dataclass, a msgspec struct, a pydantic model, a NamedTuple, a TypedDict, or "
+    "a list, tuple, set, dict or union of these"
+)
+_COLLECTIONS: Final[Mapping[Any, tuple[type, type | tuple[type, ...]]]] = {
+    list: (list, list),
+    set: (set, (set, frozenset)),
+    frozenset: (frozenset, (set, frozenset)),
+    abc.Set: (frozenset, abc.Set),
+    abc.MutableSet: (set, abc.Set),
+    abc.Sequence: (list, abc.Sequence),
+    abc.MutableSequence: (list, abc.Sequence),
+    abc.Collection: (list, abc.Collection),
+    abc.Iterable: (list, abc.Iterable),
+}
+"""For each annotation, the class that decoding returns and the classes that encoding accepts."""
+_QUALIFIERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired, ReadOnly)
+
+known_classes: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
+"""The latest record or enum class of each name that an annotation has used."""
+
+
+class Unresolved(TypeError):
+    """A type annotation uses a name that is undefined, or is defined only later in its module."""
+
+
+class Replacement(NamedTuple):
+    """What a class or type variable stands for in an earlier version. Each function takes ``is_strict``.
+
+    Attributes:
+        converting: Returns a codec that encodes a value of the replaced type, such as a default, as ``shape`` would.
+    """
+
+    shape: Callable[[bool], Shape]
+    converting: Callable[[bool], Shape] | None = None
+
+
+class Resolver:
+    """Turns the type annotations of one service or part into codecs (``Shape`` objects) that validate values.
+
+    Args:
+        scope: The names that were visible where the class was defined, for annotations that are strings.
+        variables: The type that each type variable stands for, with its resolver.
+        is_strict: Whether the types are those of arguments. Their records reject unknown fields when they are decoded,
+            and their shapes have constraints.
+    """
+
+    def __init__(
+        self,
+        scope: Mapping[str, Any],
+        variables: Mapping[Any, tuple[Any, Resolver]] | None = None,
+        *,
+        is_strict: bool = False,
+    ) -> None:
+        self._scope, self._variables, self._is_strict = scope, variables or {}, is_strict
+        self._records: dict[Any, Record] = {}
+        self._replacements: Mapping[Any, Replacement] = {}
+
+    def strict(self) -> Resolver:
+        resolver = Resolver(self._scope, self._variables, is_strict=True)
+        resolver._replacements = self._replacements
+        return resolver
+
+    def replacing(self, replacements: Mapping[Any, Replacement]) -> Resolver:
+        """Return a resolver that gives some classes and type variables other shapes."""
+        variables = {name: (hint, outer.replacing(replacements)) for name, (hint, outer) in self._variables.items()}
+        resolver = Resolver(self._scope, variables, is_strict=self._is_strict)
+        resolver._replacements = replacements
+        return resolver
+
+    def _converting(self) -> Resolver | None:
+        """Return the resolver whose shapes take values of the replaced types, if there is one."""
+        found = {hint: Replacement(one.converting) for hint, one in self._replacements.items() if one.converting}
+        return self.replacing(found) if found else None
+
+    def binding(self, variables: Mapping[Any, Any], outer: Resolver | None = None) -> Resolver:
+        """Return a resolver for a generic class, which replaces each type variable with its type in ``variables``.
+
+        Those types are looked up by ``outer``, the resolver of the place where they were written, or else by this one.
+        """
+        resolver = Resolver(self._scope, {name: (hint, outer or self) for name, hint in variables.items()})
+        resolver._is_strict, resolver._records = self._is_strict, self._records
+        resolver._replacements = self._replacements
+        return resolver
+
+    def names_seen_by(self, function: Any) -> Mapping[str, Any]:
+        """Return the names that a method's body can refer to."""
+        return ChainMap(self._scope, inspect.unwrap(function).__globals__)  # type: ignore[arg-type]
+
+    def hints(self, owner: Any, where: str) -> dict[str, Any]:
+        """Return the evaluated annotations of a class or function."""
+        if isinstance(owner, type):
+            unhide_types(owner)
+        own = {name: value for name, value in vars(owner).items() if isinstance(value, type)}
+        own |= {parameter.__name__: parameter for parameter in getattr(owner, "__type_params__", ())}
+        own |= {owner.__name__: owner} if isinstance(owner, type) else {}
+        # The scope must not hide the globals of another module.
+        is_foreign = owner.__module__ != self._scope.get("__name__") and "<locals>" not in owner.__qualname__
+        for names in (*([own] if is_foreign else []), {**self._scope, **own}):
+            try:
+                return typing.get_type_hints(owner, localns=names, include_extras=True)
+            except NameError as error:
+                missing = error
+        raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING")
+
+    def evaluate(self, hint: Any, where: str) -> Any:
+        """Evaluate an annotation that is a string."""
+        try:
+            return eval(getattr(hint, "__forward_arg__", hint), dict(self._scope))
+        except NameError as error:
+            raise Unresolved(f"{where}: {error}; define or import it at run time, not under TYPE_CHECKING") from None
+
+    def shape(self, hint: Any, where: str) -> Shape:
+        """Return the codec for the values of the type annotation ``hint``. ``where`` names its field, for errors.
+
+        Raises:
+            TypeError: The annotation is not supported.
+        """
+        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if hint is None or hint is typing.NoReturn or hint is typing.Never:
+            return NONE
+        if hint is Any:
+            return ANY
+        if isinstance(hint, (type, TypeVar)) and self._replacements and hint in self._replacements:
+            return self._replacements[hint].shape(self._is_strict)
+        if isinstance(hint, (str, typing.ForwardRef)):
+            return self._expanded(self.evaluate(hint, where), where)
+        if isinstance(hint, TypeVar) and hint in self._variables:
+            value, resolver = self._variables[hint]
+            return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
+        if isinstance(hint, typing.NewType):
+            return self.shape(hint.__supertype__, where)
+        if type(origin).__name__ == "TypeAliasType":
+            return self._inside_alias(origin, arguments, where)._expanded(origin.__value__, where)
+        if type(hint).__name__ == "PydanticRecursiveRef":
+            models = (key[0] for key in self._records if is_model(key[0]))
+            origin = pydantic_models.referenced_model(hint.type_ref, models)
+        if origin in _QUALIFIERS and arguments:
+            parsed = [one for one in arguments if isinstance(one, value_codecs.Parsed)]
+            inner = parsed[0] if parsed else self.shape(arguments[0], where)
+            return constraints.constrained(inner, arguments[1:]) if self._is_strict else inner
+        if origin is typing.Literal:
+            return _literal(arguments, where)
+        if origin in (typing.Union, types.UnionType):
+            return _union([self.shape(member, where) for member in arguments], where)
+        if isinstance(origin, type) and (shape := self._class_shape(origin, arguments, hint, where)):
+            return shape
+        raise TypeError(f"{where} has the unsupported type {inspect.formatannotation(hint)}; use {_SUPPORTED}")
+
+    def _inside_alias(self, alias: Any, arguments: tuple[Any, ...], where: str) -> Resolver:
+        """Return the resolver for the value of a type alias. A parameter without an argument has its default."""
+        parameters = alias.__type_params__
+        if len(arguments) > len(parameters):
+            raise TypeError(f"{where} gives the type alias {alias.__name__} too many arguments")
+        inner = self.binding(dict(zip(parameters, arguments, strict=False))) if arguments else self
+        for parameter in parameters[len(arguments) :]:
+            if parameter not in inner._variables:  # a default can refer to the parameters before it
+                earlier, inner = inner._variables, inner.binding({parameter: _default_of(parameter)})
+                inner._variables = {**earlier, **inner._variables}
+        return inner
+
+    def _expanded(self, hint: Any, where: str) -> Shape:
+        """Return the codec for the type that a name or an alias stands for."""
+        try:
+            return self.shape(hint, where)
+        except RecursionError:
+            raise TypeError(f"{where} has a recursive type alias; use Any, or a class that contains itself") from None
+
+    def _class_shape(self, cls: type, arguments: tuple[Any, ...], hint: Any, where: str) -> Shape | None:
+        if cls in SCALARS:
+            return SCALARS[cls]
+        if cls is tzinfo:
+            return ZONE
+        if scalar := pydantic_models.checked_scalar(cls):
+            plain, test = scalar
+            return plain.with_constraints([Constraint("validator", cls, test)]) if self._is_strict else plain
+        if issubclass(cls, enum.Enum):
+            known_classes[cls.__name__] = cls
+            kind = value_codecs.Bits if issubclass(cls, enum.Flag) else value_codecs.Choice
+            return kind(cls.__name__, cls)
+        if cls is tuple and hint not in (tuple, typing.Tuple) and arguments[-1:] != (...,):  # noqa: UP006
+            return value_codecs.Fixed([self.shape(argument, where) for argument in arguments])
+        if cls is tuple or cls in _COLLECTIONS:
+            made, accepted = _COLLECTIONS.get(cls, (tuple, tuple))
+            item = self.shape(arguments[0] if arguments else Any, where)
+            return value_codecs.Items(made, _hashable(item, where) if made in (set, frozenset) else item, accepted)
+        if cls in (dict, abc.Mapping, abc.MutableMapping):
+            key, value = (self.shape(argument, where) for argument in arguments or (Any, Any))
+            return value_codecs.Pairs(_hashable(key, where), value)
+        return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
+
+    def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
+        kind = kind_of(cls)
+        if is_model(cls):  # for pydantic, ``Page[T]`` with the class's own variable is just ``Page``
+            is_bound = any(one in self._variables for one in _parameters_of(cls))
+            own = {one: one if one in self._variables else _default_of(one) for one in _parameters_of(cls)}
+            arguments = pydantic_models.origin_of(cls)[1] or (tuple(own.values()) if is_bound else ())
+        shapes = [self.shape(argument, where) for argument in arguments]
+        if (key := (cls, *map(_identity, shapes))) in self._records:
+            return self._records[key]
+        record = self._records[key] = self._empty_record(cls, where)
+        record.name += f"[{', '.join(shape.name for shape in shapes)}]" if shapes else ""
+        record.arguments = shapes
+        try:
+            if is_model(cls):  # pydantic has evaluated the annotations, and put the type arguments in
+                hints, variables = {}, dict.fromkeys(cls.__mro__, own)
+            else:
+                hints, variables = self.hints(cls, where), type_variables(cls, arguments)
+            fields = []
+            for name, alias, own_hint, is_required, default in _keys(cls, hints) if kind is None else kind.fields(cls):
+                place = f"{where}: the field {cls.__name__}.{name}"
+                if (hint := hints.get(name, own_hint)) is ABSENT:
+                    raise TypeError(f"{place} needs a type annotation")
+                shape = (inner := self.binding(variables.get(_declaring_class(cls, name), {}))).shape(hint, place)
+                if is_model(cls):
+                    pydantic_models.check_field(cls, shape, place)
+                    if self._is_strict:
+                        pydantic_models.check_argument_field(hint, place)
+                packed = packed_default(shape, default)
+                is_mutable = packed is not None and any(mutable_ids(default))
+                if packed is None and default is not ABSENT and (converting := inner._converting()):
+                    packed = packed_default(converting.shape(hint, place), default)
+                    is_mutable = packed is not None  # the constructor's default has the replaced type
+                fields.append(Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable))
+            if isinstance(record, Keyed):
+                record.once_required = _once_required(cls, hints, fields)
+            checked, unstored = (checked_fields(cls), kind.unstored(cls)) if kind else ([], iter(()))
+            record.define(fields, is_strict=self._is_strict, checked=checked, unstored=unstored)
+        except BaseException:
+            self._records.clear()  # other records may refer to this incomplete one
+            raise
+        known_classes[cls.__name__] = cls
+        return record
+
+    def _empty_record(self, cls: Any, where: str) -> Record:
+        if (kind := kind_of(cls)) is None:
+            return Keyed(cls.__name__)
+        if not is_model(cls):
+            return Record(cls, cls, is_frozen=kind.is_frozen(cls))
+        pydantic_models.check_class(cls, where)
+        try:
+            cls.model_rebuild(_types_namespace=dict(self._scope))  # does nothing unless a name was undefined
+        except NameError as error:
+            missing = str(error).partition("\n")[0]
+            raise Unresolved(f"{where}: {missing}; define or import it at run time, not under TYPE_CHECKING") from None
+        return pydantic_models.ModelRecord(cls, is_frozen=kind.is_frozen(cls))
+
+
+def _identity(shape: Shape) -> tuple[Any, ...]:
+    """Return what tells a type argument from others, also from those of the same name."""
+    limits = [(one.keyword, one.limit) for one in shape.constraints]
+    inner = (*shape.alternatives, *(shape.arguments if isinstance(shape, Record) else shape.parts))
+    return shape.name, repr(limits), *map(_identity, inner)
+
+
+def _parameters_of(cls: type) -> tuple[Any, ...]:
+    return getattr(cls, "__parameters__", ())
+
+
+def type_variables(
+    cls: type, arguments: tuple[Any, ...], inherited: Mapping[Any, Any] = {}
+) -> dict[type, dict[Any, Any]]:
+    """Return, for ``cls[arguments]`` and each of its base classes, the types that its type variables stand for.
+
+    A base class without arguments, such as a mixin, has the variables of its subclass (``inherited``).
+    """
+    parameters = _parameters_of(cls)
+    arguments = arguments or tuple(inherited.get(parameter, _default_of(parameter)) for parameter in parameters)
+    own = {**inherited, **dict(zip(parameters, arguments, strict=False))}
+    found = {cls: own}
+    for base in vars(cls).get("__orig_bases__", cls.__bases__):
+        origin = typing.get_origin(base) or base
+        if isinstance(origin, type) and origin not in (typing.Generic, typing.Protocol):
+            free = getattr(base, "__parameters__", ()) if base is not origin else ()
+            passed = typing.get_args(base[tuple(own.get(one, one) for one in free)] if free else base)
+            found = type_variables(origin, passed, own) | found
+    return found
+
+
+def _declaring_class(cls: type, field: str) -> type:
+    """Return the class whose body annotates a field of ``cls``."""
+    bases = [typing.get_origin(base) or base for base in vars(cls).get("__orig_bases__", ())]
+    if is_typeddict(cls):  # it copies the annotations of its bases, which are not in its MRO
+        hint = cls.__annotations__[field]
+        inherited = (base for base in bases if is_typeddict(base) and base.__annotations__.get(field) == hint)
+        return next((_declaring_class(base, field) for base in inherited), cls)
+    return next((owner for owner in cls.__mro__ if field in annotations_of(owner)), cls)
+
+
+def _default_of(parameter: Any) -> Any:
+    return parameter.__default__ if getattr(parameter, "has_default", bool)() else Any
+
+
+def _literal(values: tuple[Any, ...], where: str) -> Shape:
+    shape = value_codecs.Choice(f"Literal[{', '.join(sorted(map(_literal_text, values)))}]", values)
+    if shape.is_ambiguous:
+        raise TypeError(f"{where} is {shape.name}, but an enum member is stored by its name, which must be unique here")
+    return shape
+
+
+def _hashable(shape: Shape, where: str) -> Shape:
+    """Return the codec of a dict key or set item. Raise ``TypeError`` if its decoded values cannot be hashed."""
+    if {list, set, dict}.intersection(shape.classes):
+        raise TypeError(f"{where} has a dict key or set item that is decoded as {shape.name}; use a tuple or frozenset")
+    for part in () if isinstance(shape, Record) else shape.parts:
+        _hashable(part, where)
+    return shape
+
+
+def _literal_text(value: object) -> str:
+    return f"{type(value).__name__}.{value.name}" if isinstance(value, enum.Enum) else ascii(value)
+
+
+def _union(members: list[Shape], where: str) -> Shape:
+    flat: dict[str, Shape] = {}
+    for member in members:  # a type variable or alias can itself be a union
+        if isinstance(member, (value_codecs.Nullable, value_codecs.Union)):
+            members += [*member.parts, *([NONE] if isinstance(member, value_codecs.Nullable) else [])]
+        elif flat.setdefault(member.name, member).classes != member.classes:
+            raise TypeError(f"{where} is a union of two classes named {member.name}; rename one")
+        else:
+            flat[member.name] = constraints.either(flat[member.name], member)
+    others = [member for member in flat.values() if member is not NONE]
+    inner = others[0] if len(others) == 1 else value_codecs.Union(others)
+    return value_codecs.Nullable(inner) if NONE.name in flat else inner
+
+
+def _keys(cls: Any, hints: Mapping[str, Any]) -> Iterator[DeclaredField]:
+    """Yield the keys of a ``TypedDict``."""
+    marks: dict[Any, bool] = {typing.Required: True, typing.NotRequired: False}
+    for name, hint in hints.items():  # __required_keys__ is wrong for annotations that are strings
+        is_required = marks.get(typing.get_origin(hint), name in cls.__required_keys__)
+        yield DeclaredField(name, name, hint, is_required and not _is_not_required(hint), ABSENT)
+
+
+def _is_not_required(hint: Any) -> bool:
+    origin = typing.get_origin(hint)
+    return origin is typing.NotRequired or (origin in _QUALIFIERS and _is_not_required(typing.get_args(hint)[0]))
+
+
+def _once_required(cls: Any, hints: Mapping[str, Any], fields: Sequence[Field]) -> frozenset[str]:
+    """Return the keys whose ``NotRequired`` release 0.2 overlooks, because it is inside ``Annotated`` in a string."""
+    optional = (field.name for field in fields if not field.is_required and field.name in cls.__required_keys__)
+    return frozenset(name for name in optional if typing.get_origin(hints[name]) is typing.Annotated)
+
+
+def packed_default(shape: Shape, default: Any) -> bytes | None:
+    """Return a field's default value as MessagePack, or None if it does not have the field's type ``shape``."""
+    if isinstance(default, ZoneInfo) and any(isinstance(part, Zone) for part in shape.walk()):
+        raise TypeError(f"the default {default!r} would come from each node's own files; pass the zone in the call")
+    try:
+        return value_codecs.pack(in_mode(Mode.RELEASED, shape.unstructure, default))
+    except Mismatch:
+        return None

@@ -1,0 +1,49 @@
+"""Which rules the codecs follow at the moment.
+
+Release 0.2 changed some values silently, where this release keeps or refuses them. That changes the results of
+commands, so replicas follow the current rules only from cluster version 11 on. Clients always follow them.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final, TypeVar
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.service.context import running
+
+_T = TypeVar("_T")
+
+
+class Mode(enum.Enum):
+    """A variation of the rules, for the duration of one conversion."""
+
+    RELEASED = enum.auto()
+    """Encode as release 0.2 does. Defaults and the names of timers must stay the same across cluster versions."""
+    EXACT = enum.auto()
+    """Refuse a value that would decode to another class, such as an int for a float. A union tries this first."""
+    INPUT = enum.auto()
+    """Decode data that no program has validated yet, so a pydantic model runs its validators."""
+    NO_RESTORING = enum.auto()
+    """Let the error of a record's constructor through, also for stored data."""
+    DISPLAY = enum.auto()
+    """Encode a value only to show it. It may be a stored record that its constructor now refuses."""
+
+
+mode: Final[ContextVar[Mode | None]] = ContextVar("replog.service.mode", default=None)
+
+
+def in_mode(wanted: Mode, convert: Callable[[Any], _T], value: Any) -> _T:
+    """Return ``convert(value)``, with the codecs in the mode ``wanted``."""
+    token = mode.set(wanted)
+    try:
+        return convert(value)
+    finally:
+        mode.reset(token)
+
+
+def has_current_rules() -> bool:
+    frame = running.get(None)
+    return (frame is None or frame.state.versions.cluster >= CLUSTER_VERSION_11) and mode.get() is not Mode.RELEASED

@@ -1,0 +1,397 @@
+"""The shapes of records, which are stored as maps from field names to values.
+
+A ``Record`` generates one function for each direction. Each handles the fields one after another, with no loop and no
+call for a scalar of the declared type. The text of an error becomes a replicated reply, so no release may change the
+order in which the fields are checked.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from operator import itemgetter
+from types import FunctionType
+from typing import Any, Final, NamedTuple, Self
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.service.context import has_cluster_version, running
+
+from .codec_rules import Mode, has_current_rules, mode
+from .record_kinds import ABSENT, DeclaredField, has_written_constructor, mutable_ids, restored
+from .source_code import SourceCode, indented, is_plain_name
+from .value_codecs import SCALARS, Constraint, Dynamic, Mismatch, Shape, pack, unpack
+
+LOCAL_ERRORS: Final = (MemoryError, OSError, RecursionError)
+"""The errors of a constructor that depend on the process, and not on the value."""
+
+
+class Field(NamedTuple):
+    """A field of a ``Record``.
+
+    Attributes:
+        alias: The field's name as a constructor argument.
+        is_required: Whether the encoding must contain the field.
+        default: The packed default, which is never stored. None if there is none, or if it can vary, like ``uuid4()``.
+    """
+
+    name: str
+    alias: str
+    shape: Shape
+    is_required: bool
+    default: bytes | None = None
+    is_default_mutable: bool = False
+
+
+class Record(Shape):
+    """A class with named fields. ``record_kinds`` lists the supported kinds of classes.
+
+    A record can contain itself, so it is created empty and completed by ``define``.
+
+    Args:
+        construct: Creates an instance from one keyword argument for each field. Those with a default may be missing.
+
+    Attributes:
+        create: Like ``construct``, but for a new value. It runs the validators of a pydantic model.
+        arguments: The shapes of a generic class's type arguments.
+    """
+
+    fields: Sequence[Field] = ()
+    arguments: Sequence[Shape] = ()
+    _twins: Sequence[Record] = ()
+    """The copies with constraints that were made before ``define``."""
+    is_complete = False
+
+    def __init__(self, cls: type, construct: Callable[..., Any], *, is_frozen: bool) -> None:
+        self.name, self.classes, self.construct, self.is_frozen = cls.__name__, (cls,), construct, is_frozen
+        self.create = construct
+
+    def define(
+        self,
+        fields: Sequence[Field],
+        *,
+        is_strict: bool,
+        checked: Sequence[str],
+        unstored: Iterable[DeclaredField] = (),
+    ) -> None:
+        """Set the fields, in declaration order.
+
+        Args:
+            is_strict: Whether ``structure`` rejects unknown fields, and a caller's values that the constructor refuses.
+            checked: The fields that the constructor might not recreate, which ``unstructure`` compares.
+            unstored: The fields that only the constructor sets, which ``unstructure`` compares too.
+        """
+        self._checked_fields, self._unstored = checked, list(unstored)
+        self._has_own_defaults = bool(checked) and has_written_constructor(self.classes[0])
+        self.fields, self.parts = fields, [field.shape for field in fields]
+        self._required = {field.name for field in fields if field.is_required}
+        self._allowed = {field.name for field in fields} if is_strict else None
+        self._generate(sorted(fields, key=itemgetter(0)))
+        self.is_complete = True
+        for twin in self._twins:
+            vars(twin).update(vars(self) | vars(twin))
+
+    def with_constraints(self, constraints: Iterable[Constraint]) -> Self:
+        twin = super().with_constraints(constraints)
+        if not self.is_complete:
+            self._twins = [*self._twins, twin]
+        return twin
+
+    def unstructure(self, value: Any) -> Any:
+        if not self.is_complete:  # a default of one of its own fields is being encoded
+            raise Mismatch(self.name, value)
+        return self._unstructure(value)
+
+    def structure(self, plain: Any) -> Any:
+        return self._structure(plain)
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        code = SourceCode(self.name)
+        variables = {
+            f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)
+        }
+        self._unstructure = code.function("unstructure", "value", self._unstructure_lines(variables, code))
+        self._structure = code.function("structure", "plain", self._structure_lines(variables, code))
+        if not any(part.leads_to_cycle for part in self.parts):
+            vars(self).update(unstructure=self._unstructure, structure=self._structure)
+
+    # --- encoding ---
+
+    def _unstructure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
+        """Return the body of ``unstructure``. ``variables`` has a local variable for each field, in stored order."""
+        record, mismatch = code.name_of(self, "record"), code.name_of(Mismatch, "Mismatch")
+        conversions, omissions = [], []
+        for variable, field in variables.items():
+            read = f"value.{field.name}" if is_plain_name(field.name) else f"getattr(value, {field.name!a})"
+            conversions += [
+                "try:",
+                f"    {variable} = {read}",
+                f"    {variable} = {field.shape.unstructure_source(variable, code)}",
+                f"except {mismatch} as error:",
+                f"    raise error.within({'.' + field.name!a}) from None",
+            ]
+            if field.default:
+                omissions += [f"if {_is_default(variable, field.default, code)}:", f"    del plain[{field.name!a}]"]
+        return [
+            f"if type(value) is not {code.name_of(self.classes[0], 'cls')}:",  # a subclass would lose its own fields
+            f"    raise {mismatch}({record}.name, value, {record}.classes)",
+            *conversions,
+            *([f"{record}._check_constructor(value)"] if self._checked_fields or self._unstored else []),
+            f"plain = {{{', '.join(f'{field.name!a}: {variable}' for variable, field in variables.items())}}}",
+            *omissions,
+            "return plain",
+        ]
+
+    def _check_constructor(self, value: Any) -> None:
+        """Raise ``TypeError`` unless the constructor recreates ``value`` from its fields, as decoding needs."""
+        problem = f"{self.name} cannot be encoded: decoding passes its fields to the constructor, which"
+        advice = "compute the field before you create the object, for example in a classmethod"
+        if not (self._checked_fields or has_current_rules()) or mode.get() is Mode.DISPLAY:
+            return
+        frame, arguments = running.get(None), {field.alias: getattr(value, field.name) for field in self.fields}
+        stored = (frame.stored_records or {}).get(id(value)) if frame is not None else None
+        try:
+            again = self.construct(**arguments)
+        except Exception as error:
+            if stored is not None and stored.was_refused and not isinstance(error, LOCAL_ERRORS):
+                return
+            if isinstance(error, TypeError):
+                raise TypeError(f"{problem} fails ({error}); {advice}") from None
+            raise
+        for name in self._checked_fields:
+            before, after = getattr(value, name, None), getattr(again, name, None)
+            if before is not after and before != after:
+                raise TypeError(f"{problem} gives the field {name} another value; {advice}")
+        if self._has_own_defaults and has_current_rules():
+            self._check_defaults(value, arguments)
+        for field in self._unstored if self._unstored and has_current_rules() else ():
+            if (field.default is not ABSENT or stored is None or self._allowed is not None) and _is_lost(
+                field, value, again, arguments
+            ):
+                raise TypeError(
+                    f"{self.name} cannot be encoded: its field {field.name} has init=False, so it is not stored, and "
+                    "each decoding would give it another value; remove init=False, or exclude the field from comparison"
+                )
+
+    def _check_defaults(self, value: Any, arguments: Mapping[str, Any]) -> None:
+        """Raise ``TypeError`` if a written constructor has another default for a field that is left out."""
+        for field in self.fields:
+            given = getattr(value, field.name)
+            if field.default and not field.is_default_mutable and pack(field.shape.unstructure(given)) == field.default:
+                again = self.construct(**{alias: one for alias, one in arguments.items() if alias != field.alias})
+                if pack(field.shape.unstructure(getattr(again, field.name))) != field.default:
+                    raise TypeError(
+                        f"{self.name} cannot be encoded: its constructor has another default for {field.name} than the "
+                        "field has; make them the same"
+                    )
+
+    # --- decoding ---
+
+    def _structure_lines(self, variables: Mapping[str, Field], code: SourceCode) -> list[str]:
+        """Return the body of ``structure``. It checks the names, then the optional fields, then the required ones."""
+        required = {variable: field for variable, field in variables.items() if field.is_required}
+        refusal = f"raise {code.name_of(self, 'record')}._malformed(plain)"
+        is_unknown = (
+            "" if self._allowed is None else f" or not {code.name_of(self._allowed, 'names')}.issuperset(plain)"
+        )
+        lines = [f"if type(plain) is not dict{is_unknown}:", f"    {refusal}"]
+        if required:
+            reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
+            lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
+        parameters = _parameters(self.construct, self.fields)
+        if parameters is None:
+            lines.append("arguments = {}")
+        targets = {
+            one: f"arguments[{field.alias!a}]" if parameters is None else one for one, field in variables.items()
+        }
+        for variable, field in variables.items():
+            if not field.is_required:
+                lines += _optional_field_lines(field, variable, targets[variable], code)
+                if parameters is not None and not field.is_default_mutable:
+                    lines += ["else:", f"    {variable} = {code.name_of(parameters.defaults[field.alias], 'default')}"]
+        for variable, field in required.items():
+            lines += _conversion_lines(field, variable, targets[variable], code)
+        arguments = "**arguments" if parameters is None else parameters.arguments(variables)
+        construction = f"{code.name_of(self.construct, 'cls')}({arguments})"
+        by_alias = ", ".join(f"{field.alias!a}: {variable}" for variable, field in variables.items())
+        given = "arguments" if parameters is None else f"{{{by_alias}}}"
+        is_remembered = self._unstored and self._allowed is None
+        return [
+            *lines,
+            "try:",
+            f"    return {code.name_of(_remembered, 'remembered') if is_remembered else ''}({construction})",
+            "except Exception as error:",
+            f"    return {code.name_of(self, 'record')}._restored({given}, error)",
+        ]
+
+    def _restored(self, arguments: Mapping[str, Any], error: Exception) -> Any:
+        """Return a stored record that its constructor has refused. A stricter validator must not lock old rows in.
+
+        An argument counts as stored only if it comes from a timer.
+        """
+        if self._allowed is not None and not ((frame := running.get(None)) and frame.is_timer):
+            raise error
+        if isinstance(error, LOCAL_ERRORS) or mode.get() in (Mode.NO_RESTORING, Mode.INPUT) or not has_current_rules():
+            raise error
+        return _remembered(restored(self.classes[0], arguments), was_refused=True)
+
+    def _malformed(self, plain: Any, required: set[str] | None = None) -> TypeError:
+        """Return the error for plain data that is not a map with the names of this record's fields."""
+        if type(plain) is not dict:
+            return Mismatch(self.name, plain)
+        if missing := (required or self._required) - plain.keys():
+            return TypeError(f"the data for {self.name} lacks the required field {min(missing)}")
+        unknown = plain.keys() - {field.name for field in self.fields}
+        return TypeError(f"{self.name} has no field {min(map(str, unknown)):.60}")
+
+
+class _Stored(NamedTuple):
+    """A record from stored data. The reference keeps its identity from being reused."""
+
+    record: Any
+    was_refused: bool
+    """Whether its constructor refused it as it was stored, and not only after a change in place."""
+
+
+def _remembered(record: Any, *, was_refused: bool = False) -> Any:
+    """Note that a record comes from stored data, and return it."""
+    if (frame := running.get(None)) is not None:
+        frame.stored_records = frame.stored_records or {}
+        frame.stored_records[id(record)] = _Stored(record, was_refused)
+    return record
+
+
+def _is_lost(field: DeclaredField, record: Any, again: Any, arguments: Mapping[str, Any]) -> bool:
+    """Return whether decoding loses the value of a field with ``init=False``. ``again`` is the recreated record."""
+    before, after = getattr(record, field.name, None), getattr(again, field.name, None)
+    if field.is_required and type(before) in SCALARS and before:  # a factory such as ``date.today`` varies only later
+        return True
+    if before is after or before == after or (before != before and after != after) or _has_no_equality(before):
+        return False
+    # A derived field is out of date after a change in place. Decoding computes it again, which loses nothing.
+    is_derived = field.default is ABSENT and after == getattr(type(record)(**arguments), field.name, None)
+    return not (is_derived and any(mutable_ids(record)))
+
+
+def _has_no_equality(value: object) -> bool:
+    """Return whether a value is a helper object such as a lock, which no copy could equal."""
+    return type(value).__eq__ is object.__eq__ and not (value is None or isinstance(value, enum.Enum))
+
+
+def _conversion_lines(field: Field, variable: str, target: str, code: SourceCode) -> list[str]:
+    return [
+        "try:",
+        f"    {target} = {field.shape.structure_source(variable, code)}",
+        f"except {code.name_of(Mismatch, 'Mismatch')} as error:",
+        f"    error.in_field({field.name!a})",
+        "    raise",
+    ]
+
+
+def _is_default(variable: str, packed: bytes, code: SourceCode) -> str:
+    """Return an expression that tests whether the plain data in ``variable`` has the encoding ``packed``."""
+    default = unpack(packed)
+    if default is None or type(default) is bool:
+        return f"{variable} is {default}"
+    is_equal = f"{variable} == {code.name_of(default, 'default')}"
+    if type(default) in (str, bytes) or default in ([], {}):
+        return is_equal
+    if type(default) is int:
+        return f"{is_equal} and type({variable}) is int"
+    # Equality alone confuses 0.0 and -0.0, or 1 and True.
+    return f"{is_equal} and {code.name_of(pack, 'pack')}({variable}) == {code.name_of(packed, 'packed')}"
+
+
+def _optional_field_lines(field: Field, variable: str, target: str, code: SourceCode) -> list[str]:
+    """Return an ``if`` statement that assigns a field's value to ``target``, unless the constructor's default applies.
+
+    A mutable default is decoded for each record, so that no two records share it. So is a default with sets, which
+    would otherwise iterate in the order of hashes.
+    """
+    assert field.default is not None
+    name, conversion = ascii(field.name), indented(_conversion_lines(field, variable, target, code))
+    lines = [f"if {name} in plain:", f"    {variable} = plain[{name}]", *conversion]
+    if field.is_default_mutable:
+        lines.append("else:")
+    elif any(isinstance(part, Dynamic) or {set, frozenset} & set(part.classes) for part in field.shape.walk()):
+        lines.append(f"elif {code.name_of(has_cluster_version, 'has_cluster_version')}({CLUSTER_VERSION_11}):")
+    else:
+        return lines
+    return [*lines, f"    {variable} = {code.name_of(unpack(field.default), 'default')}", *conversion]
+
+
+class _Parameters(NamedTuple):
+    """The parameters of a constructor that is a Python function."""
+
+    positional: Sequence[str]
+    keyword_only: Sequence[str]
+    defaults: Mapping[str, Any]
+
+    def arguments(self, variables: Mapping[str, Field]) -> str:
+        """Return the argument list that passes each variable to its parameter."""
+        passed = {field.alias: variable for variable, field in variables.items()}
+        return ", ".join(
+            [*map(passed.__getitem__, self.positional), *(f"{one}={passed[one]}" for one in self.keyword_only)]
+        )
+
+
+def _parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
+    """Return the parameters of a class whose constructor is one Python function of exactly the fields, or else None.
+
+    Such a class can be called by position and with its own defaults, which is faster than a dict of keywords. This
+    reads the function's code, because ``inspect.signature`` can be overridden and may evaluate annotations.
+    """
+    if not isinstance(cls, type) or type(cls).__call__ is not type.__call__:
+        return None
+    own = [getattr(cls, name) for name in ("__new__", "__init__") if getattr(cls, name) is not getattr(object, name)]
+    if len(own) != 1 or type(function := own[0]) is not FunctionType or function.__code__.co_posonlyargcount > 1:
+        return None
+    code = function.__code__
+    positional = code.co_varnames[1 : code.co_argcount]
+    keyword_only = code.co_varnames[code.co_argcount :][: code.co_kwonlyargcount]
+    defaults = dict(zip(reversed(positional), reversed(function.__defaults__ or ()), strict=False))
+    defaults |= function.__kwdefaults__ or {}
+    is_usable = (
+        sorted(positional + keyword_only) == sorted(field.alias for field in fields)
+        and all(map(is_plain_name, keyword_only))
+        and all(field.is_required or field.alias in defaults for field in fields)
+    )
+    return _Parameters(positional, keyword_only, defaults) if is_usable else None
+
+
+class Keyed(Record):
+    """The codec for a ``TypedDict``, which is stored as a map from field names to values.
+
+    Attributes:
+        once_required: The optional keys that release 0.2 takes for required, and so does cluster version 10.
+    """
+
+    once_required: frozenset[str] = frozenset()
+
+    def __init__(self, name: str) -> None:
+        self.name, self.classes, self.is_frozen, self.create = name, (dict,), False, dict
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        self._shapes = {field.name: field.shape for field in fields}
+
+    def unstructure(self, value: Any) -> Any:
+        required = (
+            self._required | self.once_required if self.once_required and not has_current_rules() else self._required
+        )
+        if not isinstance(value, dict) or not required <= value.keys() <= self._shapes.keys():
+            raise Mismatch(f"{self.name}, with the keys {', '.join(self._shapes)}", value)
+        plain = {}
+        for name in sorted(value):
+            try:
+                plain[name] = self._shapes[name].unstructure(value[name])
+            except Mismatch as error:
+                raise error.within(f"[{name!r}]") from None
+        return plain
+
+    def structure(self, plain: Any) -> Any:
+        required = (
+            self._required | self.once_required if self.once_required and not has_current_rules() else self._required
+        )
+        is_complete = type(plain) is dict and required <= plain.keys()
+        if not is_complete or not (self._allowed is None or self._allowed.issuperset(plain)):
+            raise self._malformed(plain, required)
+        return {name: shape.structure(plain[name]) for name, shape in self._shapes.items() if name in plain}

@@ -1,0 +1,231 @@
+"""The kinds of records: attrs classes, dataclasses, named tuples, msgspec structs and pydantic models.
+
+A record is stored by field name, whatever its kind. To support another kind, add a ``RecordKind`` to ``KINDS``.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import types
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from typing import Annotated, Any, Final, NamedTuple
+
+import attrs
+import msgspec
+
+from .lazy_annotations import signature_of
+from .value_codecs import SCALARS
+
+ABSENT: Final[Any] = object()
+_CONSTRUCTOR_METHODS: Final = ("__new__", "__init__")
+_CONSTRUCTOR_HOOKS: Final = ("__post_init__", "__attrs_post_init__")
+_GENERATED: Final = ("<string>", "<attrs generated")
+"""How the file names of generated constructors start."""
+
+
+class DeclaredField(NamedTuple):
+    """A field as its class declares it.
+
+    Attributes:
+        alias: The field's name as a constructor argument.
+        hint: The type to use if the class has no annotation for the field, or ``ABSENT``.
+        default: The default if it is a constant, otherwise ``ABSENT``.
+    """
+
+    name: str
+    alias: str
+    hint: Any
+    is_required: bool
+    default: Any
+
+
+class RecordKind(NamedTuple):
+    """How to inspect the record classes of one library. Each function takes the class.
+
+    Attributes:
+        fields: Yields the constructor's arguments. Other fields are not stored, because it computes them again.
+        unstored: Yields the fields with ``init=False`` that count for equality. One is required if a factory gives it
+            a default that may vary.
+    """
+
+    includes: Callable[[Any], bool]
+    is_frozen: Callable[[Any], bool]
+    fields: Callable[[Any], Iterator[DeclaredField]]
+    unstored: Callable[[Any], Iterator[DeclaredField]] = lambda _: iter(())
+
+
+def _field(name: str, default: Any, factory: Any, missing: Any) -> DeclaredField:
+    """Describe a field. ``missing`` is what its library has in place of a default or a factory that is not given."""
+    constant = _constant(factory) if factory is not missing else ABSENT if default is missing else default
+    return DeclaredField(name, name, ABSENT, default is missing and factory is missing, constant)
+
+
+def _attrs_fields(cls: Any) -> Iterator[DeclaredField]:
+    for one in attrs.fields(cls):
+        if one.init:
+            field = _field(one.name, one.default, getattr(one.default, "factory", attrs.NOTHING), attrs.NOTHING)
+            yield field._replace(alias=one.alias, hint=one.type or ABSENT)
+
+
+def _unstored(name: str, default: Any, factory: Any, missing: Any) -> DeclaredField:
+    field = _field(name, default, factory, missing)
+    return field._replace(is_required=factory is not missing and field.default is ABSENT)
+
+
+def _attrs_unstored(cls: Any) -> Iterator[DeclaredField]:
+    for one in attrs.fields(cls):
+        if one.eq and not one.init:
+            default = attrs.NOTHING if getattr(one.default, "takes_self", False) else one.default
+            yield _unstored(one.name, default, getattr(default, "factory", attrs.NOTHING), attrs.NOTHING)
+
+
+def _dataclass_unstored(cls: Any) -> Iterator[DeclaredField]:
+    unstored = (one for one in dataclasses.fields(cls) if one.compare and not one.init)
+    return (_unstored(one.name, one.default, one.default_factory, dataclasses.MISSING) for one in unstored)
+
+
+def _dataclass_fields(cls: Any) -> Iterator[DeclaredField]:
+    stored = (one for one in dataclasses.fields(cls) if one.init)
+    return (_field(one.name, one.default, one.default_factory, dataclasses.MISSING) for one in stored)
+
+
+def _named_tuple_fields(cls: Any) -> Iterator[DeclaredField]:
+    return (_field(name, cls._field_defaults.get(name, ABSENT), ABSENT, ABSENT) for name in cls._fields)
+
+
+def _struct_fields(cls: Any) -> Iterator[DeclaredField]:
+    names, defaults = cls.__struct_fields__, cls.__struct_defaults__
+    for name, default in zip(names, (msgspec.NODEFAULT,) * (len(names) - len(defaults)) + defaults, strict=True):
+        yield _field(name, default, getattr(default, "factory", msgspec.NODEFAULT), msgspec.NODEFAULT)
+
+
+def is_model(cls: type) -> bool:
+    """Return whether a class is a model of pydantic v2, without importing pydantic."""
+    return "__pydantic_generic_metadata__" in vars(cls) and hasattr(cls, "model_construct")
+
+
+def model_aliases(cls: Any) -> dict[str, str] | None:
+    """Return the keyword that a model's constructor takes for each field, or None if some field has none of its own."""
+    aliases = {}
+    for name, info in cls.model_fields.items():
+        alias = info.validation_alias if cls.model_config.get("validate_by_alias", True) else None
+        choices = getattr(alias, "choices", [alias or name])
+        aliases[name] = next((one for one in choices if isinstance(one, str)), "")
+    return aliases if all(aliases.values()) and len(set(aliases.values())) == len(aliases) else None
+
+
+def model_fields(cls: Any) -> Iterator[DeclaredField]:
+    aliases = model_aliases(cls) or {}
+    for name, info in cls.model_fields.items():
+        field = _field(name, ABSENT if info.is_required() else info.default, info.default_factory or ABSENT, ABSENT)
+        hint = Annotated[(info.annotation, *info.metadata)] if info.metadata else info.annotation
+        yield field._replace(alias=aliases.get(name, name), hint=hint)
+
+
+KINDS: Final = (
+    RecordKind(attrs.has, lambda cls: attrs.inspect(cls).is_frozen, _attrs_fields, _attrs_unstored),
+    RecordKind(
+        dataclasses.is_dataclass,
+        lambda cls: bool(cls.__dataclass_params__.frozen),
+        _dataclass_fields,
+        _dataclass_unstored,
+    ),
+    RecordKind(lambda cls: issubclass(cls, tuple) and hasattr(cls, "_fields"), lambda _: True, _named_tuple_fields),
+    RecordKind(lambda cls: issubclass(cls, msgspec.Struct), lambda cls: cls.__struct_config__.frozen, _struct_fields),
+    RecordKind(is_model, lambda cls: bool(cls.model_config.get("frozen")), model_fields),
+)
+
+
+def kind_of(cls: type) -> RecordKind | None:
+    """Return the kind of a record class, or None for any other class."""
+    for kind in KINDS:
+        if kind.includes(cls):
+            return kind
+    return None
+
+
+def is_record(cls: type) -> bool:
+    return kind_of(cls) is not None
+
+
+def _fields(cls: type) -> list[DeclaredField]:
+    kind = kind_of(cls)
+    return [] if kind is None else list(kind.fields(cls))
+
+
+def mutable_ids(value: Any) -> Iterator[int]:
+    """Yield the identity of each list, set, dict and unfrozen record in a value."""
+    cls, items = type(value), value.values() if isinstance(value, dict) else value
+    if cls in SCALARS:
+        return
+    if isinstance(value, (list, set, dict)) or ((kind := kind_of(cls)) and not kind.is_frozen(cls)):
+        yield id(value)
+    if not isinstance(value, (list, tuple, dict)):
+        items = [getattr(value, field.name) for field in _fields(cls)]
+    for item in items:
+        yield from mutable_ids(item)
+
+
+def checked_fields(cls: Any) -> list[str]:
+    """Return the fields that could change when the constructor recreates a record from its stored fields.
+
+    There are none if the constructor was generated and only assigns its arguments. A field with ``init=False`` counts
+    only if it may depend on an ``InitVar``, which is not stored.
+    """
+    if is_model(cls):  # decoding does not call its constructor
+        return []
+    stored = [field.name for field in _fields(cls)]
+    if hasattr(cls, "__dataclass_fields__") and len(signature_of(cls).parameters) > len(stored):
+        return [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
+    is_written = has_written_constructor(cls)
+    has_converter = attrs.has(cls) and any(field.converter for field in attrs.fields(cls))
+    return stored if is_written or has_converter or any(hasattr(cls, name) for name in _CONSTRUCTOR_HOOKS) else []
+
+
+def has_written_constructor(cls: type) -> bool:
+    methods = [getattr(cls, name, None) for name in _CONSTRUCTOR_METHODS]
+    return any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
+
+
+def restored(cls: Any, arguments: Mapping[str, Any]) -> Any:
+    """Return a record with the given constructor arguments as its fields, although the constructor refuses them.
+
+    A field with ``init=False`` has a value only if the constructor sets it before it raises.
+    """
+    values = {field.name: arguments.get(field.alias, field.default) for field in _fields(cls)}
+    if issubclass(cls, tuple):
+        return tuple.__new__(cls, values.values())
+    if issubclass(cls, msgspec.Struct):
+        record = _without_hook(cls)(**values)
+        msgspec.structs.force_setattr(record, "__class__", cls)
+        return record
+    record = object.__new__(cls)
+    with suppress(Exception):
+        record.__init__(**arguments)
+    for name, value in values.items():
+        object.__setattr__(record, name, value)
+    return record
+
+
+@cache
+def _without_hook(cls: Any) -> Any:
+    """Return a subclass of a struct whose ``__post_init__`` does nothing. Only its constructor can create a struct."""
+    return type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _self: None})
+
+
+def _constant(factory: Callable[[], Any]) -> Any:
+    """Return the default value that a field's ``factory`` creates if it is always the same, and otherwise ``ABSENT``.
+
+    A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.
+    """
+    if isinstance(factory, type) and is_record(factory):
+        is_constant = all(field.default is not ABSENT for field in _fields(factory))
+    elif isinstance(factory, types.FunctionType):
+        code = factory.__code__
+        is_constant = not (code.co_names or code.co_freevars or code.co_argcount)
+    else:
+        is_constant = (getattr(factory, "__origin__", factory)) in (list, dict, tuple, set, frozenset, *SCALARS)
+    return factory() if is_constant else ABSENT

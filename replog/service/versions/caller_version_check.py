@@ -1,0 +1,132 @@
+"""Decides which versions of a service can call a method, and refuses a caller whose types differ from the cluster's.
+
+A request names two versions: that of the caller's class, and the oldest one in which the method had compatible types.
+The side with the newer code knows what changed, so one of the two numbers always decides. The check runs before the
+method, so a refused command has no effect.
+
+A method can have earlier forms, with ``until``. Each is a method of the last version that it belongs to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from replog.service.calls.methods import Method, Request
+from replog.service.class_members import Layout
+from replog.service.schema.facts import is_extension
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import Choice, Shape
+
+from .converted_methods import add_converted_methods
+
+
+def declare_versions(layout: Layout) -> None:
+    """Record in each method of a new service class the class's version and the oldest version with compatible types.
+
+    Clients send both with every call, so that a node can refuse a caller whose types differ from its own.
+    """
+    for name, method in layout.methods.items():
+        for form in method.forms():
+            if form is method or form.until:
+                version = form.until - 1 if form.until else layout.version
+                form.declared_in.append((version, partial(compatible_since, layout, name, version)))
+
+
+def compatible_since(layout: Layout, name: str, version: int) -> int:
+    """Return the oldest version from which the types of a method have had only additions up to ``version``."""
+    if (name, version) not in layout.compatible_versions:
+        layout.compatible_versions[name, version] = _find_compatible_since(layout, name, version)
+    return layout.compatible_versions[name, version]
+
+
+def _find_compatible_since(layout: Layout, name: str, version: int) -> int:
+    running = layout.at(version)
+    add_converted_methods(running)
+    method = running.form(name, version)
+    start = max(method.since, 1 if running.previous is None else running.previous.version + 1)
+    if start <= running.oldest:
+        return running.oldest
+    try:
+        before = running.form(name, start - 1)
+    except LookupError:
+        return start
+    if method.earlier is not None and method.earlier.until == start:  # equal types may have another meaning
+        return start
+    pairs = [(shape, method.parameters[key]) for key, shape in before.parameters.items() if key in method.parameters]
+    if all(is_extension(old, new) for old, new in (*pairs, (before.result, method.result))):
+        return max(running.oldest, compatible_since(running, name, start - 1))
+    return start
+
+
+def check_caller(layout: Layout, method: Method, request: Request, version: int) -> None:
+    """Raise ``TypeError`` if the caller's types differ from those of ``method``, which is about to run for it."""
+    service = layout.cls.__name__
+    if version < request.compatible_since:
+        raise TypeError(
+            f"the client is too new: it has version {request.version} of {service}, whose {request.method} needs "
+            f"version {request.compatible_since}, and version {version} is active. The call did not run. Use the class "
+            f"of version {version} until you have run `replog upgrade activate {request.compatible_since}`"
+        )
+    if request.version > version:
+        return
+    last = min(version, method.until - 1) if method.until else version
+    if request.version < (since := max(layout.oldest, compatible_since(layout, method.name, last))):
+        raise TypeError(
+            f"the client has version {request.version} of {service}, and {request.method} needs at least version "
+            f"{since} now that version {version} is active. The call did not run. Upgrade the client"
+        )
+
+
+def check_methods(layout: Layout) -> None:
+    """Raise ``TypeError`` if a method could take or return a new row class before its migration is activated.
+
+    During that part of a rolling upgrade, old and new nodes must compute the same replies. ``converted_methods`` has
+    covered the row class itself. With another new class, a method would accept and return other bytes than before.
+
+    Also raise it if a form with ``until`` stands for a method that the class of that version does not have.
+    """
+    for form in (form for method in layout.methods.values() for form in method.forms() if form.until):
+        if form.name not in (earlier := layout.at(form.until - 1)).methods:
+            raise TypeError(
+                f"{layout.cls.__name__}.{form.function.__name__} has until={form.until}, but the previous class "
+                f"{earlier.cls.__name__} has no method {form.name}; pass the method's name in that class as name="
+            )
+    for table in layout.tables.values():
+        for migration in table._migrations:
+            if migration.to <= layout.first_served:
+                continue
+            old, new = (_classes(table._row_shape(version)) for version in (migration.to - 1, migration.to))
+            for method in _methods_before(layout, migration.to):
+                used = {cls for shape in (*method.parameters.values(), method.result) for cls in _classes(shape)}
+                if changed := used & (new - old):
+                    name = layout.cls.__name__
+                    raise TypeError(
+                        f"{name}.{method.name} takes or returns {min(cls.__name__ for cls in changed)}, which the "
+                        f"migration of {table.name} introduces in version {migration.to}. up= and down= convert only "
+                        "a whole row of one class, so old and new nodes would disagree during the upgrade. Add the "
+                        f"method's old form with {_decorator(method, migration.to)}, or keep the old class and name "
+                        f"it: class {name}(..., version={layout.version}, previous=OldClass). If the method is new, "
+                        f"mark it with since={migration.to}"
+                    )
+
+
+def _decorator(method: Method, until: int) -> str:
+    kind = "command" if method.is_command else "query"
+    return f'@replog.{kind}(name="{method.name.rpartition(".")[2]}", until={until})'
+
+
+def _classes(shape: Shape) -> set[type]:
+    """Return the record classes (such as dataclasses) and enums that occur anywhere in the type ``shape``."""
+    named = (part for part in shape.walk() if isinstance(part, (Record, Choice)))
+    return {cls for part in named for cls in part.classes if cls.__module__ != "builtins"}
+
+
+def _methods_before(layout: Layout, version: int) -> Iterator[Method]:
+    """Yield the methods of a class, including overridden ones, that can run before ``version`` is active."""
+    method: Method | None
+    for method in layout.methods.values():
+        while method is not None:
+            if method.since < version:
+                yield method
+            method = method.earlier if method.since > layout.first_served else None

@@ -1,0 +1,174 @@
+"""Derives the earlier forms of the methods that take or return a migrated row.
+
+A migration with ``down`` converts a row class in both directions. So replog can run such a method for the callers of an
+earlier version: ``up`` converts the rows in the arguments, and ``down`` those in the result. The derived form acts as
+if the service had declared it with ``until``. The values of a ``KV`` or ``Queue`` are converted likewise.
+
+A class that names ``previous`` gets no forms for the migrations from that class, whose methods may differ in any way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from replog.service.calls.methods import Marker, Method
+from replog.service.class_members import Attachable, Layout
+from replog.service.tables.table import RowMigration, Table
+from replog.service.values.annotations import Replacement
+from replog.service.values.record_codecs import Record
+from replog.service.values.value_codecs import Choice, Shape, Union
+
+
+class _Conversion(NamedTuple):
+    """The migrations of one type.
+
+    Attributes:
+        hint: The class or type variable that stands for the type in annotations.
+        part: The part in whose methods the type variable has this meaning. None for a class.
+        tables: The tables that store the type.
+    """
+
+    hint: Any
+    shape: Shape
+    migrations: Sequence[RowMigration]
+    part: Attachable | None
+    tables: Sequence[Table[Any, Any]]
+
+
+def old_shape(migration: RowMigration, is_strict: bool = False) -> Shape:
+    """Return the codec of the type that a migration converts from."""
+    resolver = migration.resolver
+    assert resolver is not None
+    return (resolver.strict() if is_strict else resolver).shape(
+        migration.old, f"the type before version {migration.to}"
+    )
+
+
+class _Migrated(Shape):
+    """The codec for values that have the newest type in the code, and an earlier type in a request or reply."""
+
+    def __init__(self, conversion: _Conversion, is_strict: bool) -> None:
+        self._new, self._migrations = conversion.shape, conversion.migrations
+        self._old = old_shape(self._migrations[0], is_strict)
+        self.name, self.classes, self.parts = self._old.name, self._new.classes, (self._old,)
+
+    def unstructure(self, value: Any) -> Any:
+        self._new.unstructure(value)  # ``down`` must get only what it expects
+        for migration in reversed(self._migrations):
+            assert migration.down is not None  # ``Layout`` has checked it
+            value = migration.down(value)
+        return self._old.unstructure(value)
+
+    def structure(self, plain: Any) -> Any:
+        value = self._old.structure(plain)
+        for migration in self._migrations:
+            value = migration.up(value)
+        return value
+
+
+class ConvertedMethod(Method):
+    """A method as the versions before ``until`` have it. ``parameters`` and ``result`` have those versions' types.
+
+    Attributes:
+        converting: The same method, with codecs between those types and the ones of its function.
+        argument_tables: The tables whose rows, or values, the arguments hold.
+        is_needed: Whether the method uses a type that version ``until`` changes.
+    """
+
+    def __init__(self, newest: Method, until: int, conversions: Sequence[_Conversion]) -> None:
+        used: list[_Conversion] = []
+
+        def old(conversion: _Conversion, is_strict: bool) -> Shape:
+            used.append(conversion)
+            return old_shape(conversion.migrations[0], is_strict)
+
+        def arguments(replacement_of: Callable[[_Conversion], Replacement]) -> tuple[Any, ...]:
+            resolver = newest._resolver.replacing({one.hint: replacement_of(one) for one in conversions})
+            marker = Marker("command" if newest.is_command else "query", newest.since, until, "", newest.internal)
+            return newest.name, newest.function, marker, resolver, newest.part
+
+        super().__init__(*arguments(lambda one: Replacement(partial(old, one), partial(_Migrated, one))))
+        self.declared_in = [(until - 1, lambda: 0)]
+        _ = self.parameters
+        self.argument_tables = list({table.name: table for one in used for table in one.tables}.values())
+        self.compile()
+        self.is_needed = any(migration.to == until for one in used for migration in one.migrations)
+        self.converting = Method(*arguments(lambda one: Replacement(partial(_Migrated, one))))
+        if self.is_needed and _union_members(self) != _union_members(newest):
+            raise TypeError(
+                f"{self._title} has a migrated type in a union, whose members are sent with their class names. replog "
+                f"cannot know the name that version {until - 1} used; add the method's old form with until={until}"
+            )
+
+    def default_of(self, parameter: str) -> bytes | None:
+        return self.converting.default_of(parameter)
+
+    def run(self, service: object, given: dict[str, Any]) -> bytes:
+        return self.converting.run(service, given)
+
+
+def _union_members(method: Method) -> set[str]:
+    shapes = (part for shape in (*method.parameters.values(), method.result) for part in shape.walk())
+    return {member.name for shape in shapes if isinstance(shape, Union) for member in shape.parts}
+
+
+def add_converted_methods(layout: Layout) -> None:
+    """Give each method of a class the forms that its migrations imply, unless that has been done."""
+    if layout.has_converted_methods:
+        return
+    versions = {one.to for table in layout.tables.values() for one in table._migrations if one.to > layout.first_served}
+    conversions = {until: _conversions(layout, until) for until in sorted(versions, reverse=True)}
+    # Nothing is changed until every annotation has been resolved.
+    derived = [(method, list(_forms(method, conversions))) for method in layout.methods.values()]
+    for later, forms in derived:
+        for form in forms:
+            form.earlier, later.earlier, later.since = later.earlier, form, form.until
+            layout.simple_methods.pop(form.name, None)
+            later = form
+    layout.has_converted_methods = True
+
+
+def _forms(method: Method, conversions: Mapping[int, Sequence[_Conversion]]) -> Iterator[ConvertedMethod]:
+    for until, every in conversions.items():
+        applicable = [one for one in every if one.part is None or one.part is method.part]
+        is_in_range = method.since < until and not method.until
+        if applicable and is_in_range and (form := ConvertedMethod(method, until, applicable)).is_needed:
+            yield form
+
+
+def _conversions(layout: Layout, until: int) -> list[_Conversion]:
+    """Return the types that differ between the version before ``until`` and the class."""
+    found, classes = [], []
+    for one in _migrated_types(layout):
+        if later := [migration for migration in one.migrations if migration.to >= until]:
+            found += [one._replace(migrations=later)] if one.part is not None else []
+            if (cls := _new_class(one.shape, old_shape(later[0]))) is not None:
+                classes.append(one._replace(hint=cls, migrations=later, part=None))
+    for cls in dict.fromkeys(one.hint for one in classes):
+        same = [one for one in classes if one.hint is cls]
+        # If a class replaces different types in two tables, nothing says which of them a method had.
+        if all(one.migrations[0].old == same[0].migrations[0].old for one in same):
+            found.append(same[0]._replace(tables=[table for one in same for table in one.tables]))
+    return found
+
+
+def _migrated_types(layout: Layout) -> Iterator[_Conversion]:
+    """Yield the value type of each part and the row type of each other table that has migrations."""
+    others = dict(layout.tables)
+    for part in layout.parts:
+        if part._replog_migrations:
+            tables = [others.pop(getattr(part, name).name) for name in part._replog_value_tables]
+            shape = tables[0]._resolver.shape(part._replog_value_variable, f"the values of {part._replog_path[:-1]}")
+            yield _Conversion(part._replog_value_variable, shape, part._replog_migrations, part, tables)
+    for table in others.values():
+        if migrations := [one._replace(resolver=one.resolver or table._resolver) for one in table._migrations]:
+            yield _Conversion(None, table._codec.row, migrations, None, [table])
+
+
+def _new_class(new: Shape, old: Shape) -> type | None:
+    """Return the record class or enum that ``new`` stands for, unless ``old`` uses it too."""
+    if not isinstance(new, (Record, Choice)) or not new.classes or new.name != new.classes[0].__name__:
+        return None  # only an annotation that is just a class shows which values are rows
+    return None if any(new.classes[0] in part.classes for part in old.walk()) else new.classes[0]

@@ -1,0 +1,79 @@
+"""Fails a command that would erase data which its caller cannot see.
+
+A client with an earlier record class reads a row, changes it and sends it back. The fields that its class lacks arrive
+with their defaults. So after such a client's command, the node compares the written rows with the stored ones:
+
+- A field with a default can be added without a version. A request therefore lists the caller's optional fields, and
+  the command fails if a row has fewer values of any other field than before.
+- The request of an earlier version passes through a migration's ``up``. The command fails if it replaces a row that
+  ``down`` cannot represent with one that it can.
+
+Only commands that take the record as an argument are checked. A deletion is never refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.service.calls.methods import Method, Request
+from replog.service.calls.optional_fields import fields_not_in
+from replog.service.context import Frame
+from replog.service.tables.table import Table
+from replog.service.values.value_codecs import unpack
+
+from .converted_methods import ConvertedMethod
+
+
+def check_lost_fields(frame: Frame, method: Method, request: Request) -> None:
+    """Raise ``TypeError`` if the command that has just run has reset a field that its caller's classes lack."""
+    if not method.is_command or frame.state.versions.cluster < CLUSTER_VERSION_11:
+        return
+    if isinstance(method, ConvertedMethod) and frame.version >= method.until:
+        for table in method.argument_tables:
+            for old, new in _overwritten(frame, table):
+                if _needs_version(table, old, method.until) and not _needs_version(table, new, method.until):
+                    raise _refusal(method, table, f"data that version {method.until - 1} of the service does not have")
+    is_known = type(request.fields) is bytes and request.fields != method.optional_fields
+    for cls, field in fields_not_in(method.parameters, request.fields) if is_known else ():
+        for table in frame.layout.tables.values():
+            if any(cls in shape.classes for shape in table._codec.row.walk()):
+                for old, new in _overwritten(frame, table):
+                    if _count(unpack(new), field) < _count(unpack(old), field):
+                        raise _refusal(method, table, f"{cls.__name__}.{field}, which the client's class lacks")
+
+
+def _refusal(method: Method, table: Table[Any, Any], what: str) -> TypeError:
+    return TypeError(
+        f"{method.name} would overwrite a row of the table {table.name} and reset {what}. Nothing was written. Upgrade "
+        "the client"
+    )
+
+
+def _overwritten(frame: Frame, table: Table[Any, Any]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the stored and the new form of each existing row that the command has written."""
+    state = frame.staged
+    for key, new in state.staged.items():
+        if new is not None and key.startswith(table._prefix) and (old := state.get_unchanged(key)) is not None:
+            yield old, new
+
+
+def _count(plain: Any, field: str) -> int:
+    """Count the records in a row that store ``field``. Only records are maps, and they leave out their defaults."""
+    if type(plain) is dict:
+        return (field in plain) + sum(_count(value, field) for value in plain.values())
+    return sum(_count(item, field) for item in plain) if type(plain) is list else 0
+
+
+def _needs_version(table: Table[Any, Any], data: bytes, version: int) -> bool:
+    """Return whether a row holds data that the versions below ``version`` cannot represent."""
+    if unpack(data)[0] < version:
+        return False
+    try:
+        row = table._decode_row(data)
+        return bool(table._decode_row(table._encode_row(row, version - 1)) != row)
+    except (MemoryError, OSError, RecursionError):
+        raise
+    except Exception:  # ``down`` refuses the row
+        return True

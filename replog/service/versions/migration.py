@@ -1,0 +1,133 @@
+"""Migrates the rows and indexes of a service to a new version, a few hundred keys per step.
+
+The work is a list of key ranges that depends only on the code and the two versions. Commands run between the steps and
+maintain the indexes as usual, so a row behind the cursor stays correct.
+
+If an index is affected, a preparation comes first (``upcoming_indexes``). Once the version has taken effect, the steps
+delete the dropped tables and outdated indexes, and then rewrite and index each affected table's rows. A migration that
+began below cluster version 11 has no preparation, and rebuilds every affected index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from replog.service.class_members import Layout
+from replog.service.context import Frame
+from replog.service.tables.index import CHANGED, COPY, Index
+from replog.service.tables.table import Table
+
+from .upcoming_indexes import REFUSED, UpcomingIndexes
+
+STEP_KEYS_MAX: Final = 256
+STEP_BYTES_MAX: Final = 4 * 2**20
+
+_Range = tuple[bytes, Callable[[bytes, bytes], None]] | None
+"""A key prefix, and a function to call with every key and value under it. None keeps the place of a range without work,
+because a cursor identifies its range by number."""
+
+
+def preparation_step(frame: Frame, upcoming: UpcomingIndexes, cursor: bytes) -> bytes | None:
+    """Run one step of the preparation. Return the cursor for the next step, or None after the last step.
+
+    The cursor begins with the checksum of the indexes, so the preparation starts again if a deploy adds or removes one.
+    """
+    ranges = _deletions(frame, [COPY, *sorted(upcoming.added)])  # an earlier attempt may have left entries
+    for name in sorted(upcoming.by_table):
+        ranges.append((frame.layout.tables[name]._prefix, partial(upcoming.visit, frame, name)))
+    ranges.append((REFUSED, partial(upcoming.report, frame)))
+    checksum = upcoming.checksum
+    position = _step(frame, ranges, cursor[len(checksum) :] if cursor.startswith(checksum) else b"")
+    if upcoming.take_restart(frame):
+        return b""
+    return None if position is None else checksum + position
+
+
+def migrate_step(frame: Frame, old: int, cursor: bytes) -> bytes | None:
+    """Run one step of the migration from service version ``old``. Return the next cursor, or None after the last."""
+    progress = frame.state.versions.migration
+    is_prepared = progress is not None and progress.prepared_for
+    return _step(frame, _prepared_ranges(frame, old) if is_prepared else _unprepared_ranges(frame, old), cursor)
+
+
+def _step(frame: Frame, ranges: list[_Range], cursor: bytes) -> bytes | None:
+    """Process the next keys. A cursor is the number of a range in two bytes, followed by the key to continue at."""
+    number, size = int.from_bytes(cursor[:2]), 0
+    if number < len(ranges) and (current := ranges[number]) is not None:
+        prefix, process = current
+        for count, (key, value) in enumerate(islice(frame.state.scan(prefix, start=cursor[2:]), STEP_KEYS_MAX + 1)):
+            if count == STEP_KEYS_MAX or size >= STEP_BYTES_MAX:
+                return number.to_bytes(2) + bytes(key)
+            process(key, value)
+            size += len(value)
+    return (number + 1).to_bytes(2) if number + 1 < len(ranges) else None
+
+
+def _deletions(frame: Frame, prefixes: Iterable[bytes | None]) -> list[_Range]:
+    return [None if prefix is None else (prefix, lambda key, _: frame.state.delete(key)) for prefix in prefixes]
+
+
+def _dropped_tables(layout: Layout, old: int) -> set[bytes]:
+    return {table._prefix for name, table in layout.at(old).tables.items() if name not in layout.tables}
+
+
+def _prepared_ranges(frame: Frame, old: int) -> list[_Range]:
+    """List the work that is left after a preparation: of the indexes, only the changed ones are rebuilt."""
+    layout: Layout = frame.layout
+    new = frame.version
+    affected = layout.rebuilt_indexes(old, new)
+    changed = [index for index in affected if index._is_changed(frame)]
+    dropped = _dropped_tables(layout, old) | (layout.index_prefixes(old) - layout.index_prefixes(new))
+    ranges = _deletions(frame, [*sorted(dropped), *(one._prefix if one in changed else None for one in affected)])
+    for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
+        is_converted = layout.is_converted(table, old, new)
+        if is_converted or any(index._table.name == name for index in affected):
+            built = [index for index in changed if index._table.name == name]
+            rewrite = partial(_rewrite, frame, table, built, is_converted, layout.indexes_of(table, new))
+            ranges.append((table._prefix, rewrite) if built or is_converted else None)
+    return ranges + _deletions(frame, [CHANGED, COPY])  # lookups leave the second copies before those are deleted
+
+
+def _unprepared_ranges(frame: Frame, old: int) -> list[_Range]:
+    layout: Layout = frame.layout
+    rebuilt = layout.rebuilt_indexes(old, frame.version)
+    outdated = [*rebuilt, *(index for index in layout.at(old).indexes if index not in layout.indexes)]
+    ranges = _deletions(frame, sorted({index._prefix for index in outdated} | _dropped_tables(layout, old)))
+    for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
+        built = [index for index in rebuilt if index._table.name == name]
+        is_converted = layout.is_converted(table, old, frame.version)
+        if built or is_converted:
+            ranges.append((table._prefix, partial(_rewrite, frame, table, built, is_converted, [])))
+    return ranges
+
+
+def _rewrite(
+    frame: Frame,
+    table: Table[Any, Any],
+    built: list[Index[Any, Any, Any]],
+    is_converted: bool,
+    maintained: list[Index[Any, Any, Any]],
+    stored_key: bytes,
+    data: bytes,
+) -> None:
+    """Convert one row if ``is_converted``, and add it to the indexes ``built``.
+
+    A converted row can read back with another indexed value than ``up`` returned, such as a float for an int. Its
+    entries then move in the indexes ``maintained``, as after any write.
+    """
+    key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+    if is_converted and (converted := table._encode_row(row, frame.version)) != data:
+        frame.state.put(stored_key, converted)
+        returned, row = row, table._decode_row(converted)
+        for index in maintained:
+            if (before := index._entry(key, returned)) != (after := index._entry(key, row)):
+                for entry, value in index._in_each_copy(frame, [(before, None), (after, key)]):
+                    if value is None:
+                        frame.state.delete(entry)
+                    else:
+                        frame.state.put(entry, value)
+    for index in built:
+        frame.state.put(index._entry(key, row), key)

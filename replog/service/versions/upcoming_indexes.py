@@ -1,0 +1,118 @@
+"""Makes the indexes of the next service version complete before that version takes effect (an online index build).
+
+During this *preparation* the old version still runs. The migration's steps visit every row, and each write of the old
+version does the same work for its own row. What that work is depends on the index:
+
+    the index is    the preparation                           after the version has taken effect
+    new             builds it                                 nothing is left to do
+    kept            checks that each row's entry exists       nothing is left to do
+    changed         builds a second copy, under ``COPY``      the copy serves lookups while the index is rebuilt
+
+No declaration says whether an index of the same name is kept or changed, so it counts as kept until an entry is
+missing. It is then marked as changed, and the preparation starts again.
+
+The next version's code must not fail a command of the old version. A written row that it cannot convert or index is
+therefore listed under ``REFUSED``. The last step fails if such a row is still there.
+"""
+
+from __future__ import annotations
+
+import zlib
+from functools import lru_cache
+from typing import Any, Final
+
+from replog.apply.deploys.versions import Versions
+from replog.service.class_members import Layout
+from replog.service.context import Frame
+from replog.service.tables.index import CHANGED, COPY, Index, shortened
+
+_START_AGAIN: Final = CHANGED
+"""This key exists if rows that the steps have already visited may lack an entry."""
+REFUSED: Final = COPY + b"?"
+"""Precedes a row's shortened key, whose value is the full key. The list is deleted together with the second copies."""
+
+
+class UpcomingIndexes:
+    """The indexes that differ, or may differ, between the service versions ``old`` and ``new``.
+
+    Attributes:
+        by_table: Those indexes, by the name of their table.
+        added: The prefixes of those that version ``old`` does not store.
+        checksum: Four bytes that identify the set of indexes.
+    """
+
+    def __init__(self, layout: Layout, old: int, new: int) -> None:
+        self._layout, indexes = layout.at(new), layout.at(new).rebuilt_indexes(old, new)
+        self.added = {index._prefix for index in indexes} - layout.index_prefixes(old)
+        self.checksum = zlib.crc32(b"".join(sorted(index._prefix for index in indexes))).to_bytes(4)
+        self._old, self._new = old, new
+        self.by_table: dict[str, list[Index[Any, Any, Any]]] = {}
+        for index in indexes:
+            self.by_table.setdefault(index._table.name, []).append(index)
+
+    def visit(self, frame: Frame, table: str, stored_key: bytes, data: bytes) -> None:
+        """Build or check the entries of a stored row."""
+        self._update(frame, table, stored_key, None, self._entries(table, stored_key, data))
+
+    def follow(self, frame: Frame, table: str, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Update or check the entries after a command has replaced the row ``old`` with ``new``. None is no row."""
+        if table not in self.by_table:
+            return
+        before, after = self._entries_or_none(table, stored_key, old), self._entries_or_none(table, stored_key, new)
+        self._update(frame, table, stored_key, before, after)
+        if new is not None and after is None:
+            frame.state.put(REFUSED + shortened(stored_key), stored_key)
+        elif old is not None and before is None:
+            frame.state.delete(REFUSED + shortened(stored_key))
+
+    def report(self, frame: Frame, _listed_as: bytes, stored_key: bytes) -> None:
+        """Raise the error of a refused row. If a deploy has corrected the code meanwhile, start again instead."""
+        if (data := frame.state.get(stored_key)) is not None:
+            self._entries(stored_key.partition(b"/")[0].decode(), stored_key, data)
+        frame.state.put(_START_AGAIN, b"")
+
+    def take_restart(self, frame: Frame) -> bool:
+        """Return whether the preparation must start again, and forget that request."""
+        if is_due := frame.state.get(_START_AGAIN) is not None:
+            frame.state.delete(_START_AGAIN)
+        return is_due
+
+    def _entries(self, name: str, stored_key: bytes, data: bytes) -> list[bytes]:
+        table = self._layout.tables[name]
+        key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+        if self._layout.is_converted(table, self._old, self._new):
+            # A wrong conversion must fail now. Its correction changes the entries, and only a preparation starts again.
+            table._encode_row(row, self._new)
+        return [index._entry(key, row) for index in self.by_table[name]]
+
+    def _entries_or_none(self, name: str, stored_key: bytes, data: bytes | None) -> list[bytes] | None:
+        """Return a row's entries, or None if there is no row or the next version's code refuses it."""
+        try:
+            return None if data is None else self._entries(name, stored_key, data)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception:
+            return None
+
+    def _update(
+        self, frame: Frame, table: str, stored_key: bytes, before: list[bytes] | None, after: list[bytes] | None
+    ) -> None:
+        state, key = frame.state, stored_key[len(self._layout.tables[table]._prefix) :]
+        for number, index in enumerate(self.by_table[table]):
+            if index._prefix in self.added or index._is_changed(frame):
+                place = b"" if index._prefix in self.added else COPY
+                if before is not None:
+                    state.delete(place + before[number])
+                if after is not None:
+                    state.put(place + after[number], key)
+            elif after is not None and state.get(after[number]) is None:
+                state.put(CHANGED + index._prefix, b"")
+                state.put(_START_AGAIN, b"")
+
+
+_cached = lru_cache(maxsize=16)(UpcomingIndexes)
+
+
+def upcoming_indexes(layout: Layout, versions: Versions) -> UpcomingIndexes | None:
+    """Return the indexes that are being prepared, or None if no preparation is running."""
+    return _cached(layout, versions.machine, versions.newest_machine) if versions.is_preparing else None

@@ -99,7 +99,8 @@ def draw(
     may_start_old = may_start_old and not is_deploy_given
     is_old = scheduler.stream("cluster version").random() < OLD_CLUSTER_RATE and may_start_old
     is_previous = scheduler.stream("previous cluster version").random() < PREVIOUS_CLUSTER_RATE and may_start_old
-    founding_version = BASE_CLUSTER_VERSION if is_old else NEWEST_CLUSTER_VERSION - is_previous
+    previous = scheduler.stream("which previous version").randrange(BASE_CLUSTER_VERSION + 1, NEWEST_CLUSTER_VERSION)
+    founding_version = BASE_CLUSTER_VERSION if is_old else previous if is_previous else NEWEST_CLUSTER_VERSION
     hosts = {
         node: _draw_host(scheduler, node, paxos, sessions, later, founding_version, are_commands_long) for node in nodes
     }

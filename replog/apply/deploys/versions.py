@@ -21,7 +21,9 @@ CLUSTER_VERSION_10: Final = 10
 """Adds control entries and state machine versions, and allows mixed Python versions."""
 CLUSTER_VERSION_11: Final = 11
 """Adds the wait for members that may have revealed results, and the changed results of release 0.3."""
-NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_11
+CLUSTER_VERSION_12: Final = 12
+"""Adds the changed results of release 0.4."""
+NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_12
 """Add a version whenever a change could make the same slot produce a different state or reply."""
 
 VERSIONS_KEY: Final = b"versions"

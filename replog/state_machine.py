@@ -177,7 +177,6 @@ class TimerState(State, Protocol):
         Raises:
             TypeError: An argument has the wrong type.
             ValueError: An argument is outside these limits, or 10,000,000 timers are pending.
-            RuntimeError: The cluster was upgraded from a release without timers, and the upgrade is not finalized.
         """
 
     def cancel(self, name: bytes | str) -> None:

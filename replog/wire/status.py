@@ -230,7 +230,7 @@ class NodeStatus:
             node does not vote and ignores its peers (P9).
         is_reformatted: Whether the node does not vote because a peer knows it by another data directory id (P9).
         awaited_peers: The peers that the node must try to reach before voting, as its log started empty (P9).
-        has_quorum: Whether the node is, or follows, a leader that reaches a quorum. Release 0.1 reports False.
+        has_quorum: Whether the node is, or follows, a leader that reaches a quorum.
         is_storage_full: Whether the node refuses new commands for lack of space.
         is_quota_full: Whether the exhausted limit is `[log] bytes_max` rather than the disk.
         is_address_space_full: Whether the exhausted limit is the address space for mapping the state.

@@ -63,7 +63,7 @@ class UpgradeStatus:
         migration_steps: The number of steps of that migration that have succeeded.
         migration_error: Why that migration is paused; empty if it is not.
         members: One entry for each member.
-        code_in_force: The code fingerprint in force. Empty before cluster version 10.
+        code_in_force: The code fingerprint in force.
         is_guarded: Whether replies wait until a quorum has computed the same result.
         next_steps: Advice for the operator; empty if no action is needed.
         activating_version: The version that takes effect once the migration has built its indexes, or None.

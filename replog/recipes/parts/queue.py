@@ -72,7 +72,7 @@ class Queue(Schedules[T], ValuePart):
         backoff: The delay before the first retry. It doubles with each failure.
         backoff_max: The longest delay before a retry.
         time_limit: How long one attempt may take. The cluster then ends the lease and counts a failure. Without it, a
-            job that hangs keeps its lease as long as its worker runs. It applies from cluster version 11 on.
+            job that hangs keeps its lease as long as its worker runs.
         name: The name under which the queue is stored and called. Pass the old name when you rename the attribute.
         row_version: The version of the queue's last migration, once you have deleted its ``migrate`` line.
     """

@@ -107,7 +107,7 @@ def command(
             and afterwards for the clients and timers of older versions. Give it the ``name`` of its replacement.
         name: The name in requests and timers. Defaults to the method's name. Pass the old name when you rename it.
         internal: Let only timers and other commands run it. For a command that clients can call today, pass the
-            service version from which they cannot. True is enforced by the nodes from cluster version 11 on.
+            service version from which they cannot.
     """
     return _decorate(function, _marker("command", since, until, name, internal))
 

@@ -178,7 +178,7 @@ class Layout:
             for name, method in self.methods.items()
             if not any(form.until or form.internal for form in method.forms())
         }
-        """The methods that serve every caller alike."""
+        """The methods that have no ``until`` form and are not internal, so that a call needs no search for its form."""
         self.by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
         self.unindexed = {name for name, indexes in self.by_table.items() if not indexes}
         for name, table in self.tables.items():

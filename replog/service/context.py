@@ -32,8 +32,8 @@ class Frame(msgspec.Struct, gc=False):
         index_scans: The number of index scans begun.
         replaced_rows: The indexed rows that were overwritten or deleted after an index scan began, which that scan must
             still see. For each stored key, it maps a value of ``index_scans`` to the row at that time.
-        stored_records: The decoded records that their constructors might not recreate, by identity. They were stored
-            under earlier rules, so they can still be returned or stored again.
+        stored_records: The records that were read from the state although their class may now refuse their values, by
+            ``id``. A validator may have become stricter since, and the command can still return or store them.
     """
 
     layout: Any

@@ -20,7 +20,8 @@ BASE_CLUSTER_VERSION: Final = 9
 CLUSTER_VERSION_10: Final = 10
 """Adds control entries and state machine versions, and allows mixed Python versions."""
 CLUSTER_VERSION_11: Final = 11
-"""Adds the wait for members that may have revealed results, and the changed results of release 0.3."""
+"""Adds the changed results of release 0.3. After a deploy, a leader also waits for each member that may have sent
+replies which the new code has not reproduced yet."""
 CLUSTER_VERSION_12: Final = 12
 """Adds the changed results of release 0.4."""
 NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_12

@@ -28,8 +28,8 @@ class DeployProblems(NamedTuple):
 def deploy_problems(frame: Frame, layout: Layout, stored: Schema) -> DeployProblems:
     """Return why a node with the class ``layout`` must not start on a state whose last code had the schema ``stored``.
 
-    Without a state in ``frame``, no timer is checked. Nor is one if ``stored`` lacks the methods, because a timer that
-    this code breaks then looks like one that was already broken.
+    Timers are checked only if ``frame`` has a state and ``stored`` describes the methods. Release 0.2 did not describe
+    them, and without that the check cannot tell whether this code breaks a timer or it was already broken.
     """
     methods = {} if frame.state is None else stored.methods or {}
     timers = broken_timers(frame.state, methods, methods_at(layout, frame.version))
@@ -58,9 +58,10 @@ def check_deploy(frame: Frame, layout: Layout, stored: Schema) -> None:
 
 
 def _check_earlier_forms(layout: Layout, version: int, stored: dict[str, Facts]) -> None:
-    """Raise ``SchemaChanged`` if a form that stands for a method of the active version has other types than that one.
+    """Raise ``SchemaChanged`` if an ``until`` form has other types than the deployed method that it replaces.
 
-    A form that replog derives from a migration assumes that the method had the old row type. Only this can verify it.
+    When replog derives such a form from a migration, it assumes that the deployed method used the old row type. Only
+    the stored description can confirm that.
     """
     for name, facts in methods_at(layout, version).items():
         if name in stored and UNTIL not in name and (form := layout.form(name, version)).until:

@@ -44,7 +44,7 @@ additions, so that a node can go back to that release even if it has never run i
 class Fact(NamedTuple):
     text: str
     required_by: str = ""
-    """The path of the fact that this one cannot be added to, as a field without a default cannot be added to a row."""
+    """For a field without a default, the path of its record. Stored records lack the field, so it cannot be added."""
     is_addition: bool = False
     """Whether a deploy added the fact without a new version."""
     code: str = ""
@@ -56,7 +56,7 @@ Facts = dict[str, Fact]
 
 
 def folding_for(shape: Shape) -> dict[Shape, str] | None:
-    """Return the ``described`` argument for a type of a call: None, unless the type would have too many paths.
+    """Return the ``described`` argument of ``facts_of``: ``{}`` if the type has over 2,000 paths, and otherwise None.
 
     With records that contain each other, such as those of a syntax tree, the number of paths grows factorially.
     """

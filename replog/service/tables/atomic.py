@@ -27,7 +27,10 @@ def savepoint() -> Iterator[None]:
 
 
 class Fallback:
-    """A method that gives way to a member of the same name in any other class, also in a base class listed later."""
+    """A method that is used only if no other class in the hierarchy defines its name.
+
+    ``Service.atomic`` is one, so that it does not hide an application's own ``atomic`` in a mixin that is listed later.
+    """
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.__wrapped__, self.__doc__ = function, function.__doc__

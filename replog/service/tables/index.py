@@ -34,7 +34,9 @@ COPY: Final = b"+"
 CHANGED: Final = b"!"
 """Precedes an index's prefix in the key that exists while the index has a second copy."""
 _COMPARABLE: Final = frozenset({str, bytes, int, bool, type(None), UUID, date})
-"""Classes whose equal values have one encoding. Equal datetimes may differ in ``fold``, and a subclass in anything."""
+"""The classes whose equal values have the same encoding, so that a write can compare them without encoding them.
+
+``datetime`` is missing because equal values may differ in ``fold``."""
 
 
 class Duplicate(Rejected):
@@ -172,10 +174,10 @@ class Index(Generic[K, V, _I]):
         return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))  # type: ignore[no-any-return]
 
     def _source(self, frame: Frame) -> bytes | None:
-        """Return what precedes the keys of the entries that cover every row: ``b""``, or ``COPY`` during a migration.
+        """Return the key prefix of the copy that lookups must read: ``b""``, or ``COPY`` while the index is rebuilt.
 
-        Returns None if there are no such entries. That is so before the index's version, and during a migration that
-        began below cluster version 11.
+        Returns None if no copy is complete, so that a lookup must read the table. That is so before the index's version
+        is active, and during a migration that began below cluster version 11.
         """
         if self._since > frame.version:
             return None

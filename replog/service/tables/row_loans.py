@@ -27,9 +27,10 @@ def check_loans(frame: Frame) -> None:
 
 
 def check_overwrite(frame: Frame, stored_key: bytes, new_row: object) -> None:
-    """Raise ``TypeError`` if ``new_row`` derives from the latest copy of a row, but an earlier copy has been changed.
+    """Raise ``TypeError`` if storing ``new_row`` would lose a change that the command made to another copy of the row.
 
-    Only a shared list, set or dict shows where a row comes from. A row that shares none may derive from any copy.
+    For example, a command reads a row, appends to its list, reads the row again and stores that second copy. Only a
+    shared list, set or dict shows which copy ``new_row`` was made from, so a row that shares none is accepted.
     """
     loans = frame.loans.get(stored_key, ())
     if len(loans) < 2 or (parts := set(mutable_ids(new_row))).isdisjoint(mutable_ids(loans[-1][1])):

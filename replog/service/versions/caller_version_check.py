@@ -4,7 +4,8 @@ A request names two versions: that of the caller's class, and the oldest one in 
 The side with the newer code knows what changed, so one of the two numbers always decides. The check runs before the
 method, so a refused command has no effect.
 
-A method can have earlier forms, with ``until``. Each is a method of the last version that it belongs to.
+A *form* is one signature of a method. A form with ``until=3`` serves the callers of versions below 3. A client that
+calls such a form names version 2 in its request, even if its class is newer.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ def declare_versions(layout: Layout) -> None:
 
 
 def compatible_since(layout: Layout, name: str, version: int) -> int:
-    """Return the oldest version from which the types of a method have had only additions up to ``version``."""
+    """Return the oldest version whose callers can use the method ``name`` as ``version`` defines it.
+
+    Between the two versions, the method's types have only gained fields with defaults, or enum and union members.
+    """
     if (name, version) not in layout.compatible_versions:
         layout.compatible_versions[name, version] = _find_compatible_since(layout, name, version)
     return layout.compatible_versions[name, version]
@@ -81,10 +85,11 @@ def check_caller(layout: Layout, method: Method, request: Request, version: int)
 def check_methods(layout: Layout) -> None:
     """Raise ``TypeError`` if a method could take or return a new row class before its migration is activated.
 
-    During that part of a rolling upgrade, old and new nodes must compute the same replies. ``converted_methods`` has
-    covered the row class itself. With another new class, a method would accept and return other bytes than before.
+    Until the activation, old and new nodes must compute the same replies. ``converted_methods`` converts an argument
+    or result that is a whole row. It cannot convert a new class that is nested in the row, such as an ``Address``. A
+    method that used that class would accept and return other bytes than the old code does.
 
-    Also raise it if a form with ``until`` stands for a method that the class of that version does not have.
+    Also raise ``TypeError`` if a form with ``until`` names a method that the ``previous`` class does not have.
     """
     for form in (form for method in layout.methods.values() for form in method.forms() if form.until):
         if form.name not in (earlier := layout.at(form.until - 1)).methods:

@@ -4,7 +4,8 @@ A migration with ``down`` converts a row class in both directions. So replog can
 earlier version: ``up`` converts the rows in the arguments, and ``down`` those in the result. The derived form acts as
 if the service had declared it with ``until``. The values of a ``KV`` or ``Queue`` are converted likewise.
 
-A class that names ``previous`` gets no forms for the migrations from that class, whose methods may differ in any way.
+replog derives no form for the step from a ``previous`` class. That class has its own methods, and nothing says that
+they differ from the new ones only in the row type.
 """
 
 from __future__ import annotations
@@ -69,10 +70,12 @@ class _Migrated(Shape):
 
 
 class ConvertedMethod(Method):
-    """A method as the versions before ``until`` have it. ``parameters`` and ``result`` have those versions' types.
+    """A derived form of a method, which serves the callers of the versions below ``until``.
+
+    ``parameters`` and ``result`` have the old types, which those callers send and expect.
 
     Attributes:
-        converting: The same method, with codecs between those types and the ones of its function.
+        converting: The method that runs. Its codecs apply ``up`` to the arguments and ``down`` to the result.
         argument_tables: The tables whose rows, or values, the arguments hold.
         is_needed: Whether the method uses a type that version ``until`` changes.
     """
@@ -115,7 +118,7 @@ def _union_members(method: Method) -> set[str]:
 
 
 def add_converted_methods(layout: Layout) -> None:
-    """Give each method of a class the forms that its migrations imply, unless that has been done."""
+    """Add a derived form to each method that takes or returns a migrated row. A second call does nothing."""
     if layout.has_converted_methods:
         return
     versions = {one.to for table in layout.tables.values() for one in table._migrations if one.to > layout.first_served}
@@ -139,7 +142,7 @@ def _forms(method: Method, conversions: Mapping[int, Sequence[_Conversion]]) -> 
 
 
 def _conversions(layout: Layout, until: int) -> list[_Conversion]:
-    """Return the types that differ between the version before ``until`` and the class."""
+    """Return the row and value types that a migration to version ``until``, or to a later version, replaces."""
     found, classes = [], []
     for one in _migrated_types(layout):
         if later := [migration for migration in one.migrations if migration.to >= until]:
@@ -168,7 +171,7 @@ def _migrated_types(layout: Layout) -> Iterator[_Conversion]:
 
 
 def _new_class(new: Shape, old: Shape) -> type | None:
-    """Return the record class or enum that ``new`` stands for, unless ``old`` uses it too."""
+    """Return the class of the row type ``new``, if it is a record or enum that the row type ``old`` does not use."""
     if not isinstance(new, (Record, Choice)) or not new.classes or new.name != new.classes[0].__name__:
         return None  # only an annotation that is just a class shows which values are rows
     return None if any(new.classes[0] in part.classes for part in old.walk()) else new.classes[0]

@@ -4,9 +4,9 @@ A client with an earlier record class reads a row, changes it and sends it back.
 with their defaults. So after such a client's command, the node compares the written rows with the stored ones:
 
 - A field with a default can be added without a version. A request therefore lists the caller's optional fields, and
-  the command fails if a row has fewer values of any other field than before.
-- The request of an earlier version passes through a migration's ``up``. The command fails if it replaces a row that
-  ``down`` cannot represent with one that it can.
+  the command fails if it resets a field that is not in that list.
+- A migration can add a field too. The command fails if the stored row has data that ``down`` would lose, and the
+  written row no longer has such data.
 
 Only commands that take the record as an argument are checked. A deletion is never refused.
 """

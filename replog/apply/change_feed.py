@@ -60,7 +60,7 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
     scanned: int
 
 
-class Page(msgspec.Struct, array_like=True, frozen=True):
+class FeedPage(msgspec.Struct, array_like=True, frozen=True):
     """Consecutive rows of a snapshot of the state at ``position``."""
 
     position: Position
@@ -148,7 +148,7 @@ class ChangeFeed:
 
     # --- snapshots ---
 
-    def only_page(self, prefix: bytes, applied_through: Slot, page_bytes: int) -> Page | None:
+    def only_page(self, prefix: bytes, applied_through: Slot, page_bytes: int) -> FeedPage | None:
         """Return all rows with ``prefix`` if they fit in one page, or else None. Call this between two slots."""
         page = _page(self._position(applied_through), self._store.scan(*scan_range(prefix, None, None)), page_bytes)
         return page if page.is_last else None
@@ -164,7 +164,7 @@ class ChangeFeed:
             self._snapshots[number] = _OpenSnapshot(self._position(applied_through), snapshot, snapshot.rows())
         return snapshot is not None
 
-    def next_page(self, number: int, page_bytes: int) -> Page:
+    def next_page(self, number: int, page_bytes: int) -> FeedPage:
         """Return the next page of an open snapshot."""
         opened = self._snapshots[number]
         return _page(opened.position, opened.rows, page_bytes)
@@ -176,7 +176,7 @@ class ChangeFeed:
         return Position(applied_through, self._digest.value[:DIGEST_BYTES])
 
 
-def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: int) -> Page:
+def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: int) -> FeedPage:
     """Take rows up to and including the one that brings the page to ``page_bytes``."""
     taken: list[Write] = []
     size = 0
@@ -184,8 +184,8 @@ def _page(position: Position, rows: Iterator[tuple[bytes, bytes]], page_bytes: i
         taken.append(row)
         size += len(row[0]) + len(row[1]) + WRITE_OVERHEAD_BYTES
         if size >= page_bytes:
-            return Page(position, taken, is_last=False)
-    return Page(position, taken, is_last=True)
+            return FeedPage(position, taken, is_last=False)
+    return FeedPage(position, taken, is_last=True)
 
 
 def _select(writes: list[Write], prefixes: Sequence[bytes]) -> dict[int, list[Write]]:

@@ -105,7 +105,7 @@ class Format:
 
 
 @attrs.frozen
-class Change:
+class ConditionalChange:
     """A membership change that takes effect only if the membership still has ``if_version``."""
 
     if_version: int
@@ -125,7 +125,7 @@ class Join:
         replaces: The members that this node succeeds. Empty if it is an additional member.
     """
 
-    change: Change
+    change: ConditionalChange
     then: Format
     replaces: tuple[NodeId, ...]
 
@@ -230,7 +230,7 @@ def _enter(
     learners = (*(learner for learner in membership.learners if learner not in former), node)
     is_witness = any(one in membership.witnesses for one in former)
     member = Member(node, placement.address, own.incarnation, is_witness)
-    change = Change(membership.version, membership.voters, learners, member)  # B3
+    change = ConditionalChange(membership.version, membership.voters, learners, member)  # B3
     return Join(change, Format(node, membership, genesis, retired), former)
 
 
@@ -254,7 +254,7 @@ def _namesakes(placement: Placement, membership: Membership) -> tuple[NodeId, ..
     )
 
 
-def next_change(placement: Placement, node: NodeId, membership: Membership) -> Change | None:
+def next_change(placement: Placement, node: NodeId, membership: Membership) -> ConditionalChange | None:
     """Return the change that makes a running node the only member with its label: a voter at its configured address.
 
     Returns None if it is that already, or if it is not a member with a labelled directory. The leader refuses the
@@ -265,10 +265,10 @@ def next_change(placement: Placement, node: NodeId, membership: Membership) -> C
         return None
     if own.address != placement.address:  # a separate step, because the leader may need the address to reach a learner
         moved = msgspec.structs.replace(own, address=placement.address)
-        return Change(membership.version, membership.voters, membership.learners, moved)
+        return ConditionalChange(membership.version, membership.voters, membership.learners, moved)
     namesakes = _namesakes(placement, membership)
     voters = tuple(sorted({*membership.voters}.difference(namesakes) | {node}))
     learners = tuple(learner for learner in membership.learners if learner not in namesakes)
     if (voters, learners) == (membership.voters, membership.learners):
         return None
-    return Change(membership.version, voters, learners, own)
+    return ConditionalChange(membership.version, voters, learners, own)

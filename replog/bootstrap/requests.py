@@ -22,7 +22,7 @@ from replog.wire.client_messages import Status, StatusRequest
 from replog.wire.codec import FrameError
 from replog.wire.status import NodeStatus, decode_status
 
-from .decision import Answer, Candidate, Change, NoAnswer, Placement, Running
+from .decision import Answer, Candidate, ConditionalChange, NoAnswer, Placement, Running
 
 CANDIDATE_PART: Final = "candidate"
 """The ``StatusRequest.part`` that a candidate answers with a ``Candidate``. A running node sends its usual status."""
@@ -82,7 +82,7 @@ def _running(status: NodeStatus) -> Running:
     )
 
 
-async def request_change(change: Change, endpoints: Sequence[str], tls: TlsOptions) -> str:
+async def request_change(change: ConditionalChange, endpoints: Sequence[str], tls: TlsOptions) -> str:
     """Request a membership change. Return "" if it is committed, and otherwise the reason why that is not known."""
     member, name = change.member, node_name(change.member.node)
     try:

@@ -60,9 +60,9 @@ def caller_of(request: Request, role: str = "") -> Caller:
     """Return the caller that the gateway has authenticated. Raise a problem if they lack ``role``."""
     caller: Caller = request.scope[SCOPE_KEY]
     if role and role not in caller.roles:
-        raise lacks_role(caller, role)
+        raise missing_role_error(caller, role)
     return caller
 
 
-def lacks_role(caller: Caller, role: str) -> Problem:
+def missing_role_error(caller: Caller, role: str) -> Problem:
     return Problem(Kind.FORBIDDEN, f"this request needs the role {role}, which the caller {caller.name!r:.100} lacks")

@@ -16,7 +16,7 @@ from replog.service.tools.json import json_form
 from replog.service.tools.queries.gateway_queries import Answer, Encoded, Refusal, Rejection, Result
 from replog.service.values.value_codecs import unpack
 
-from .callers import Caller, lacks_role
+from .callers import Caller, missing_role_error
 from .connection import ClusterConnection
 from .problems import Kind, Problem
 
@@ -56,7 +56,7 @@ class Calls:
             case Rejection():
                 raise Problem(Kind.REJECTED, answer.message, name=answer.name, args=answer.args, fields=answer.fields)
             case Refusal(reason="forbidden"):
-                raise lacks_role(caller, _ROLES[answer.message])
+                raise missing_role_error(caller, _ROLES[answer.message])
             case Refusal(reason="invalid"):
                 raise Problem(Kind.INVALID_ARGUMENTS, answer.message, pointer=answer.pointer)
         assert isinstance(answer, Refusal), answer

@@ -61,7 +61,7 @@ Planner = Callable[[Members], Plan]
 
 
 @attrs.frozen
-class Change:
+class PlannedChange:
     """A planned membership change, with the members before and after it."""
 
     before: Members
@@ -85,7 +85,7 @@ def seconds_left(deadline_s: float) -> float:
 
 async def submit_change(
     client: Client, plan: Planner, *, timeout_s: float, if_version: int | None = None, is_dry_run: bool = False
-) -> Change:
+) -> PlannedChange:
     """Submit a membership change. After a concurrent change, plan again from the new members.
 
     Args:
@@ -104,7 +104,7 @@ async def submit_change(
         before = await client.members(timeout=seconds_left(deadline_s))
         planned = plan(before)
         if planned.is_so(before):
-            return Change(before, before, planned)
+            return PlannedChange(before, before, planned)
         try:
             after = await client.change_members(
                 planned.voters,
@@ -123,9 +123,9 @@ async def submit_change(
         except OutcomeUnknown:  # planning again could apply the change twice, or undo a later one
             if if_version or (found := await _members_if_done(client, plan, deadline_s)) is None:
                 raise
-            return Change(before, found, planned)
+            return PlannedChange(before, found, planned)
         else:
-            return Change(before, after, planned)
+            return PlannedChange(before, after, planned)
     raise AssertionError(ATTEMPTS_MAX)
 
 
@@ -158,7 +158,7 @@ async def check_vacant(node: str, address: str, members: Members, *, timeout_s: 
         raise Refused(f"member {found} already answers at {address}; give {node} an address of its own.")
 
 
-async def wait_until_retired(client: Client, change: Change, *, timeout_s: float) -> None:
+async def wait_until_retired(client: Client, change: PlannedChange, *, timeout_s: float) -> None:
     """Wait until the removed nodes may be stopped and wiped (M9).
 
     Raises:

@@ -15,7 +15,7 @@ from typing import Protocol
 import attrs
 
 
-class Holder(Protocol):
+class BudgetUser(Protocol):
     """The interface that a ``MemoryBudget`` needs from a link."""
 
     @property
@@ -39,7 +39,7 @@ class MemoryBudget:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._shares: dict[Holder, _Share] = {}
+        self._shares: dict[BudgetUser, _Share] = {}
         self.held_bytes = 0
         self.links_closed = 0
 
@@ -47,7 +47,7 @@ class MemoryBudget:
     def is_tight(self) -> bool:
         return self.held_bytes > self._bytes_max // 2
 
-    def hold(self, link: Holder, held_bytes: int) -> None:
+    def hold(self, link: BudgetUser, held_bytes: int) -> None:
         """Record how many buffered bytes ``link`` holds.
 
         If the shared budget is then exceeded, the links that hold the most are closed, possibly including ``link``.
@@ -64,7 +64,7 @@ class MemoryBudget:
         while self.held_bytes > self._bytes_max and len(self._shares) > 1:  # a sole link has its own limits
             self._close(max(self._shares, key=lambda other: self._shares[other].held_bytes))
 
-    def forget(self, link: Holder) -> None:
+    def forget(self, link: BudgetUser) -> None:
         """Stop accounting for ``link``."""
         share = self._shares.pop(link, None)
         if share is not None:
@@ -76,14 +76,14 @@ class MemoryBudget:
             for link in list(self._local_state()):
                 self._close(link)
 
-    def _local_state(self) -> Iterator[Holder]:
+    def _local_state(self) -> Iterator[BudgetUser]:
         for link, share in self._shares.items():
             moved_bytes = link.bytes_sent + link.bytes_received
             if moved_bytes == share.moved_bytes:
                 yield link
             share.moved_bytes = moved_bytes
 
-    def _close(self, link: Holder) -> None:
+    def _close(self, link: BudgetUser) -> None:
         self.links_closed += 1
         self.forget(link)
         link.close()

@@ -27,7 +27,7 @@ Reply = TypeVar("Reply", bound=NodeMessage)
 
 
 @attrs.frozen(kw_only=True)
-class Answer(Generic[Reply]):
+class RpcResult(Generic[Reply]):
     """The result of a request to one node.
 
     Attributes:
@@ -54,7 +54,7 @@ async def ask(
     tls: TlsChoice | Credentials = None,
     cluster: bytes = b"",
     wire_version: int = BASE_WIRE_VERSION,
-) -> Answer[Reply]:
+) -> RpcResult[Reply]:
     """Send one request to the node at ``address`` and return the first reply of a ``wanted`` type.
 
     Network and node failures are reported in the result and are not raised. So is a malformed address, because a node
@@ -88,7 +88,7 @@ async def ask(
     if connection.refusal is not None:
         problem, is_refusal = connection.refusal.reason, True
     code = connection.refusal.code if connection.refusal else ""
-    return Answer(
+    return RpcResult(
         address=address, welcome=connection.welcome, reply=reply, problem=problem, code=code, is_refusal=is_refusal
     )
 

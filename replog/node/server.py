@@ -30,7 +30,7 @@ from replog.apply.execution.traceback_log import TracebackLog
 from replog.errors import leaves
 from replog.net.memory_budget import MemoryBudget
 from replog.net.reactor import trio_reactor
-from replog.net.rpc import Answer, ask
+from replog.net.rpc import RpcResult, ask
 from replog.paxos.ballot import node_name
 from replog.paxos.replica import Replica
 from replog.process.boot import boot_id
@@ -468,7 +468,7 @@ class Node:
         return trio.current_time() - self._began_s
 
 
-async def _request_watermark(trust: TlsPolicy, address: str) -> Answer[Status]:
+async def _request_watermark(trust: TlsPolicy, address: str) -> RpcResult[Status]:
     return await ask(
         address, StatusRequest(1, "memory"), Status, timeout_s=ASKED_WITHIN_S, tls=trust.client_credentials
     )

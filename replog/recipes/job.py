@@ -51,7 +51,7 @@ class Job(Generic[T]):
 
 
 @attrs.frozen
-class Term:
+class LeasePeriod:
     """How long a worker may keep a job, counted from when it sent its command.
 
     Attributes:
@@ -72,5 +72,5 @@ class Grant:
 
     id: int
     attempt: int
-    term: Term
+    term: LeasePeriod
     row: bytes

@@ -30,7 +30,7 @@ from replog.state_machine import version_range
 
 from .checkers.linearizability import History, judge
 from .checkers.protocol import ProtocolChecker, Violation, ViolationFound
-from .clients.client import Client, ClientParameters
+from .clients.client import ClientParameters, SimulatedClient
 from .clients.repairer import REPAIRER, Repairer
 from .clients.session_hijacker import SessionHijacker
 from .clients.subscriber import Subscriber
@@ -184,7 +184,7 @@ class Simulation:
     def _create_clients(self, parameters: ClientParameters) -> None:
         random = self.scheduler.stream("clients")
         self.clients = [
-            Client(number, self.scheduler, self.hosts, self.history, self.workload, parameters)
+            SimulatedClient(number, self.scheduler, self.hosts, self.history, self.workload, parameters)
             for number in range(random.randint(2, 4))
         ]
         if self._has_repairs:

@@ -13,13 +13,13 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from replog.client.core.connection_state import TRANSITIONS, Event, State
+from replog.client.core.connection_state import TRANSITIONS, Event, Phase
 
 from .imports import ROOT, files, module_of
 
 PAGE = ROOT / "docs/internals/architecture.md"
 PACKAGES_HEAD = "| package | purpose |\n|---|---|\n"
-CONNECTION_HEAD = f"| event | {' | '.join(f'`{state.name}`' for state in State)} |\n|---{'|---' * len(State)}|\n"
+CONNECTION_HEAD = f"| event | {' | '.join(f'`{state.name}`' for state in Phase)} |\n|---{'|---' * len(Phase)}|\n"
 _FIRST_SENTENCE = re.compile(r"(.+?[.?!])(\s|$)", re.DOTALL)
 
 
@@ -41,9 +41,9 @@ def packages_table() -> str:
 
 def connection_table() -> str:
     """Return the client connection's transition table. An empty cell means that the event cannot occur."""
-    rows = [["", *(state.value for state in State)]]
+    rows = [["", *(state.value for state in Phase)]]
     for event in Event:
-        follows = [TRANSITIONS[state].get(event) for state in State]
+        follows = [TRANSITIONS[state].get(event) for state in Phase]
         rows.append([f"`{event.name}`: {event.value}", *(f"`{state.name}`" if state else "" for state in follows)])
     return CONNECTION_HEAD + "".join(f"| {' | '.join(row)} |\n" for row in rows)
 

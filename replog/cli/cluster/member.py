@@ -18,7 +18,7 @@ from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, Wh
 from replog.cli_kit.printing import done, note, print_json, print_text
 from replog.errors import ConfigError, Refused, ReplogError, Unavailable
 from replog.joining.membership_changes import (
-    Change,
+    PlannedChange,
     Planner,
     adding,
     check_vacant,
@@ -294,7 +294,7 @@ def _run(
     if if_version is not None and if_version < 1:
         raise ConfigError(f"--if-version must be at least 1, not {if_version}; `replog member list` shows the version.")
 
-    async def change() -> Change:
+    async def change() -> PlannedChange:
         deadline = Deadline.in_seconds(timeout_s)
         for node, address in checked.items():
             await _check_reachable(node, address, deadline)
@@ -395,7 +395,7 @@ def _print_members(members: Members, report: ClusterReport) -> None:
         print_text(removed_text(report.membership))
 
 
-def print_change(change: Change, *, is_dry_run: bool = False, is_json: bool = False) -> None:
+def print_change(change: PlannedChange, *, is_dry_run: bool = False, is_json: bool = False) -> None:
     """Print the membership after a change, or the membership that a dry run would produce."""
     before, after, planned = change.before, change.after, change.planned
     would_be = attrs.evolve(

@@ -54,7 +54,7 @@ def check(
         file: A file written by `replog schema dump`. Without it, the command asks the cluster.
         state_machine: The new code.
     """
-    from replog.service.tools.schema_report.comparison import Change
+    from replog.service.tools.schema_report.comparison import SchemaChange
     from replog.service.tools.schema_report.report import Report, compare
 
     source = "the cluster" if file is None else str(file)
@@ -64,7 +64,9 @@ def check(
     except ConfigError as error:
         if not _is_refused_declaration(error.__cause__):
             raise
-        report = Report([Change("missing", f"service {state_machine}", "is refused", f"{error.__cause__}.")], [], [])
+        report = Report(
+            [SchemaChange("missing", f"service {state_machine}", "is refused", f"{error.__cause__}.")], [], []
+        )
     else:
         if deployed is not None:
             report = compare(layout, _of_same_service(deployed, layout, source))

@@ -10,8 +10,7 @@ import anyio
 from replog.client.arguments import address_checked, node_number, payload_checked, timeout_checked
 from replog.client.core.reads import Answer, query_failed
 from replog.errors import CommandTooLarge, NotAllowed, OutcomeUnknown, Refused, Unavailable
-from replog.net.rpc import Answer as NodeAnswer
-from replog.net.rpc import Reply, ask
+from replog.net.rpc import Reply, RpcResult, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
 from replog.wire.client_messages import (
     NOT_ALLOWED,
@@ -279,7 +278,7 @@ async def ask_transfer(
         ValueError: ``target``, ``address`` or ``timeout`` is invalid.
     """
     question = TransferRequest(1, node_number(target))
-    answer: NodeAnswer[TransferAnswer | NotLeader]
+    answer: RpcResult[TransferAnswer | NotLeader]
     answer = await ask(
         address_checked(address, "address"),
         question,
@@ -298,7 +297,7 @@ async def ask_transfer(
             raise Refused(f"the leader refused to transfer leadership: {reason}")
 
 
-def _reply(answer: NodeAnswer[Reply]) -> Reply:
+def _reply(answer: RpcResult[Reply]) -> Reply:
     if answer.code == NOT_ALLOWED:
         raise NotAllowed(f"{answer.address} refused the request: {answer.problem}")
     if answer.code == TOO_LARGE:

@@ -17,7 +17,7 @@ import attrs
 
 from replog.net.dial import split_advertised_address
 from replog.net.resolver import NAMES
-from replog.net.rpc import Answer, ask
+from replog.net.rpc import RpcResult, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
 from replog.paxos.ballot import NODE_MAX, NodeId, node_name, parse_node
 from replog.paxos.cluster_identity import UNKNOWN, Lineage
@@ -171,7 +171,7 @@ def _separate_namesakes(views: Sequence[_PollResult]) -> Sequence[_PollResult]:
     return [attrs.evolve(view, cluster_id=_NAMESAKE) if view in foreign else view for view in views]
 
 
-def _view(answer: Answer[Status]) -> _PollResult:
+def _view(answer: RpcResult[Status]) -> _PollResult:
     status, problem = None, answer.problem
     if answer.reply is not None:
         try:

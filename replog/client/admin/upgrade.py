@@ -12,7 +12,7 @@ import attrs
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, describe_range
 from replog.errors import NotAllowed, OutcomeUnknown, Refused, Unavailable
-from replog.net.rpc import Answer, ask
+from replog.net.rpc import RpcResult, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
 from replog.paxos.ballot import NodeId, node_name
 from replog.state_machine import VERSION_MAX
@@ -373,7 +373,7 @@ class _LeaderFinder:
         self.old_release = ""
         for address in tuple(self._addresses):
             timeout_s = min(_ANSWER_TIMEOUT_S, max(deadline_s - anyio.current_time(), _POLL_INTERVAL_S))
-            answer: Answer[UpgradeAnswer | NotLeader] = await ask(
+            answer: RpcResult[UpgradeAnswer | NotLeader] = await ask(
                 address,
                 request,
                 UpgradeAnswer,
@@ -390,7 +390,7 @@ class _LeaderFinder:
             self._learn(answer)
         return None
 
-    def _learn(self, answer: Answer[UpgradeAnswer | NotLeader]) -> None:
+    def _learn(self, answer: RpcResult[UpgradeAnswer | NotLeader]) -> None:
         if answer.code == NOT_ALLOWED:
             raise NotAllowed(f"{answer.address} refused the request: {answer.problem}")
         self.problem = "the cluster has no leader" if answer.reply else f"{answer.address}: {answer.problem}"

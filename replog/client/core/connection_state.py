@@ -22,7 +22,7 @@ _USELESS = frozenset({Refusal.NOT_LEADER.value, NO_STATE})
 """Refusal codes which mean that the node cannot serve any read."""
 
 
-class State(enum.Enum):
+class Phase(enum.Enum):
     """The state of a client's connection."""
 
     IDLE = "no call is waiting, and there is no connection"
@@ -46,23 +46,23 @@ class Event(enum.Enum):
     LEFT = "the program closes the client"
 
 
-TRANSITIONS: dict[State, dict[Event, State]] = {
-    State.IDLE: {Event.WANTED: State.DIALING, Event.LEFT: State.CLOSED},
-    State.DIALING: {Event.GREETED: State.SERVED, Event.UNREACHED: State.RESTING, Event.LEFT: State.CLOSED},
-    State.SERVED: {
-        Event.LEADS: State.SERVED,
-        Event.SENT_AWAY: State.LEADERLESS,
-        Event.LOST: State.RESTING,
-        Event.LEFT: State.CLOSED,
+TRANSITIONS: dict[Phase, dict[Event, Phase]] = {
+    Phase.IDLE: {Event.WANTED: Phase.DIALING, Event.LEFT: Phase.CLOSED},
+    Phase.DIALING: {Event.GREETED: Phase.SERVED, Event.UNREACHED: Phase.RESTING, Event.LEFT: Phase.CLOSED},
+    Phase.SERVED: {
+        Event.LEADS: Phase.SERVED,
+        Event.SENT_AWAY: Phase.LEADERLESS,
+        Event.LOST: Phase.RESTING,
+        Event.LEFT: Phase.CLOSED,
     },
-    State.LEADERLESS: {
-        Event.LEADS: State.SERVED,
-        Event.SENT_AWAY: State.LEADERLESS,
-        Event.LOST: State.RESTING,
-        Event.LEFT: State.CLOSED,
+    Phase.LEADERLESS: {
+        Event.LEADS: Phase.SERVED,
+        Event.SENT_AWAY: Phase.LEADERLESS,
+        Event.LOST: Phase.RESTING,
+        Event.LEFT: Phase.CLOSED,
     },
-    State.RESTING: {Event.RESTED: State.IDLE, Event.LEFT: State.CLOSED},
-    State.CLOSED: {event: State.CLOSED for event in Event if event is not Event.WANTED},
+    Phase.RESTING: {Event.RESTED: Phase.IDLE, Event.LEFT: Phase.CLOSED},
+    Phase.CLOSED: {event: Phase.CLOSED for event in Event if event is not Event.WANTED},
 }
 """The next state, by current state and event. A missing entry is a bug in the client.
 
@@ -80,7 +80,7 @@ class Connection:
     """
 
     def __init__(self, endpoints: Endpoints, options: ClientOptions, random: random_module.Random) -> None:
-        self._enter(State.IDLE)
+        self._enter(Phase.IDLE)
         self.address = ""
         """The address of the current or most recent connection."""
         self.reconnects = 0
@@ -98,10 +98,10 @@ class Connection:
         self._patience = AdaptiveTimeout(options)
         self._silence = IdleDetector(options, self._patience)
 
-    def _enter(self, state: State) -> None:
+    def _enter(self, state: Phase) -> None:
         self.state = state
-        self.is_linked = state in (State.SERVED, State.LEADERLESS)
-        self.is_closed = state is State.CLOSED
+        self.is_linked = state in (Phase.SERVED, Phase.LEADERLESS)
+        self.is_closed = state is Phase.CLOSED
 
     def _move(self, event: Event) -> None:
         moves = TRANSITIONS[self.state]
@@ -145,7 +145,7 @@ class Connection:
         if message.leader and message.leader == self._node:
             self._move(Event.LEADS)
             return False
-        if self.state is not State.LEADERLESS:
+        if self.state is not Phase.LEADERLESS:
             self._leaderless_since_s = now_s
         self._move(Event.SENT_AWAY)
         address = self._awaited = message.address
@@ -187,7 +187,7 @@ class Connection:
 
     def judge(self, flow: ConnectionByteCounters, now_s: float, *, is_waiting: bool) -> Verdict:
         """Decide whether to keep waiting for the connected node, ping it, or disconnect. Call this periodically."""
-        if self.state is State.LEADERLESS:
+        if self.state is Phase.LEADERLESS:
             if self._awaited not in ("", self.address) and not self._endpoints.failed_lately(self._awaited, now_s):
                 self._endpoints.prefer(self._awaited)
                 return Verdict.LEAVE
@@ -206,8 +206,8 @@ class Connection:
 
     def situation(self) -> str:
         """Describe the state of the connection, for a timeout error message."""
-        if self.state is State.SERVED:
+        if self.state is Phase.SERVED:
             return f"Connected to {self.address}, which has not answered yet."
-        if self.state is State.LEADERLESS:
+        if self.state is Phase.LEADERLESS:
             return f"Connected to {self.address}, which waits for a leader to be elected."
         return self._endpoints.situation()

@@ -16,7 +16,7 @@ from replog.apply.outcomes import Replies
 from replog.apply.repairs import RowRepair, decode_repair
 from replog.apply.submission_format import Repairs
 from replog.node.event_log import EventLog
-from replog.node.interface.authorization import Caller
+from replog.node.interface.authorization import ConnectedClient
 
 _PROPOSED_REPAIRS_MAX: Final = 1024
 """A repair that a new leader has dropped never gets a reply, so the oldest ones are forgotten."""
@@ -31,7 +31,7 @@ class Audit:
         """The time of the current driver iteration. Reading no clock keeps the audit events the same when a recording
         is replayed.
         """
-        self._readers: WeakSet[Caller] = WeakSet()
+        self._readers: WeakSet[ConnectedClient] = WeakSet()
         self._refused: set[tuple[str | int, str]] = set()
         """The pairs of tenant and request type that were refused in the current second."""
         self._second = 0
@@ -40,14 +40,14 @@ class Audit:
         self.proposed_repairs: dict[tuple[int, int], dict[str, Any]] = {}
         """The log fields of the repairs that this node proposed and has not applied, by session and sequence number."""
 
-    def on_asked(self, caller: Caller, what: str, reason: str, **facts: Any) -> None:
+    def on_asked(self, caller: ConnectedClient, what: str, reason: str, **facts: Any) -> None:
         """Log an administrative request as done, or as refused if ``reason`` is not empty."""
         if reason:
             self.on_refused(caller, what, reason)
         else:
             self._log.info("audit_done", who=caller.who, what=what, other=caller.link.peer_address, **facts)
 
-    def on_change_proposed(self, caller: Caller, version: int) -> None:
+    def on_change_proposed(self, caller: ConnectedClient, version: int) -> None:
         """Log who asked for a membership change when it is proposed, in case this node crashes before the commit."""
         facts = {"who": caller.who, "what": "change_members", "other": caller.link.peer_address, "version": version}
         self.proposed_change = facts
@@ -59,7 +59,7 @@ class Audit:
         self._log.info("audit_done", **self.proposed_change)
         self.proposed_change = None
 
-    def on_repairs_proposed(self, caller: Caller, repairs: Repairs) -> None:
+    def on_repairs_proposed(self, caller: ConnectedClient, repairs: Repairs) -> None:
         """Log who asked for each repair when it is proposed, in case this node crashes before the commit."""
         for sequence, payload in enumerate(repairs.payloads, repairs.first_sequence):
             facts = {"who": caller.who, **_repair_facts(payload), "other": caller.link.peer_address}
@@ -81,13 +81,13 @@ class Audit:
                 else:
                     self._log.info("audit_done", **facts, slot=message.slot)
 
-    def on_state_read(self, caller: Caller) -> None:
+    def on_state_read(self, caller: ConnectedClient) -> None:
         """Log a snapshot download once per connection, although it takes many chunk requests."""
         if caller not in self._readers:
             self._readers.add(caller)
             self.on_asked(caller, "read_state", "")
 
-    def on_refused(self, caller: Caller, what: str, reason: str) -> None:
+    def on_refused(self, caller: ConnectedClient, what: str, reason: str) -> None:
         """Log a request that was refused for a missing role, a rate limit or an invalid argument."""
         if (second := int(self.now_s)) != self._second:
             self._second = second

@@ -48,7 +48,7 @@ class ClientInbox:
         self.count = 0
         """The number of queued events."""
         self.tenants: dict[int, Hashable] = {}
-        """The tenant of each connection (see ``authorization.Caller``); read-only for callers."""
+        """The tenant of each connection (see ``authorization.ConnectedClient``); read-only for callers."""
 
     def put(self, event: ClientEvent) -> None:
         """Append an event to its tenant's queue."""

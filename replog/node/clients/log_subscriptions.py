@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable
 import attrs
 
 from replog.apply.metadata import Restored
-from replog.node.interface.authorization import Caller
+from replog.node.interface.authorization import ConnectedClient
 from replog.node.interface.client_link import Attempt, ClientLink, SendToClient
 from replog.paxos.ballot import Slot
 from replog.paxos.messages import AcceptedSlot
@@ -73,7 +73,7 @@ class LogSubscriptions:
         if not self._subscriptions:
             self.are_any, self._leaderless_since_s = False, None
 
-    def follow(self, caller: Caller, message: Follow, credit_max: int) -> None:
+    def follow(self, caller: ConnectedClient, message: Follow, credit_max: int) -> None:
         """Start streaming the log to a client, or add flow-control credit to its existing subscription."""
         subscription = self._subscriptions.get(caller.link)
         if subscription is None:

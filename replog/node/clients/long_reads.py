@@ -17,7 +17,7 @@ from typing import Final
 
 import attrs
 
-from replog.node.interface.authorization import Caller
+from replog.node.interface.authorization import ConnectedClient
 from replog.node.interface.client_link import ClientLink
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.shared.outbox import Size
@@ -39,7 +39,7 @@ _READ_BYTES: Final = 256
 
 @attrs.define(eq=False)
 class _LongRead:
-    caller: Caller
+    caller: ConnectedClient
     read_id: int
     """The id that the client gave to the read."""
     request: bytes
@@ -96,7 +96,7 @@ class LongReads:
         """Return whether a read is waiting or running here. Any thread may call this."""
         return (link, read_id) in self._reads
 
-    def add(self, caller: Caller, read_id: int, request: bytes) -> None:
+    def add(self, caller: ConnectedClient, read_id: int, request: bytes) -> None:
         """Queue a read whose query was interrupted."""
         link = caller.link
         if self._is_stopped:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import attrs
 
 from replog.histogram import Histogram
-from replog.node.interface.authorization import Caller
+from replog.node.interface.authorization import ConnectedClient
 from replog.node.interface.client_link import Attempt, ClientLink, SendToClient
 from replog.paxos.effects import ReadReady, Refusal
 from replog.wire.client_messages import BEHIND, Query, QueryAnswers, QueryRefused
@@ -58,7 +58,7 @@ def size_of_requests(message: Query) -> int:
 class _PendingRead:
     """The reads of one ``Query`` message, and the number answered so far."""
 
-    caller: Caller
+    caller: ConnectedClient
     message: Query
     weight_bytes: int
     received_at_s: float
@@ -157,7 +157,7 @@ class ClientReads:
             return False
         return min_slot <= applier.applied_through <= applier.verified_through
 
-    def begin(self, caller: Caller, message: Query, now_s: float) -> int:
+    def begin(self, caller: ConnectedClient, message: Query, now_s: float) -> int:
         """Register a linearizable read, and return its id."""
         self._next_id += 1
         self._pending[self._next_id] = self._reserve(caller, message, now_s)
@@ -254,11 +254,11 @@ class ClientReads:
                 if (read := self._pending.get(read_id)) is not None:
                     self.confirming_us.add(int(1e6 * (now_s - read.received_at_s)))
 
-    def answer_soon(self, caller: Caller, message: Query, now_s: float = 0.0) -> None:
+    def answer_soon(self, caller: ConnectedClient, message: Query, now_s: float = 0.0) -> None:
         """Queue a stale read. It is answered once its ``min_slot`` is applied and its connection has buffer space."""
         self._put_due_or_early(self._reserve(caller, message, now_s))
 
-    def _reserve(self, caller: Caller, message: Query, now_s: float) -> _PendingRead:
+    def _reserve(self, caller: ConnectedClient, message: Query, now_s: float) -> _PendingRead:
         weight_bytes = self._quota.weight(size_of_requests(message))
         read = _PendingRead(caller, message, weight_bytes, now_s)
         if message.min_slot or message.is_local:

@@ -6,7 +6,7 @@ from typing import Final
 
 from replog.apply.outcomes import SubmissionRefused
 from replog.apply.submission_format import MalformedSubmission, decode_submission, first_sequence_of
-from replog.node.interface.authorization import GIVEN, Caller, Role
+from replog.node.interface.authorization import GIVEN, ConnectedClient, Role
 from replog.paxos.effects import Refusal
 from replog.wire.client_messages import (
     ChangeMembersRequest,
@@ -60,7 +60,7 @@ def refusal_of(message: ClientMessage, code: str, reason: str) -> NodeMessage:
             return RequestRefused(0, code, reason)
 
 
-def lacking(caller: Caller, role: Role | None) -> str:
+def lacking(caller: ConnectedClient, role: Role | None) -> str:
     """Return an error text that names the role that the caller needs."""
     giver = "[access] in the nodes' configuration" if role in GIVEN else "a node's certificate"
     return f"{caller.who} lacks the role {role}, which {giver} gives"

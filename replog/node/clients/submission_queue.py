@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from replog.apply.submission_format import Submission
-from replog.node.interface.authorization import Caller
+from replog.node.interface.authorization import ConnectedClient
 from replog.paxos.replica import Replica
 from replog.paxos.replication.proposer import Role
 from replog.wire.client_messages import Submit
@@ -36,7 +36,7 @@ _COMMAND_COST: Final = 100
 _UNAPPLIED_SLOTS_MAX: Final = 1
 """No new round starts while more chosen slots than this are waiting to be applied."""
 
-SubmitToCore = Callable[[Caller, Submit, Submission], None]
+SubmitToCore = Callable[[ConnectedClient, Submit, Submission], None]
 """Passes a submission to the core, and reports a refusal to the client."""
 
 
@@ -56,7 +56,7 @@ class SubmissionQueue:
         self._replica = replica
         self._quota = quota
         self._submit = submit
-        self.queue: FairQueue[tuple[Caller, Submit, Submission, int]] = FairQueue()
+        self.queue: FairQueue[tuple[ConnectedClient, Submit, Submission, int]] = FairQueue()
         """The submissions that are held back; read-only for callers."""
         self._round_cost = _ROUND_COST_FIRST
         self._left = 0 if is_founding() else self._round_cost
@@ -70,7 +70,7 @@ class SubmissionQueue:
         if is_paused:
             self._left = 0
 
-    def put(self, caller: Caller, message: Submit, submission: Submission, count: int) -> None:
+    def put(self, caller: ConnectedClient, message: Submit, submission: Submission, count: int) -> None:
         """Pass a submission of ``count`` commands to the Paxos core, or queue it if the core has enough work.
 
         The core is given a limited amount of work at a time, called a round.

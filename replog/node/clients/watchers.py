@@ -23,7 +23,7 @@ from typing import Final
 
 import attrs
 
-from replog.apply.change_feed import WRITE_OVERHEAD_BYTES, Page, Position, Write
+from replog.apply.change_feed import WRITE_OVERHEAD_BYTES, FeedPage, Position, Write
 from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import ChangeFeedPort
 from replog.node.interface.client_link import ClientLink, SendToClient
@@ -440,7 +440,7 @@ class Watchers:
                 is_spent = self._turn_bytes >= TURN_BYTES or is_over()
         return False
 
-    def _first_page(self, watcher: _Watcher, now_s: float, may_open: bool) -> Page | None:
+    def _first_page(self, watcher: _Watcher, now_s: float, may_open: bool) -> FeedPage | None:
         """Begin a watcher's snapshot, or return None if it must wait. A snapshot of one page needs no LMDB reader."""
         applied_through = self._position.applied_through
         page = (
@@ -462,10 +462,10 @@ class Watchers:
         watcher.is_large = False
         return page
 
-    def _next_page(self, watcher: _Watcher) -> Page:
+    def _next_page(self, watcher: _Watcher) -> FeedPage:
         return self._feed.next_page(watcher.number, self._options.watch_page_bytes)
 
-    def _send_page(self, watcher: _Watcher, page: Page, through: Slot, *, is_first: bool) -> None:
+    def _send_page(self, watcher: _Watcher, page: FeedPage, through: Slot, *, is_first: bool) -> None:
         position = watcher.position = page.position
         if page.is_last:
             self._close_snapshot(watcher)

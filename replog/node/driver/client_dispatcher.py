@@ -22,7 +22,7 @@ from replog.node.clients.submission_queue import SubmissionQueue
 from replog.node.clients.watchers import Watchers
 from replog.node.deploys.upgrades import Upgrades
 from replog.node.event_log import EventLog
-from replog.node.interface.authorization import Caller, Role, role_for
+from replog.node.interface.authorization import ConnectedClient, Role, role_for
 from replog.node.interface.client_link import ClientLink
 from replog.node.interface.events import ChangeMembers, ClientMessages, ClientOpened
 from replog.node.interface.io_ports import ClientPort
@@ -117,7 +117,7 @@ class ClientDispatcher:
         self._handed_over_s = -math.inf
         self.inbox = ClientInbox(quota)
         """The client events that ``serve`` has yet to handle. The driver appends to it."""
-        self._callers: dict[int, Caller] = {}
+        self._callers: dict[int, ConnectedClient] = {}
         self.submissions = 0
         self.refusals: Counter[str] = Counter()
         """The number of rejected submissions, by reason code."""
@@ -171,7 +171,7 @@ class ClientDispatcher:
     def _on_opened(self, event: ClientOpened) -> None:
         link = self._client_port.find(event.client)
         if link is not None:
-            self._callers[event.client] = Caller(link, event.name, event.roles, event.wire_version)
+            self._callers[event.client] = ConnectedClient(link, event.name, event.roles, event.wire_version)
             self._clients.open(link)
 
     def _on_closed(self, client: int) -> None:
@@ -203,7 +203,7 @@ class ClientDispatcher:
                 return messages[position:]
         return []
 
-    def _answer(self, caller: Caller, message: ClientMessage, now_s: float) -> None:
+    def _answer(self, caller: ConnectedClient, message: ClientMessage, now_s: float) -> None:
         link, clients = caller.link, self._clients
         match message:
             case Query():
@@ -250,7 +250,7 @@ class ClientDispatcher:
 
     # --- rejections ---
 
-    def _permitted(self, caller: Caller, messages: list[ClientMessage]) -> list[ClientMessage]:
+    def _permitted(self, caller: ConnectedClient, messages: list[ClientMessage]) -> list[ClientMessage]:
         """Return the messages that the caller's roles permit, and send a refusal for each of the others."""
         permitted: list[ClientMessage] = []
         for message in messages:
@@ -260,7 +260,7 @@ class ClientDispatcher:
                 self._refuse(caller, message, NOT_ALLOWED, lacking(caller, role_for(message)))
         return permitted
 
-    def _needs_no_write_role(self, caller: Caller, message: ClientMessage) -> bool:
+    def _needs_no_write_role(self, caller: ConnectedClient, message: ClientMessage) -> bool:
         """Return whether the message is a submission that the caller may make without the write role.
 
         Closing a session that this node knows to be open or closed needs only the session's secret. Otherwise a client
@@ -272,12 +272,14 @@ class ClientDispatcher:
             return True
         return isinstance(submission, CloseSession) and self._jobs.is_open(submission) is not None
 
-    def _refuse(self, caller: Caller, message: ClientMessage, code: str, reason: str, what: str = "") -> None:
+    def _refuse(self, caller: ConnectedClient, message: ClientMessage, code: str, reason: str, what: str = "") -> None:
         self.refusals[code] += type(message) is Submit
         self._audit.on_refused(caller, what or type(message).__name__, reason)
         self._clients.enqueue(caller.link, refusal_of(message, code, reason))
 
-    def _is_rate_limited(self, caller: Caller, message: Submit | Query | WatchStart, count: int, now_s: float) -> bool:
+    def _is_rate_limited(
+        self, caller: ConnectedClient, message: Submit | Query | WatchStart, count: int, now_s: float
+    ) -> bool:
         """Return whether the request exceeds the caller's rate limit, and send a refusal if it does."""
         if not self._rates.are_limited:
             return False
@@ -295,7 +297,7 @@ class ClientDispatcher:
 
     # --- messages ---
 
-    def _submit(self, caller: Caller, message: Submit, now_s: float) -> None:
+    def _submit(self, caller: ConnectedClient, message: Submit, now_s: float) -> None:
         self.submissions += 1
         submission = admit(message, caller.name)
         if isinstance(submission, Commands):
@@ -317,7 +319,7 @@ class ClientDispatcher:
         if not (self._rates.are_limited and self._is_rate_limited(caller, message, count, now_s)):
             self._submission_queue.put(caller, message, submission, count)
 
-    def _submit_to_core(self, caller: Caller, message: Submit, submission: Submission) -> None:
+    def _submit_to_core(self, caller: ConnectedClient, message: Submit, submission: Submission) -> None:
         """Pass a submission to the Paxos core, and record where its reply goes."""
         link, clients, replica, space = caller.link, self._clients, self._replica, self._jobs.space
         if not clients.may_submit(link, submission.key) and replica.is_leading:
@@ -335,7 +337,7 @@ class ClientDispatcher:
         except Exception as error:
             clients.drop(link, error)
 
-    def _query(self, caller: Caller, message: Query, now_s: float) -> None:
+    def _query(self, caller: ConnectedClient, message: Query, now_s: float) -> None:
         reads = self._clients.reads
         if self._is_rate_limited(caller, message, max(1, len(message.requests)), now_s):
             return
@@ -382,7 +384,7 @@ class ClientDispatcher:
             reports[part] = self._status(part)
         self._clients.enqueue(link, Status(message.request, reports[part]), len(reports[part]))
 
-    def _require_leader(self, caller: Caller, message: ClientMessage) -> bool:
+    def _require_leader(self, caller: ConnectedClient, message: ClientMessage) -> bool:
         """Return whether this node is the leader. If it is not, reject the request and redirect the client."""
         if not self._replica.is_leading:
             self._clients.enqueue(
@@ -391,7 +393,7 @@ class ClientDispatcher:
             self._clients.redirect_to_leader(caller.link)
         return self._replica.is_leading
 
-    def _transfer(self, caller: Caller, message: TransferRequest, now_s: float) -> None:
+    def _transfer(self, caller: ConnectedClient, message: TransferRequest, now_s: float) -> None:
         if not self._require_leader(caller, message):
             return
         target = NodeId(message.target) if message.target else None
@@ -400,7 +402,7 @@ class ClientDispatcher:
         self._audit.on_asked(caller, "transfer_leadership", reason, to=node_name(target) if target else "anybody")
         self._clients.enqueue(caller.link, TransferAnswer(message.request, refusal is None, reason, may_pass))
 
-    def _change_members(self, caller: Caller, message: ChangeMembersRequest) -> None:
+    def _change_members(self, caller: ConnectedClient, message: ChangeMembersRequest) -> None:
         if not self._require_leader(caller, message):
             return
         addresses = self._peer_handler.address_book.addresses
@@ -421,7 +423,7 @@ class ClientDispatcher:
                 self._audit.on_refused(caller, "change_members", answer.reason)
         self._clients.enqueue(caller.link, answer)
 
-    def _upgrade(self, caller: Caller, message: UpgradeRequest, now_s: float) -> None:
+    def _upgrade(self, caller: ConnectedClient, message: UpgradeRequest, now_s: float) -> None:
         if not self._require_leader(caller, message):
             return
         what = "activate_version" if message.machine_version else "finalize_upgrade"
@@ -431,7 +433,7 @@ class ClientDispatcher:
             self._audit.on_refused(caller, what, answer.reason)
         self._clients.enqueue(caller.link, answer)
 
-    def _proceed(self, caller: Caller, message: ProceedRequest) -> None:
+    def _proceed(self, caller: ConnectedClient, message: ProceedRequest) -> None:
         if not self._require_leader(caller, message):
             return
         answer = self._on_proceed(message)
@@ -440,7 +442,7 @@ class ClientDispatcher:
             self._audit.on_asked(caller, "proceed_with_deploy", answer.reason, without=without)
         self._clients.enqueue(caller.link, answer)
 
-    def _compact(self, caller: Caller, message: CompactRequest) -> None:
+    def _compact(self, caller: ConnectedClient, message: CompactRequest) -> None:
         if message.is_log:
             self._shrink_log()
         else:

@@ -9,7 +9,7 @@ A turn is limited to ``NodeOptions.turn_s_max``, and leftover work waits for the
 heartbeats, come first. Clients come last and are served round-robin. An exception from a turn stops the node, but an
 error that concerns one client or connection closes only that connection.
 
-Each feature with periodic work or a deadline is a ``Part``, and is listed once in the constructor.
+Each feature with periodic work or a deadline is a ``DriverPart``, and is listed once in the constructor.
 
 Invariants: a message that depends on a write is sent only after the write is durable (P1). Slots are
 applied in order, exactly once (P7). The driver reads the clock only to limit a turn, and turns are never nested.
@@ -38,7 +38,6 @@ from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
     ClientOpened,
-    Compacted,
     Event,
     FloorInstalled,
     HandOver,
@@ -47,6 +46,7 @@ from replog.node.interface.events import (
     IdleCheckDue,
     LinkDrained,
     LogFull,
+    LogTrimmed,
     PeerArriving,
     PeerClosed,
     PeerMessages,
@@ -74,7 +74,7 @@ from replog.wire.client_messages import MembersChanged
 
 from .apply_queue import ApplyQueue
 from .client_dispatcher import ClientDispatcher
-from .part import Part, TimedPart
+from .part import DriverPart, TimedPart
 from .peer_handler import PeerHandler, SilentLinks
 from .peer_sender import PeerSender
 from .stage_latency import StageLatency
@@ -242,11 +242,11 @@ class Driver:
             on_outcomes=self.verifier.on_applied,
             is_over=self._is_over,
         )
-        self._parts_at_start: tuple[Part, ...] = (self.apply_queue, self.peer_sender.thrifty, self.jobs.space)
+        self._parts_at_start: tuple[DriverPart, ...] = (self.apply_queue, self.peer_sender.thrifty, self.jobs.space)
         """The parts that run before a turn's events, in order."""
-        self._parts_before_effects: tuple[Part, ...] = (self.watchers.retention, self.verifier)
+        self._parts_before_effects: tuple[DriverPart, ...] = (self.watchers.retention, self.verifier)
         """The parts that run after the events. The same turn carries out what they give to the Paxos core."""
-        self._parts_at_end: tuple[Part, ...] = (
+        self._parts_at_end: tuple[DriverPart, ...] = (
             self.upgrades,
             SubscriptionFeed(self.clients.subscriptions, replica, self.position, self.read_log, self._is_over),
             self.watchers,
@@ -593,7 +593,7 @@ def _event_handlers(driver: Driver) -> dict[type, Callable[[Any], object]]:
         PeerClosed: driver._on_peer_closed,
         IdleCheckDue: lambda _event: driver.dispatcher.close_idle_clients(driver.now_s),
         LinkDrained: lambda _event: None,  # the turn itself sends the pending replies
-        Compacted: lambda event: replica.on_compacted(event.through),
+        LogTrimmed: lambda event: replica.on_compacted(event.through),
         FloorInstalled: driver._on_floor_installed,
         SlotsRead: lambda event: replica.on_slots_read(event.target, event.slots),
         SlotDamaged: driver._on_slot_damaged,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol, runtime_checkable
 
 
-class Part(Protocol):
+class DriverPart(Protocol):
     """A feature of the driver that runs at a fixed point of a turn (one iteration of the event loop).
 
     Its times are monotonic seconds. They are plain attributes, because the driver reads them in every turn. The part
@@ -20,7 +20,7 @@ class Part(Protocol):
 
 
 @runtime_checkable
-class TimedPart(Part, Protocol):
+class TimedPart(DriverPart, Protocol):
     """A part that needs turns while no event arrives. It must set ``deadline_s`` in its constructor."""
 
     deadline_s: float

@@ -120,7 +120,7 @@ def role_for(message: ClientMessage) -> Role | None:
 
 
 @attrs.frozen(eq=False)
-class Caller:
+class ConnectedClient:
     """A connected client with its identity and roles.
 
     Attributes:

@@ -164,7 +164,7 @@ class Written(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
     ticket: int
 
 
-class Compacted(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=True):
+class LogTrimmed(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="Compacted"):
     """The slots up to ``through`` have been removed from the log."""
 
     through: Slot
@@ -249,7 +249,7 @@ Event = (
     | IdleCheckDue
     | LinkDrained
     | Written
-    | Compacted
+    | LogTrimmed
     | FloorInstalled
     | SlotsRead
     | SlotDamaged

@@ -28,7 +28,6 @@ from replog.node.interface.events import (
     ClientClosed,
     ClientMessages,
     ClientOpened,
-    Compacted,
     FloorInstalled,
     HandOver,
     IdentityAnswered,
@@ -36,6 +35,7 @@ from replog.node.interface.events import (
     IdleCheckDue,
     LinkDrained,
     LogFull,
+    LogTrimmed,
     PeerArriving,
     PeerClosed,
     PeerMessages,
@@ -84,7 +84,7 @@ RecordedEvent = (
     | IdleCheckDue
     | LinkDrained
     | Written
-    | Compacted
+    | LogTrimmed
     | FloorInstalled
     | SlotsRead
     | SlotDamaged

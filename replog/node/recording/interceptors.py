@@ -13,7 +13,7 @@ from typing import Any, TypedDict
 import attrs
 from msgspec.structs import replace
 
-from replog.apply.change_feed import Changes, Page
+from replog.apply.change_feed import Changes, FeedPage
 from replog.apply.execution.command_loop import Outcome
 from replog.node.clients.queries import checked
 from replog.node.event_log import EventLog
@@ -219,10 +219,10 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
     def changes(found: Changes | None) -> Changes | None:
         return found and replace(found, by_prefix={at: redactor.writes(own) for at, own in found.by_prefix.items()})
 
-    def page(found: Page) -> Page:
+    def page(found: FeedPage) -> FeedPage:
         return replace(found, rows=redactor.writes(found.rows))
 
-    def only_page(found: Page | None) -> Page | None:
+    def only_page(found: FeedPage | None) -> FeedPage | None:
         return found and page(found)
 
     def long_answer(found: bytes | None) -> bytes | None:

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from replog.net.rpc import Answer
+from replog.net.rpc import RpcResult
 from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import EventLog
 from replog.node.interface.events import Event, WatermarkReported
@@ -29,7 +29,7 @@ ASKED_WITHIN_S: Final = 10.0
 """The request timeout. It is generous because the network may be slow and waiting is safe."""
 TOLD_EACH_S: Final = 60.0
 
-Ask = Callable[[str], Awaitable[Answer[Status]]]
+Ask = Callable[[str], Awaitable[RpcResult[Status]]]
 """Requests, from the node at an address, the watermarks that it has recorded for its peers."""
 
 
@@ -89,7 +89,7 @@ class DiskRollbackCheck:
             step = "if this persists, stop this node and run `replog rejoin DIR`"
             self._log.warning("memory_doubted", peer=node_name(peer), reason=reason, next=step)
 
-    def _watermark_from(self, peer: NodeId, answer: Answer[Status]) -> WatermarkReported | None:
+    def _watermark_from(self, peer: NodeId, answer: RpcResult[Status]) -> WatermarkReported | None:
         """Return the highest slot and ballot that ``peer`` has seen from this node; None if ``answer`` is not the
         peer's.
 

@@ -13,7 +13,7 @@ import trio
 
 from replog.errors import Damaged
 from replog.node.event_log import EventLog
-from replog.node.interface.events import Compacted, Event, FloorInstalled, LogFull, SlotDamaged, SlotsRead, Written
+from replog.node.interface.events import Event, FloorInstalled, LogFull, LogTrimmed, SlotDamaged, SlotsRead, Written
 from replog.node.settings import ReplicaConfig, inline_commit_limit_s
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite, ReadSlots
@@ -72,7 +72,7 @@ class LogWorker:
             store,
             on_durable=lambda ticket: self._on_loop(self._on_durable, Written(ticket)),
             on_failure=self._failed,
-            on_compacted=lambda through: self._soon(Compacted(through)),
+            on_compacted=lambda through: self._soon(LogTrimmed(through)),
             on_stalled=lambda seconds: self._log.warning("disk_stalled", seconds=seconds),
             stall_s=config.paxos.disk_stall_s,
             retained_slots=options.log_tail_slots,

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import trio
 
-from replog.net.rpc import Answer, ask
+from replog.net.rpc import RpcResult, ask
 from replog.node.driver.wiped_disk_detector import (
     RETRY_INTERVAL_S,
     UNREACHABLE_WAIT_S,
@@ -78,13 +78,13 @@ class WipedDiskProbe:
             is_listening = is_listening or is_busy or answer.problem == HANGS
         return IdentityUnanswered(peer, is_listening)
 
-    async def _ask(self, address: str, timeout_s: float) -> Answer[Status]:
+    async def _ask(self, address: str, timeout_s: float) -> RpcResult[Status]:
         cluster = self._identity.cluster
         return await ask(
             address, StatusRequest(1), Status, timeout_s=timeout_s, tls=self._trust.client_credentials, cluster=cluster
         )
 
-    def _decode(self, peer: NodeId, answer: Answer[Status]) -> IdentityAnswered | None:
+    def _decode(self, peer: NodeId, answer: RpcResult[Status]) -> IdentityAnswered | None:
         if answer.reply is None or answer.welcome is None or answer.welcome.node == self._identity.node:
             return None
         own, credentials = node_name(self._identity.node), self._trust.credentials

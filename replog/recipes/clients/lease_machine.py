@@ -55,7 +55,7 @@ class Send(NamedTuple):
     until_s: float
 
 
-class Watch(NamedTuple):
+class WatchRow(NamedTuple):
     """Watch one row, and return its value once ``is_news`` accepts it. At ``until_s``, return None.
 
     The value of an absent row is None.
@@ -72,7 +72,7 @@ class Pause(NamedTuple):
     until_s: float
 
 
-Step = Send | Watch | Pause
+Step = Send | WatchRow | Pause
 _T = TypeVar("_T")
 Steps = Generator[Step, Any, _T]
 
@@ -85,7 +85,7 @@ class Granted(NamedTuple):
 
 
 class Queued(NamedTuple):
-    """A place in line that lasts ``length_s``. ``row`` and ``is_news`` are those of the ``Watch`` for its turn."""
+    """A place in line that lasts ``length_s``. ``row`` and ``is_news`` are those of the ``WatchRow`` for its turn."""
 
     row: Any
     is_news: Callable[[Any], bool]
@@ -214,7 +214,7 @@ class LeaseMachine:
         if self._now_s() >= until_s:
             return None
         try:
-            value = yield Watch(place.row, place.is_news, until_s)
+            value = yield WatchRow(place.row, place.is_news, until_s)
         except _TRANSIENT as error:
             self._warn(error)
             yield Pause(min(until_s, self._now_s() + UNWATCHED_PAUSE_S))

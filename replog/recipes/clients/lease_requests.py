@@ -13,7 +13,7 @@ import attrs
 
 from replog.errors import CommandFailed, ReplogError
 from replog.process.logger import Logger
-from replog.recipes.job import Grant, Term
+from replog.recipes.job import Grant, LeasePeriod
 from replog.recipes.leases import DURATION_MAX
 from replog.service.calls.method_lookup import method_of
 from replog.service.values.value_codecs import unpack
@@ -194,7 +194,7 @@ class JobRequests:
 
     def read_renewal(self, reply: bytes) -> Granted | None:
         if self._is_old:
-            return _granted(Term(self._queue._lease)) if _decode(self._queue.extend, reply) else None
+            return _granted(LeasePeriod(self._queue._lease)) if _decode(self._queue.extend, reply) else None
         term = _decode(self._queue._renew, reply)
         return None if term is None else _granted(term)
 
@@ -222,7 +222,7 @@ class JobRequests:
         return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text)
 
 
-def _granted(term: Term) -> Granted:
+def _granted(term: LeasePeriod) -> Granted:
     return Granted(term.length.total_seconds(), term.is_last)
 
 

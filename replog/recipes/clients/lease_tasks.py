@@ -21,7 +21,7 @@ from replog.errors import OutcomeUnknown
 from replog.process.logger import Logger
 
 from .asyncio_scope import AsyncioScope
-from .lease_machine import GIVE_BACK_TIMEOUT_S, LeaseMachine, Outcome, Pause, Send, Step, Steps, Watch
+from .lease_machine import GIVE_BACK_TIMEOUT_S, LeaseMachine, Outcome, Pause, Send, Step, Steps, WatchRow
 from .lease_stop import Stop
 
 log = Logger(__name__)
@@ -115,7 +115,7 @@ class TaskDriver:
                 with anyio.CancelScope(deadline=until_s):
                     return (await client.submit(request)).reply
                 raise OutcomeUnknown.of_request("the cluster did not answer in time.")
-            case Watch(row, is_news, until_s):
+            case WatchRow(row, is_news, until_s):
                 with anyio.CancelScope(deadline=until_s):
                     async with client.watch(row) as batches:
                         async for batch in batches:

@@ -20,7 +20,7 @@ from replog import blocking
 from replog.errors import OutcomeUnknown
 from replog.process.operating_system import register_at_fork
 
-from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, Steps, Watch
+from .lease_machine import LeaseMachine, Outcome, Pause, Send, Step, Steps, WatchRow
 from .lease_stop import Stop
 
 _T = TypeVar("_T")
@@ -112,7 +112,7 @@ class ThreadDriver:
                     raise
                 self._call_s = max(CALL_S, self._call_s / 2)
                 return reply
-            case Watch():
+            case WatchRow():
                 return self._watch(step, stop or Stop())
             case Pause():
                 self._client.submit_many([])  # sends nothing, but raises if the client is closed
@@ -123,7 +123,7 @@ class ThreadDriver:
             case _:
                 assert_never(step)
 
-    def _watch(self, step: Watch, stop: Stop) -> Any:
+    def _watch(self, step: WatchRow, stop: Stop) -> Any:
         with self._client.watch(step.row) as batches:
             timer = _Timer(step.until_s, batches.close)
             try:

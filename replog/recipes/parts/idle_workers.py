@@ -53,12 +53,12 @@ class IdleWorkers(Part):
         """Wake one worker for a job that has become ready. ``ready`` is the number of ready jobs, including it."""
         if None in self._woken:
             if not self._wake(1):
-                self.end_rounds()
+                self.stop_waking()
         elif ready == 1 and self._wake(1):  # with more ready jobs and no round, every worker is already awake
             self._woken[None] = 1
             self.after(ROUND, self._next_round)
 
-    def end_rounds(self) -> None:
+    def stop_waking(self) -> None:
         """Stop waking workers, because no job is ready or no worker is idle."""
         if self._woken.pop(None, 0):
             self.cancel(self._next_round)

@@ -29,7 +29,7 @@ from replog.recipes.clients.lease_link import Link
 from replog.recipes.clients.lease_requests import ERROR_LENGTH_MAX
 from replog.recipes.clients.queue_client import Deliveries
 from replog.recipes.clients.queue_client import Delivery as Delivery
-from replog.recipes.job import Grant, T, Term
+from replog.recipes.job import Grant, LeasePeriod, T
 from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
 from replog.recipes.leases import DURATION_MAX, seconds_of
@@ -311,7 +311,7 @@ class Queue(Schedules[T], ValuePart):
 
     @command
     @added_in(CLUSTER_VERSION_11)
-    def _renew(self, id: int, attempt: int) -> Term | None:
+    def _renew(self, id: int, attempt: int) -> LeasePeriod | None:
         """Renew a lease like ``extend``, and return its length."""
         allow_on_full_disk()
         job = self._taken(id, attempt) if self.extend(id, attempt) else None
@@ -345,7 +345,7 @@ class Queue(Schedules[T], ValuePart):
         if is_rejection(reply):
             method_of(self.take).decode_reply(reply)
         job, version = unpack(reply)[1], self._jobs._row_version_at(VERSION_MAX)
-        return None if job is None else Grant(job["id"], job["attempt"], Term(self._lease), pack((version, job)))
+        return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(self._lease), pack((version, job)))
 
     # --- leases ---
 
@@ -389,9 +389,9 @@ class Queue(Schedules[T], ValuePart):
             return False
         return job.until >= job.started + self._time_limit
 
-    def _term(self, job: Job[T]) -> Term:
+    def _term(self, job: Job[T]) -> LeasePeriod:
         assert job.until is not None
-        return Term(max(job.until - self.now, timedelta(0)), self._reaches_limit(job))
+        return LeasePeriod(max(job.until - self.now, timedelta(0)), self._reaches_limit(job))
 
     @command
     def _wake(self, id: int) -> None:
@@ -514,7 +514,7 @@ class Queue(Schedules[T], ValuePart):
         if before is not None:
             count = self._counts[before] = self._counts[before] - 1
             if before == "ready" and not count:
-                self._idle.end_rounds()
+                self._idle.stop_waking()
 
 
 def _decoded(job: Job[T]) -> Job[T]:

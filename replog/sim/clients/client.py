@@ -81,7 +81,7 @@ class _Caller:
     index: int = 0
 
 
-class Client:
+class SimulatedClient:
     """A simulated application that keeps its client identity across restarts."""
 
     _kind: ClassVar[type[Commands]] = Commands

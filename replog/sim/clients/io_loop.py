@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from replog.apply.outcomes import SequenceGap, SessionGone, SubmissionRefused
-from replog.client.core.connection_state import State
+from replog.client.core.connection_state import Phase
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.keepalive import Verdict
 from replog.client.core.protocol import ClientProtocol
@@ -85,7 +85,7 @@ class SimIoLoop:
         """Send newly queued commands and reads, or start connecting if there is no connection."""
         if self._link is not None and self.connection.is_linked:
             self._flush()
-        elif self.connection.state is State.IDLE and self.is_waited_for:
+        elif self.connection.state is Phase.IDLE and self.is_waited_for:
             host = self._hosts[self.connection.dial(self._scheduler.now_s)]
             self._scheduler.after(self._faults.delay_s, self._reach, host, self._scheduler.now_s)
 

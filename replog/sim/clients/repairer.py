@@ -18,7 +18,7 @@ from replog.apply.timers.timer_table import TimerTable
 from replog.service.service import Service
 from replog.storage.state.interface import StateStore
 
-from .client import Client
+from .client import SimulatedClient
 
 REPAIRER: Final = 11
 """The client's number, which no other client has."""
@@ -26,7 +26,7 @@ _DELETE_RATE: Final = 0.3
 _TIMERS_SEEN: Final = 3
 
 
-class Repairer(Client):
+class Repairer(SimulatedClient):
     """Plans each repair on the state of a random node. That state may lag, so many repairs are out of date."""
 
     _kind = Repairs

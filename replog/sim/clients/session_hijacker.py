@@ -24,7 +24,7 @@ from replog.sim.scheduler import Scheduler
 from replog.wire.client_messages import ClientMessage, MembersChanged, NodeMessage, NotLeader, Pong, Submit
 
 if TYPE_CHECKING:
-    from .client import Client
+    from .client import SimulatedClient
 
 _SETTINGS_SHARE = 0.1
 """The fraction of attempts in which the adversary also sends cluster-wide session settings."""
@@ -39,7 +39,7 @@ class SessionHijacker:
         scheduler: Scheduler,
         hosts: dict[NodeId, Host],
         history: History,
-        victims: list[Client],
+        victims: list[SimulatedClient],
         mean_gap_s: float,
     ) -> None:
         self.count: Counter[str] = Counter()
@@ -78,7 +78,7 @@ class SessionHijacker:
             link = self._links[host.node] = host.open_client(self)
         return link
 
-    def _forged(self, victim: Client) -> Submission:
+    def _forged(self, victim: SimulatedClient) -> Submission:
         """Return a submission for the victim's session that uses either the adversary's key or the victim's."""
         key = self._random.choice((self._key, victim.identity.key))
         match self._random.randrange(4):

@@ -13,9 +13,9 @@ from random import Random
 
 from replog.errors import Damaged, StorageError, StorageFull
 from replog.node.interface.events import (
-    Compacted,
     Event,
     FloorInstalled,
+    LogTrimmed,
     SlotDamaged,
     SlotsRead,
     StateJobDone,
@@ -75,7 +75,7 @@ class SimLogPort:
         self._group_commit = GroupCommit(
             self._log,
             on_durable=lambda ticket: self._events.append(Written(ticket)),
-            on_compacted=lambda through: self._events.append(Compacted(through)),
+            on_compacted=lambda through: self._events.append(LogTrimmed(through)),
             compaction_slots_max=COMPACT_SLOTS_MAX,
             retained_slots=host.options.node.log_tail_slots,
             retained_bytes=2**40,

@@ -12,7 +12,7 @@ from replog.client.core.watches import WatchState
 from replog.client.pending_submits import Call, Receipt
 from replog.errors import OutcomeUnknown, ReplogError
 from replog.paxos.ballot import NodeId
-from replog.recipes.clients.lease_machine import Pause, Send, Step, Steps, Watch
+from replog.recipes.clients.lease_machine import Pause, Send, Step, Steps, WatchRow
 from replog.service.calls.methods import decode_request
 from replog.service.values.value_codecs import pack, unpack
 from replog.sim.checkers.linearizability import History
@@ -156,7 +156,7 @@ class Task:
         match step:
             case Send(request):
                 self._send(request, delay_s)
-            case Watch():
+            case WatchRow():
                 self._later(delay_s, self._advance, None)
                 self._watch(step)
             case Pause():
@@ -201,7 +201,7 @@ class Task:
             process.io_loop.wake_up()
             process.on_sent()
 
-    def _watch(self, step: Watch) -> None:
+    def _watch(self, step: WatchRow) -> None:
         process, state = self._process, WatchState(step.row.watch_prefix)
         io_loop = process.io_loop
 

@@ -49,7 +49,7 @@ _SESSION_PREFIX: Final = b"session/"
 
 
 @attrs.frozen
-class Migration:
+class MigratedSlots:
     """How far a data directory's state and log had advanced when it was migrated from the first release's format.
 
     Attributes:
@@ -88,7 +88,7 @@ def refuse_first_release(path: Path) -> None:
         )
 
 
-def migrate(path: Path, log_path: Path, state_path: Path) -> Migration:
+def migrate(path: Path, log_path: Path, state_path: Path) -> MigratedSlots:
     """Start migrating the locked data directory ``path``: write the ``migrated`` file and convert the state.
 
     The log and the ``identity`` file are upgraded afterwards, when the log is opened.
@@ -121,7 +121,7 @@ def migrate(path: Path, log_path: Path, state_path: Path) -> Migration:
         raise lacking(what, error) or StorageError(
             f"{what}: {error}. Check the directory's owner and the disk, then start again: the migration resumes."
         ) from error
-    return Migration(applied_through, last_slot)
+    return MigratedSlots(applied_through, last_slot)
 
 
 def _convert_state(state: StateEnvironment, *, installed_through: Slot) -> None:

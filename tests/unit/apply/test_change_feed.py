@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replog.apply import change_feed
-from replog.apply.change_feed import DIGEST_BYTES, Page, Position
+from replog.apply.change_feed import DIGEST_BYTES, FeedPage, Position
 from replog.state_machine import Command, State
 
 from .harness import Run
@@ -50,7 +50,7 @@ def test_no_snapshot_is_opened_while_the_store_cannot_provide_one(monkeypatch: p
         patch.setattr(run.store, "open_range", lambda _start, _stop: None)
         assert not feed.open_snapshot(1, b"", slot)
     assert feed.open_snapshot(1, b"", slot)
-    assert feed.next_page(1, 2**20) == Page(position(run), [(b"a", b"a")], is_last=True)
+    assert feed.next_page(1, 2**20) == FeedPage(position(run), [(b"a", b"a")], is_last=True)
 
 
 KEYS = st.lists(st.sampled_from(b"\0ab\xff"), max_size=4).map(bytes)

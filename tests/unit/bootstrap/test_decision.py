@@ -8,7 +8,7 @@ import pytest
 from replog.bootstrap.decision import (
     Answer,
     Candidate,
-    Change,
+    ConditionalChange,
     Format,
     Join,
     NoAnswer,
@@ -97,15 +97,17 @@ def test_a_slow_founder_formats_with_the_id_assigned_to_its_directory() -> None:
 
 
 def test_a_wiped_node_joins_under_a_new_id_and_replaces_its_old_id() -> None:
-    join = Join(Change(1, (1, 2, 3), (4,), member(4, 0, 1)), Format(4, FIRST, b"g"), (1,))
+    join = Join(ConditionalChange(1, (1, 2, 3), (4,), member(4, 0, 1)), Format(4, FIRST, b"g"), (1,))
     assert step(WIPED, running(2), running(3)) == join
     assert next_change(place(0), 4, FIRST) is None
-    assert next_change(place(0), 4, REPLACING) == Change(2, (2, 3, 4), (), member(4, 0, 1))
+    assert next_change(place(0), 4, REPLACING) == ConditionalChange(2, (2, 3, 4), (), member(4, 0, 1))
     assert next_change(place(1), 2, REPLACING) is None
 
 
 def test_an_interrupted_join_leaves_no_learner_behind() -> None:
-    assert step(WIPED, running(2), running(3, REPLACING)).change == Change(2, (1, 2, 3), (5,), member(5, 0, 1))
+    assert step(WIPED, running(2), running(3, REPLACING)).change == ConditionalChange(
+        2, (1, 2, 3), (5,), member(5, 0, 1)
+    )
 
 
 def test_an_unlabelled_witness_is_matched_by_address_and_replaced_as_one() -> None:
@@ -133,7 +135,7 @@ def test_a_removed_label_waits_until_an_operator_adds_it() -> None:
 
 def test_a_running_node_records_its_configured_address() -> None:
     change = next_change(attrs.evolve(place(0), address="10.0.0.9:1"), 1, FIRST)
-    assert change == Change(1, (1, 2, 3), (), Member(1, "10.0.0.9:1", directory(0)))
+    assert change == ConditionalChange(1, (1, 2, 3), (), Member(1, "10.0.0.9:1", directory(0)))
 
 
 def test_only_a_founder_without_data_may_connect_without_a_cluster_proof() -> None:

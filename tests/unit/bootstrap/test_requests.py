@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import replog
-from replog.bootstrap.decision import Change
+from replog.bootstrap.decision import ConditionalChange
 from replog.bootstrap.requests import request_change
 from replog.paxos.ballot import NodeId
 from replog.paxos.member_labels import labelled_incarnation
@@ -26,7 +26,7 @@ async def test_a_change_that_was_derived_from_an_earlier_membership_is_refused(t
         seen = await replica.members(timeout=DEADLINE_S)
         await replica.change_members(["n1"], ["n2"], addresses={"n2": first}, timeout=DEADLINE_S)
 
-        outdated = Change(seen.version, (NodeId(1),), (joiner.node,), joiner)
+        outdated = ConditionalChange(seen.version, (NodeId(1),), (joiner.node,), joiner)
         problem = await request_change(outdated, [config.bootstrap.own_address], config.tls)
 
         assert (await replica.members(timeout=DEADLINE_S)).learners == ("n2",)

@@ -17,7 +17,7 @@ from replog.client import Client, ClientOptions, Members
 from replog.client.core.reads import AdminRequest
 from replog.errors import ChangeRefused, OutcomeUnknown, Unavailable
 from replog.joining import join_directory, membership_changes
-from replog.joining.membership_changes import Change, moving, removing, submit_change, wait_until_retired
+from replog.joining.membership_changes import PlannedChange, moving, removing, submit_change, wait_until_retired
 from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 
@@ -169,7 +169,7 @@ CALLS: dict[str, Callable[[Client, Path], Awaitable[object]]] = {
     "join_directory": lambda client, path: join_directory(client, path, "d:1", timeout_s=3),
     "wait_until_retired": lambda client, _: wait_until_retired(
         client,
-        Change(
+        PlannedChange(
             Members(version=1, voters=THREE),
             Members(version=2, voters=TWO),
             membership_changes.Plan(TWO, (), gone=("n3",)),

@@ -19,8 +19,8 @@ from replog.node.interface.authorization import ALL_ROLES, Role
 from replog.node.interface.events import (
     ClientMessages,
     ClientOpened,
-    Compacted,
     FloorInstalled,
+    LogTrimmed,
     PeerMessages,
     PeerOpened,
     SlotsRead,
@@ -150,7 +150,7 @@ class DrivenNode:
 
     def compact(self, through: Slot) -> None:
         if self.is_compacting:
-            self.driver.put(Compacted(self.log.compact(through, slots_max=through)))
+            self.driver.put(LogTrimmed(self.log.compact(through, slots_max=through)))
 
     def shrink(self, through: Slot) -> None:
         self.shrunk_through = through

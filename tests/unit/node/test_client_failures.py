@@ -20,7 +20,7 @@ from replog.node.clients.position import NodePosition
 from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
-from replog.node.interface.authorization import ALL_ROLES, Caller
+from replog.node.interface.authorization import ALL_ROLES, ConnectedClient
 from replog.node.interface.client_link import ClientLink
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import ReadReady, Refusal
@@ -131,9 +131,9 @@ def new_clients() -> Clients:
     return Clients(cast("NodePosition", EmptyNode()), structlog.get_logger(), MemoryQuota(2**20, 100))
 
 
-def caller(link: ClientLink) -> Caller:
+def caller(link: ClientLink) -> ConnectedClient:
     """Return a caller that has all roles."""
-    return Caller(link, "", ALL_ROLES)
+    return ConnectedClient(link, "", ALL_ROLES)
 
 
 def answered(link: Link, store: MemoryStateStore, request: bytes) -> list[NodeMessage]:

@@ -12,7 +12,7 @@ import pytest
 
 import replog
 from replog.recipes import Job, Queue
-from replog.recipes.job import JobState, Term
+from replog.recipes.job import JobState, LeasePeriod
 from replog.recipes.parts.idle_workers import IDLE_MAX, ROUND
 from replog.recipes.parts.queue import JOB_BYTES_MAX
 from replog.service.calls.method_lookup import method_of
@@ -169,12 +169,12 @@ def test_the_time_limit_cuts_the_last_term_and_counts_a_failure(app: Sandbox) ->
     for _ in range(2):
         app.advance(9 * SECOND)
         terms.append(app.call(mail._renew, 1, 1))
-    assert terms == [Term(10 * SECOND), Term(10 * SECOND), Term(7 * SECOND, is_last=True)]
+    assert terms == [LeasePeriod(10 * SECOND), LeasePeriod(10 * SECOND), LeasePeriod(7 * SECOND, is_last=True)]
     app.advance(7 * SECOND)
     assert (get(app, 1).state, get(app, 1).failures, "time limit" in get(app, 1).error) == ("delayed", 1, True)
     assert (app.call(mail._renew, 1, 1), app.call(mail.ack, 1, 1)) == (None, False)
     app.advance(SECOND)
-    assert app.call(mail._next, "you", "").term == Term(10 * SECOND)  # each attempt has the whole limit
+    assert app.call(mail._next, "you", "").term == LeasePeriod(10 * SECOND)  # each attempt has the whole limit
 
 
 @pytest.mark.parametrize("renewal", [(mail.extend, 1, 1), (mail.take, "me")], ids=["extend", "take"])
@@ -192,7 +192,7 @@ def test_a_repeated_request_gets_the_same_job_with_the_whole_time_limit(app: San
     push(app, 2)
     for _ in range(4):
         grant = app.call(mail._next, "me", "")
-        assert (grant.id, grant.attempt, grant.term) == (1, 1, Term(10 * SECOND))
+        assert (grant.id, grant.attempt, grant.term) == (1, 1, LeasePeriod(10 * SECOND))
         app.advance(9 * SECOND)
 
 
@@ -203,8 +203,8 @@ def test_a_new_version_decides_the_length_of_new_leases_and_shortens_none(app: S
     push(app, 2)
     app.call(mail._next, "me", "")
     app.upgrade(Hasty())
-    assert app.call(mail._renew, 1, 1) == Term(10 * SECOND)
-    assert app.call(mail._next, "you", "").term == Term(2 * SECOND)
+    assert app.call(mail._renew, 1, 1) == LeasePeriod(10 * SECOND)
+    assert app.call(mail._next, "you", "").term == LeasePeriod(2 * SECOND)
 
 
 @pytest.mark.parametrize(("limit", "error"), [(-SECOND, ValueError), (0 * SECOND, ValueError), (5, TypeError)])
@@ -219,7 +219,7 @@ def test_the_longest_time_limit_works() -> None:
 
     app = Sandbox(Patient())
     app.call(Patient.mail.push, "a")
-    assert app.call(Patient.mail._next, "me", "").term == Term(30 * SECOND)
+    assert app.call(Patient.mail._next, "me", "").term == LeasePeriod(30 * SECOND)
 
 
 def test_the_largest_job_can_be_taken_and_a_larger_one_is_rejected(app: Sandbox) -> None:

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from replog.bootstrap.decision import (
     Answer,
     Candidate,
-    Change,
+    ConditionalChange,
     Format,
     Join,
     NoAnswer,
@@ -75,7 +75,7 @@ class Formatted(msgspec.Struct, frozen=True, cache_hash=True):
 class Cluster(msgspec.Struct, frozen=True, cache_hash=True):
     memberships: tuple[Membership, ...]
     has_data: bool = False
-    requested: frozenset[Change] = frozenset()
+    requested: frozenset[ConditionalChange] = frozenset()
     holders: frozenset[tuple[NodeId, bytes]] = frozenset()
     """Every node id and directory that were ever formatted together."""
     removed: frozenset[str] = frozenset()
@@ -225,7 +225,7 @@ class Model:
         world = world.with_cluster(number, replace(cluster, holders=cluster.holders | {(step.node, incarnation)}))
         return world.with_host(index, Formatted(incarnation, number, step.node, version, False, step.retired, version))
 
-    def _request(self, world: World, number: int, change: Change) -> World:
+    def _request(self, world: World, number: int, change: ConditionalChange) -> World:
         cluster = world.clusters[number]
         if change.if_version != len(cluster.memberships):
             return world

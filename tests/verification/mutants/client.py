@@ -146,7 +146,7 @@ MUTANTS = (
     _mutant(
         "a client never disconnects from a node that knows no leader",
         "client/core/connection_state.py",
-        "if self.state is not State.LEADERLESS:\n",
+        "if self.state is not Phase.LEADERLESS:\n",
         "if True:\n",
     ),
     _mutant(

@@ -42,7 +42,7 @@ MUTANTS = (
     _mutant("a withdrawal revives a job whose key has passed on", QUEUE, "elif job.key is None:", "elif True:"),
     _mutant("a scan misses released jobs", QUEUE, ", self._in_state(_MOVED_BACK, start)", ""),
     _mutant("a job too large for a reply is accepted", QUEUE, "REPLY_BYTES_MAX - 16 * 1024", "REPLY_BYTES_MAX"),
-    _mutant("workers are woken after the last job was taken", QUEUE, "self._idle.end_rounds()", "pass"),
+    _mutant("workers are woken after the last job was taken", QUEUE, "self._idle.stop_waking()", "pass"),
     _mutant("a worker that leaves takes its wake-up along", QUEUE, "self._idle.on_ready(ready)", "pass"),
     _mutant(
         "a job wakes all idle workers", IDLE, "ready == 1 and self._wake(1)", "ready == 1 and self._wake(WOKEN_MAX)"

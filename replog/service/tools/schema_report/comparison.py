@@ -21,7 +21,7 @@ Action = Literal["add above", "add", "add keywords", "replace"]
 
 
 @attrs.frozen
-class Change:
+class SchemaChange:
     """One difference between the deployed service and the code.
 
     Attributes:
@@ -67,7 +67,7 @@ class Comparison:
     def __init__(self, layout: Layout, old: Schema, active: int, state: CheckedState | None) -> None:
         self.layout, self.old, self.active, self.target, self.state = layout, old, active, active + 1, state
         self.now, self.new = schema_at(layout, active), schema_at(layout, layout.version)
-        self.changes: list[Change] = []
+        self.changes: list[SchemaChange] = []
         self.keywords: dict[str, str] = {}
         self.reported_parts: tuple[str, ...] = ()
         self.drops = {name for name in old.tables if name not in self.new.tables}
@@ -77,7 +77,7 @@ class Comparison:
         self._writers: dict[type, CodeWriter] = {}
 
     def report(self, verdict: Verdict, subject: str, difference: str, advice: str = "") -> None:
-        self.changes.append(Change(verdict, subject, difference, advice))
+        self.changes.append(SchemaChange(verdict, subject, difference, advice))
 
     def edit(self, member: str, action: Action, code: str) -> None:
         """Propose an edit of the class that declares ``member``."""

@@ -16,7 +16,7 @@ from replog.service.schema.description import UNTIL
 from replog.service.schema.timer_check import broken_by_activation
 
 from .code_writer import TODO
-from .comparison import Change, Comparison, Edit
+from .comparison import Comparison, Edit, SchemaChange
 from .method_changes import report_methods, report_rejections
 from .schema_file import Deployed
 from .table_changes import report_parts, report_tables
@@ -27,7 +27,7 @@ from .unfinished_code import report_early_timers, report_undefined_names
 class Report:
     """The changes between a deployed service and its new code. ``steps`` is empty if there is nothing to deploy."""
 
-    changes: list[Change]
+    changes: list[SchemaChange]
     edits: list[Edit]
     steps: list[str]
 
@@ -63,17 +63,17 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     return Report(comparison.changes, edits, list(_steps(comparison, edits)))
 
 
-def _version_problem(layout: Layout, active: int, state: CheckedState | None) -> Change | None:
+def _version_problem(layout: Layout, active: int, state: CheckedState | None) -> SchemaChange | None:
     oldest, newest = (
         (active, active) if state is None else (state.versions.oldest_machine, state.versions.newest_machine)
     )
     subject, has = f"service {layout.cls.__name__}", f"has {describe_range(layout.oldest, layout.version)}"
     if layout.version < newest:
         advice = f"A version cannot be taken back. Start from the code that has version {newest}."
-        return Change("missing", subject, f"{has}, and version {newest} is deployed", advice)
+        return SchemaChange("missing", subject, f"{has}, and version {newest} is deployed", advice)
     if layout.oldest > oldest:
         advice = f"Keep min_version={oldest} until version {layout.oldest} is active and its migration has ended."
-        return Change("missing", subject, f"{has}, and the deployed data needs version {oldest}", advice)
+        return SchemaChange("missing", subject, f"{has}, and the deployed data needs version {oldest}", advice)
     return None
 
 

@@ -14,7 +14,7 @@ from replog.cli.cluster.member import print_change
 from replog.cli.support.catch_up_wait import Deadline, ask_members
 from replog.client import Client, Members
 from replog.errors import ConfigError, Refused, Unavailable
-from replog.joining.membership_changes import Change, adding, check_vacant, moving, replacing
+from replog.joining.membership_changes import PlannedChange, adding, check_vacant, moving, replacing
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import fake_cluster
 
@@ -72,7 +72,7 @@ def test_a_replaced_node_is_not_safe_to_wipe_if_its_address_is_reused(
         MEMBERS, voters=("n1", "n2"), learners=("n3",), addresses={**MEMBERS.addresses, "n3": address}
     )
     after = attrs.evolve(before, voters=("n1", "n3"), learners=(), addresses={"n1": "a:1", "n3": address})
-    print_change(Change(before, after, replacing("n2", "n3")(before)))
+    print_change(PlannedChange(before, after, replacing("n2", "n3")(before)))
     assert ("n2 may be stopped and wiped." in capsys.readouterr().out) is is_wipeable
 
 
@@ -119,7 +119,7 @@ def test_if_version_zero_is_refused(replog: Replog, version: int) -> None:
 
 def test_dry_run_json_has_the_current_and_resulting_versions(capsys: pytest.CaptureFixture[str]) -> None:
     """A dry run's JSON output has both the resulting membership version and the current one."""
-    change = Change(before=MEMBERS, after=MEMBERS, planned=adding("", "c:1")(MEMBERS))
+    change = PlannedChange(before=MEMBERS, after=MEMBERS, planned=adding("", "c:1")(MEMBERS))
     print_change(change, is_dry_run=True)
     assert "would be version 4" in capsys.readouterr().out
     print_change(change, is_dry_run=True, is_json=True)

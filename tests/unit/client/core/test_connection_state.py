@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from replog.client.core.connection_state import TRANSITIONS, Connection, Event, State
+from replog.client.core.connection_state import TRANSITIONS, Connection, Event, Phase
 from replog.client.core.endpoints import Endpoints
 from replog.client.core.keepalive import PATIENT_S, SLOWER_TIMES, SLOWEST_TIMES, Verdict
 from replog.client.core.reads import Read, Reads
@@ -38,17 +38,17 @@ def greeted(connection: Connection, node: int = 1) -> Connection:
 
 def test_every_state_is_reachable_and_only_closed_is_terminal() -> None:
     """Every state is reachable, every event is used, and only ``CLOSED`` is terminal."""
-    reached = {State.IDLE}
+    reached = {Phase.IDLE}
     while more := {after for state in reached for after in TRANSITIONS[state].values()} - reached:
         reached |= more
-    assert reached == set(State) == set(TRANSITIONS)
-    assert all(set(moves.values()) - {state} for state, moves in TRANSITIONS.items() if state is not State.CLOSED)
+    assert reached == set(Phase) == set(TRANSITIONS)
+    assert all(set(moves.values()) - {state} for state, moves in TRANSITIONS.items() if state is not Phase.CLOSED)
     assert {event for moves in TRANSITIONS.values() for event in moves} == set(Event)
 
 
 def test_the_client_can_be_closed_in_every_state() -> None:
     """The program can close the client in every state."""
-    assert all(moves[Event.LEFT] is State.CLOSED for moves in TRANSITIONS.values())
+    assert all(moves[Event.LEFT] is Phase.CLOSED for moves in TRANSITIONS.values())
 
 
 @pytest.mark.parametrize("is_reached", [True, False])
@@ -131,7 +131,7 @@ def test_a_redirect_to_a_node_that_just_failed_is_ignored(connection: Connection
     connection.on_rested()
     greeted(connection)
     assert not connection.on_not_leader(NotLeader(NodeId(9), failed), 0.1)
-    assert connection.state is State.LEADERLESS
+    assert connection.state is Phase.LEADERLESS
     assert connection.on_not_leader(NotLeader(NodeId(9), failed), 0.1 + OPTIONS.avoid_failed_s)
 
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 from replog.node.clients.position import NodePosition
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.reads import ANSWERS_BYTES_MAX, ClientReads
-from replog.node.interface.authorization import Caller
+from replog.node.interface.authorization import ConnectedClient
 from replog.node.interface.client_link import ClientLink
 from replog.wire.client_messages import Query
 
@@ -67,7 +67,7 @@ def new_reads(connections: Any, quota: MemoryQuota) -> ClientReads:
 
 
 def submit_reads(reads: ClientReads, link: Link, count: int) -> None:
-    caller = Caller(cast("ClientLink", link), "", frozenset())
+    caller = ConnectedClient(cast("ClientLink", link), "", frozenset())
     for number in range(count):
         reads.answer_soon(caller, Query(number, True, [b"x"]))
 

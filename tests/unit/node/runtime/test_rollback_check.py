@@ -12,7 +12,7 @@ from attrs import evolve
 from structlog.testing import capture_logs
 
 from replog.errors import SetBack
-from replog.net.rpc import Answer, ask
+from replog.net.rpc import RpcResult, ask
 from replog.node.driver.driver import Driver
 from replog.node.driver.peer_handler import PeerHandler
 from replog.node.event_log import SteadyLog
@@ -137,7 +137,7 @@ async def test_the_rollback_query_is_retried_until_the_peer_itself_answers(
     status = NodeStatus(node="n2", cluster_id="", uptime_s=LONG_S, **HEARD[heard])
     answers = [None, Status(1, b"{"), Status(1, encode_status(evolve(status, node="n3"))), None]
 
-    async def ask(address: str) -> Answer[Status]:
+    async def ask(address: str) -> RpcResult[Status]:
         assert node.driver.peer_handler.suspected_rollbacks
         if address == "left:1":
             return answer_from(address, None)
@@ -156,11 +156,11 @@ async def test_the_rollback_query_is_retried_until_the_peer_itself_answers(
     assert bool(node.driver.peer_handler.suspected_rollbacks) == ends  # a confirmed rollback is never cleared
 
 
-def answer_from(address: str, reply: Status | None) -> Answer[Status]:
-    return Answer(address=address, welcome=None, reply=reply, problem="" if reply else "connection refused")
+def answer_from(address: str, reply: Status | None) -> RpcResult[Status]:
+    return RpcResult(address=address, welcome=None, reply=reply, problem="" if reply else "connection refused")
 
 
-async def fail_if_called(address: str) -> Answer[Status]:
+async def fail_if_called(address: str) -> RpcResult[Status]:
     raise AssertionError(address)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from replog.node.interface.events import ClientMessages, Compacted, PeerClosed
+from replog.node.interface.events import ClientMessages, LogTrimmed, PeerClosed
 from replog.node.interface.state_store_jobs import Asked, SendPiece
 from replog.node.state_jobs.open_snapshots import SNAPSHOTS_MAX, OpenSnapshots
 from replog.paxos.ballot import NodeId, Slot
@@ -29,7 +29,7 @@ class Source:
         self.node.send = lambda _peer, messages: self.chunks.extend(  # type: ignore[assignment]
             message for message in messages if isinstance(message, SnapshotChunk)
         )
-        self.node.compact = lambda through: self.node.driver.put(Compacted(through))  # type: ignore[method-assign]
+        self.node.compact = lambda through: self.node.driver.put(LogTrimmed(through))  # type: ignore[method-assign]
         self.write(*[b"%060d" % number for number in range(100)])
 
     def write(self, *payloads: bytes) -> None:

@@ -1,11 +1,28 @@
 """A Multi-Paxos replicated log to embed in Python programs.
 
-Subclass ``StateMachine``, run replicas with ``open_replica`` or ``replog serve``, and submit commands through
-``connect`` (or ``replog.blocking.connect`` in synchronous code).
+Write a ``Service``: a class with typed tables and methods. replog runs it on three or five nodes, so it keeps its data
+and keeps running when a machine fails. Each call of a command is one transaction::
 
-The client retries a command across connection failures and leader changes, and the command still runs only once. Each
-command carries a session id and a sequence number (``replog.client.core.session``), and the replicas answer a duplicate
-with the cached reply (``replog.apply.sessions.session_table``).
+    class Counter(replog.Service):
+        totals = replog.Table[str, int]()
+
+        @replog.command
+        def add(self, name: str, amount: int) -> int:
+            self.totals[name] = self.totals.get(name, 0) + amount
+            return self.totals[name]
+
+Save it as ``counter.py``, start three local nodes with ``replog dev --state-machine counter:Counter``, and call it::
+
+    with replog.blocking.connect(["127.0.0.1:7101"]) as client:
+        client.call(Counter.add, "visits", 5)
+
+The client retries a command across connection failures and leader changes, and the command still takes effect once.
+
+- ``connect`` opens a client for asyncio or trio, and ``replog.blocking.connect`` one for synchronous code.
+- ``replog.recipes`` has job queues, locks and a key-value store, which a service can include.
+- ``replog.testing.Sandbox`` runs a service in memory, for tests.
+- ``replog serve`` runs a node in production, and ``open_replica`` runs one inside your own process.
+- ``StateMachine`` is the lower-level API, for a state machine that encodes its own commands and keys as bytes.
 
 The names of this package are imported on first use, so that command-line tools start quickly.
 """

@@ -288,7 +288,6 @@ class Client(AsyncCalls):
             ValueError: ``after`` is not a cursor of this prefix.
             Unavailable: A step reached no leader in time, or three snapshots in a row were read too slowly.
             Overloaded: The leader already serves ``[node] watchers_max`` watches.
-            Refused: The leader runs a release without watch.
         """
         self._check_usable()
         timeout_s = self._options.timeout_s if timeout is None else timeout_checked(timeout)

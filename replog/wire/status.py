@@ -244,7 +244,7 @@ class NodeStatus:
         log_time_ahead_ms: How far log time is ahead of a quorum's clocks. Small differences are reported as 0.
         log_bytes, state_bytes: The disk usage of the log store and of the state store.
         log_free_bytes, state_free_bytes: The free pages inside each store's file, which a compaction returns.
-        compaction: The progress of compactions, or None if the node's release cannot compact.
+        compaction: The progress of compactions, or None if the node does not report it.
         disk_free_bytes, disk_size_bytes: The free space and size of the log's or state's disk, whichever has less free.
         sync_p50_ms, sync_p99_ms: The worst fsync latency percentiles in the last minute of activity, or None in the
             first seconds.

@@ -45,6 +45,8 @@ def list_tables(
 ) -> None:
     """List the tables of a service and of its parts, with their types, indexes and up to 100,000 rows counted.
 
+    The internal tables of queues, locks and key-value stores come last, by name only. --json has their types too.
+
     Example: `replog table list --endpoints 10.0.0.1:7101`
     """
 
@@ -57,16 +59,30 @@ def list_tables(
         listed = [{name: getattr(one, name) for name in names} | {"is_internal": bool(one.internal)} for one in tables]
         print_json({"is_service": is_service, "tables": listed})
     elif is_service:
-        shown = new_table("table", "rows", "key", "row", "indexes", "", right=["rows"], whole=["table", "rows"])
-        for one in tables:
-            rows, remark = f"{one.rows:,}{'+' * one.has_more_rows}", "internal" if one.internal else ""
-            shown.add_row(one.name, rows, one.key_type, one.row_type, ", ".join(one.indexes), remark)
-        print_table(shown)
+        _print_tables(tables)
     else:
         print_line(
             "The state machine is not a replog.Service, so it has no tables. `replog table get`, `scan` and `export` "
             "take a key prefix in place of a table."
         )
+
+
+def _print_tables(tables: list[TableInfo]) -> None:
+    """Print the service's own tables in full, and then one line for the tables of each recipe."""
+    shown = new_table("table", "rows", "key", "row", "indexes", right=["rows"], whole=["table", "rows"])
+    recipes: dict[str, list[str]] = {}
+    for one in tables:
+        rows = f"{one.rows:,}{'+' * one.has_more_rows}"
+        if one.internal:
+            recipes.setdefault(one.name.partition(".")[0], []).append(f"{one.name} ({rows})")
+        else:
+            shown.add_row(one.name, rows, one.key_type, one.row_type, ", ".join(one.indexes))
+    print_table(shown)
+    if recipes:
+        print_line("")
+        print_line("Internal tables of the recipes, with their numbers of rows:")
+    for names in recipes.values():
+        print_line(f"  {', '.join(names)}")
 
 
 def get(

@@ -289,7 +289,7 @@ def _about_first_release(config: ReplicaConfig, unknown: Mapping[str, str]) -> I
         yield (
             f"{config.data_dir} was written by the first release of replog. Starting the node migrates it, and that "
             "release cannot open it afterwards, so copy it first; "
-            'see "Upgrade from the first release" in docs/operate/upgrade.md.'
+            'see "Upgrade from the first release" in docs/operate/earlier-releases.md.'
         )
     own = _own_address(config)
     is_exempt = not config.insecure and began_in_first_release(config.data_dir)

@@ -44,7 +44,12 @@ class SampledRow:
 
 @attrs.define(kw_only=True)
 class ChangedTable:
-    """How often the migration changed a row of one table, and the first such rows. A plain state machine has one."""
+    """The changes that a rehearsed migration made to one table. A plain state machine counts as one table.
+
+    Attributes:
+        rows: How many times the migration wrote or deleted a row of the table.
+        samples: The first changed rows, each with its value before and after.
+    """
 
     name: str
     rows: int = 0

@@ -89,11 +89,12 @@ class Gateway:
         if scope["type"] != "http":
             await self._router(scope, receive, send)
             return
-        if scope["path"] == f"{scope.get('root_path', '')}/healthz":  # a load balancer has no token or host name
+        # A load balancer's health check sends no token and no known host name.
+        if scope["path"] == f"{scope.get('root_path', '')}/healthz":
             await JSONResponse("ok")(scope, receive, send)
             return
-        # With an "app", the router raises for an unknown path or method, and does not answer in plain text. Without the
-        # exception handlers of an enclosing application, every error reaches this method.
+        # With "app" in the scope, Starlette's router raises for an unknown path or method, and does not answer in plain
+        # text. An enclosing application's exception handlers are removed, so that every error reaches this method.
         scope = {"app": self, **scope, "starlette.exception_handlers": ({}, {})}
         headers, is_started = list(_HEADERS), False
 
@@ -116,7 +117,9 @@ class Gateway:
                 raise
             await (await self._error_response(error))(scope, receive, send_with_headers)
         except asyncio.CancelledError:
-            if not is_started:  # a server that shuts down would answer 500, which here means "not applied"
+            # A server that shuts down would answer 500 itself. This gateway's 500 promises that the command was not
+            # applied.
+            if not is_started:
                 problem = Problem(Kind.GATEWAY_FAILED, "the request was cancelled; a command may have been applied")
                 await problem.response()(scope, receive, send_with_headers)
             raise
@@ -130,7 +133,7 @@ class Gateway:
             case HTTPException(status_code=405):
                 allowed = error.headers or {}
                 return Problem(Kind.METHOD_NOT_ALLOWED, f"use {allowed.get('Allow')}", allowed).response()
-            case HTTPException():  # from the user's function that authenticates
+            case HTTPException():  # the user's authenticate function raised it
                 return JSONResponse(
                     {"status": error.status_code, "detail": error.detail}, error.status_code, error.headers, MEDIA_TYPE
                 )

@@ -42,7 +42,7 @@ Authenticate = Callable[[Request], Caller | Awaitable[Caller | None] | None]
 
 
 async def identify(authenticate: Authenticate, request: Request) -> Caller:
-    """Return the sender of a request, or raise the problem that asks for credentials."""
+    """Return the ``Caller`` who sent a request. Raise a 401 ``Problem`` if ``authenticate`` returns None."""
     found = authenticate(request)
     caller = await found if isinstance(found, Awaitable) else found
     if caller is None:

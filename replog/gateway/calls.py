@@ -1,7 +1,8 @@
 """``Calls``: runs a method for an HTTP caller.
 
-A query takes one round trip to the cluster. A command takes two: a node encodes the arguments, and the gateway submits
-the request. A third renders a result that needs the service's types. Only the submission needs a quorum.
+The gateway does not have the service's classes, so a node converts between JSON and the service's types. A query takes
+one round trip to the cluster. A command takes two: a node encodes the arguments, and the gateway submits the encoded
+request. If the result is more than a plain scalar, a third round trip converts it to JSON.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Calls:
     def __init__(self, connection: ClusterConnection) -> None:
         self._connection = connection
         self._commands: set[str] = set()
-        """The names that were commands at their last call. It is only a hint."""
+        """The methods that were commands when they were last called. Any node may encode those, which saves time."""
 
     async def call(self, caller: Caller, method: str, body: bytes, key: str | None = None) -> str:
         """Run a method with the JSON object ``body`` as its arguments, and return its result as JSON.
@@ -45,7 +46,8 @@ class Calls:
             except CommandFailed:
                 if await self._connection.version() == answer.version:
                     raise
-                # An activation may have made the request invalid. It had no effect, so the new version gets its turn.
+                # A new version was activated after the request was encoded, which may be why it failed. A failed
+                # command has no effect, so encode it for the new version and submit it again.
                 self._commands.discard(method)
                 answer = await self._encode_or_query(caller, method, body)
             else:
@@ -65,7 +67,8 @@ class Calls:
     async def _encode_or_query(self, caller: Caller, method: str, body: bytes) -> Answer:
         kinds = [kind for kind, role in _ROLES.items() if role in caller.roles]
         if method in self._commands and "command" in kinds:
-            # A node that is behind may encode a command, since the request names its version. It may not refuse one.
+            # A node that is behind can safely encode a command, because the request names the version of its types. Its
+            # refusal could be out of date, so any other answer is checked with a linearizable query.
             answer = await self._connection.ask("call", {"method": method, "body": body, "kinds": ["command"]}, "stale")
             if isinstance(answer, Encoded):
                 return answer
@@ -82,7 +85,7 @@ class Calls:
             return await client.submit(request)
         try:
             return await submit_once(client, request, key, scope=f"gateway:{caller.name}")
-        except FirstResultUnreadable as error:  # 422 would tell the caller to use a new key, and so to run it twice
+        except FirstResultUnreadable as error:  # the command has run, and a 422 would advise a new key
             raise Problem(Kind.RESULT_UNAVAILABLE, str(error)) from None
         except IdempotencyConflict as error:
             raise Problem(Kind.KEY_REUSED, str(error)) from None
@@ -92,7 +95,11 @@ class Calls:
             raise
 
     async def _render(self, method: str, encoded: Encoded, receipt: Receipt) -> Answer:
-        """Convert a command's reply. The command has run, so no error from here may say that it was not applied."""
+        """Convert a command's reply to JSON.
+
+        The command has already run. So no error from here may have a status that means "not applied", or the caller
+        would repeat the command.
+        """
         reply = receipt.reply
         if not is_rejection(reply) and (encoded.is_scalar or len(reply) <= 3):
             plain = unpack(reply)[1]

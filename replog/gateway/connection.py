@@ -30,7 +30,10 @@ _decode_answer: Final[Callable[[bytes], Answer]] = msgspec.msgpack.Decoder(Answe
 
 
 class ClusterConnection:
-    """Opens a client on first use, because a mounted ASGI application gets no lifespan events.
+    """The one client that all requests share.
+
+    It is opened by the first request, and not at startup, because an ASGI application that is mounted in another one
+    gets no lifespan events.
 
     Args:
         connect: Returns the context manager of a new client.
@@ -77,7 +80,9 @@ class ClusterConnection:
             return _decode_answer(reply)
         except (CommandFailed, msgspec.DecodeError, UnicodeDecodeError) as error:
             if name != "version" and isinstance(error, CommandFailed):
-                await self.version()  # tells an exception in the user's code from a node without these queries
+                # Either the user's code raised, or the node lacks these queries. In the second case, this call fails
+                # too.
+                await self.version()
                 raise
         raise Problem(
             Kind.NOT_SUPPORTED,
@@ -85,7 +90,10 @@ class ClusterConnection:
         )
 
     async def convert(self, name: str, fields: dict[str, Any], slot: int) -> Answer:
-        """Have a node that has applied ``slot`` convert a reply or rows, which may be larger than a query can be."""
+        """Ask a node to convert a reply or rows to JSON. The node must have applied ``slot``.
+
+        A value that is too large for one query is uploaded in pieces, which the node then joins.
+        """
         with suppress(CommandTooLarge):
             return await self.ask(name, fields, "stale", slot)
         whole = pack((QUERY_PREFIX + name, fields))

@@ -16,7 +16,7 @@ REQUEST_WITHIN_S: Final = 20.0
 """The time limit for receiving a whole request, from the connection's start or a later request's first byte."""
 READ_WITHIN_S: Final = 30.0
 READ_BYTES_MIN: Final = 2**20
-"""A client with waiting output must read all of it, or this much, in every ``READ_WITHIN_S``."""
+"""A client must read all waiting output, or at least this much, in every ``READ_WITHIN_S``, or it is disconnected."""
 
 _idle_connections: dict[LimitedProtocol, None] = {}
 """The connections that have no complete request in progress, longest idle first."""
@@ -32,9 +32,9 @@ class LimitedProtocol(HttpToolsProtocol):
 
     _header_bytes = 0
     _head_bytes: int | None = 0
-    """The bytes of the reads that ended inside the current request's head, or None while its body arrives."""
+    """How much of the current request's line and headers has arrived, counted in whole reads. None during its body."""
     _has_ended_body = False
-    """Whether a request ended in the current read, whose size then says nothing about the next head."""
+    """Whether a request ended in the current read. That read is not counted towards the next request's headers."""
     _request_timer: asyncio.TimerHandle | None = None
     _read_timer: asyncio.TimerHandle | None = None
 
@@ -79,7 +79,11 @@ class LimitedProtocol(HttpToolsProtocol):
             _idle_connections.pop(self, None)
 
     def _parse(self, data: bytes) -> None:
-        """Feed the parser. It skips the body of a request with ``Upgrade``, which Java sends to offer HTTP/2."""
+        """Pass received bytes to the HTTP parser.
+
+        The parser would skip the body of a request with an ``Upgrade`` header. Java's client sends that header with
+        ordinary requests to offer HTTP/2, so their bodies must still be parsed.
+        """
         self._has_ended_body = False
         while True:
             try:
@@ -146,7 +150,10 @@ class LimitedProtocol(HttpToolsProtocol):
         self._abort_later_if_unread()
 
     def _end_with(self, kind: Kind, detail: str) -> None:
-        """Close the connection with an error, unless the client would take it for the answer to a running request."""
+        """Send an error response and close the connection.
+
+        If an earlier request is still running, send nothing: the client would take the error for that request's answer.
+        """
         cycle = self.cycle
         if not self.pipeline and (cycle is None or cycle.response_complete or cycle.more_body):
             body = self._problem_body(kind.status, detail) or Problem(kind, detail).body()
@@ -158,7 +165,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self.transport.close()
 
     def _problem_body(self, status: int, detail: str) -> bytes | None:
-        """Return a subclass's own problem document for the status 400, 408 or 431."""
+        """Return the body of a 400, 408 or 431 response. A subclass overrides this to use its own error format."""
         return None
 
     # --- responses ---

@@ -81,7 +81,11 @@ def _call(method: MethodDescription, schemas: dict[str, Any]) -> dict[str, Any]:
 
 
 def _result_schema(method: MethodDescription, schemas: dict[str, Any]) -> dict[str, Any]:
-    """Return the schema of a result. schemathesis refuses a tuple in it, except behind a reference inside ``allOf``."""
+    """Return the schema of a method's result.
+
+    A schema that contains a tuple is moved to ``schemas`` and referred to inside ``allOf``. The API tester schemathesis
+    accepts a tuple in no other form.
+    """
     name = method.result.get("$ref", f"{method.name}.Result").removeprefix(SCHEMA_PATH)
     if "prefixItems" not in str(schemas.get(name, method.result)):
         return method.result

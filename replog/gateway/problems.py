@@ -78,7 +78,10 @@ class Problem(Exception):
 
 
 def problem_of(error: errors.ReplogError) -> Problem:
-    """Return the problem for an error of the client. An error that does not say "not applied" counts as unknown."""
+    """Return the problem for an error of the client.
+
+    Unless the error guarantees that the command was not applied, the problem says that it may have been.
+    """
     match error:
         case errors.CommandFailed():
             return Problem(Kind.METHOD_FAILED, f"{error.text or error}; nothing was changed")

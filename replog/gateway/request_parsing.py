@@ -15,9 +15,12 @@ from .problems import Kind, Problem
 BODY_BYTES_MAX: Final = 900 * 1024
 """The largest body. With the method's name, it fits in a query of the default ``command_bytes_max``."""
 BODY_VALUES_MAX: Final = 50_000
-"""The most JSON values in a body. A node converts each of them, and must not keep its peers waiting meanwhile."""
+"""The most JSON values in a body. A node converts each of them, and sends no heartbeat meanwhile."""
 KEY_PATTERN: Final = rf'^(?:"(?:[ !#-\[\]-~]|\\["\\]){{1,{KEY_CHARACTERS_MAX}}}"|[!#-+\--~]{{1,{KEY_CHARACTERS_MAX}}})$'
-"""A string of RFC 8941, as the IETF draft requires, or a bare key, as most clients send. A comma joins two headers."""
+"""A key is a quoted string (RFC 8941), as the IETF draft requires, or a bare word, as most clients send.
+
+A bare key has no comma, because a proxy joins two headers of one name with a comma.
+"""
 _KEY: Final = re.compile(KEY_PATTERN)
 
 
@@ -66,7 +69,7 @@ def _too_large() -> Problem:
 
 
 def _count_values(data: Any) -> int:
-    """Count the values in parsed JSON, but not far beyond the limit."""
+    """Count the values in parsed JSON. Stop soon after the count exceeds ``BODY_VALUES_MAX``."""
     values = [data]
     for value in values:
         if len(values) > BODY_VALUES_MAX:

@@ -58,7 +58,7 @@ def https_context(certificate: Path, key: Path) -> ssl.SSLContext:
 
 
 class _Server(uvicorn.Server):
-    """Ends the streams when it shuts down. uvicorn would wait for them, as it does for the calls in flight."""
+    """A uvicorn server that ends the event streams when it shuts down. Otherwise it would wait for them to end."""
 
     end_streams: Callable[[], None]
 
@@ -75,7 +75,7 @@ async def serve(gateway: Gateway, listener: socket.socket, tls: ssl.SSLContext |
         ws="none",
         lifespan="on",
         log_config=None,
-        log_level="critical",  # the gateway logs its own failures, and a client's mistakes are none
+        log_level="critical",  # the gateway logs its own failures, and a client's malformed request needs no log entry
         access_log=False,
         server_header=False,
         proxy_headers=False,

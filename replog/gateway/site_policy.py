@@ -59,7 +59,7 @@ class SitePolicy:
                 (b"access-control-expose-headers", b"retry-after"),
                 (b"vary", b"origin"),
             ]
-        # Either scheme is the gateway's own, because a proxy may provide TLS.
+        # The gateway's own origin may be http or https, because a proxy may provide TLS.
         if origin is not None and origin not in (f"http://{authority}", f"https://{authority}"):
             raise Problem(
                 Kind.ORIGIN_NOT_ALLOWED,

@@ -108,7 +108,7 @@ class Streams:
     async def _send_events(
         self, request: Request, watch: Watch[bytes, bytes], write: Callable[[str], Awaitable[None]]
     ) -> None:
-        """Send events until one cannot be produced, and then the reason as the event ``problem``."""
+        """Send one event for each batch of the watch. After an error, send it as the event ``problem`` and return."""
         try:
             while True:
                 await write(":\n\n")
@@ -117,7 +117,8 @@ class Streams:
                     await write(await self._event(request.path_params["table"], batch))
                 if await identify(self._authenticate, request) != caller_of(request):
                     return
-        except CommandFailed as error:  # old rows may have types that the code has dropped, so resume with new ones
+        # Old rows may have types that the code has dropped, so the reader must resume with a new snapshot.
+        except CommandFailed as error:
             await write(f"id: {SNAPSHOT_CURSOR}\n{_problem_event(problem_of(error))}")
         except ReplogError as error:
             await write(_problem_event(problem_of(error)))

@@ -64,7 +64,7 @@ class TokenFile:
             self._callers, self._failure = {}, str(error)
 
     def _read(self) -> dict[bytes, Caller]:
-        """Return the callers by the digests of their tokens, so that the time of a lookup reveals nothing."""
+        """Return the callers by the hashes of their tokens. The time of a lookup then reveals no token."""
         try:
             entries = tomllib.loads(read_text(self._path))
         except OSError as error:
@@ -83,7 +83,8 @@ class TokenFile:
             try:
                 tokens, caller = _tokens_of(entry), Caller(name, entry["roles"])
             except ValueError as error:
-                where = f"[{name:.100}]" if "token" in entry else f"entry {number}"  # else the name may be the token
+                # An entry without a token is named by its number: the user may have put the token in place of the name.
+                where = f"[{name:.100}]" if "token" in entry else f"entry {number}"
                 raise ConfigError(f"{self._path}: {where}: {error}.") from None
             for token in tokens:
                 if (other := callers.setdefault(_digest(token), caller)) is not caller:

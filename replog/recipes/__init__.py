@@ -1,7 +1,7 @@
 """Ready-made parts for services: a key-value store, leased locks with election, and a work queue.
 
-A service includes a part as a class attribute, so the part changes atomically with the service's own tables. Their
-tables and commands are stored formats: no release may change them.
+A service includes a part as a class attribute, such as ``mail = Queue[str]()``. One command can then change the part
+and the service's own tables atomically.
 """
 
 from replog.service.service import Service

@@ -52,10 +52,10 @@ class Job(Generic[T]):
 
 @attrs.frozen
 class LeasePeriod:
-    """How long a worker may keep a job, counted from when it sent its command.
+    """How long a worker may keep a job, counted from when it sent the command that took or renewed it.
 
     Attributes:
-        is_last: Whether the queue's time limit ends the term, so that a renewal would add nothing.
+        is_last: Whether the queue's time limit ends this period, so that a renewal would add nothing.
     """
 
     length: timedelta

@@ -1,7 +1,7 @@
-"""A service's side of a repair (``apply.repairs``): write the row as a command would, and protect the recipes.
+"""Applies an operator's repair (``apply.repairs``) to a service, and keeps the indexes up to date.
 
-A recipe keeps its tables and timers consistent with each other, so a change to one of them alone would break it. Its
-class lists the commands to use instead in ``_replog_repair_with``.
+The tables and timers of recipes cannot be repaired. For example, deleting a job's row would leave its timer and the
+queue's counts behind. A recipe's class lists the commands to use instead in ``_replog_repair_with``.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ def table_refusal(frame: Frame, table: Table[Any, Any]) -> str:
 
 
 def timer_refusal(frame: Frame, payload: bytes) -> str:
-    """Return why a timer must not be cancelled, or "". A timer that calls a recipe's public command is the user's."""
+    """Return why a timer must not be cancelled, or "" if it may.
+
+    A recipe's own timers are protected. One that calls a public command, such as ``mail.push``, was set by the user.
+    """
     try:
         method = frame.layout.methods.get(decode_request(payload).method)
     except ValueError:  # the timer was set by a plain state machine that this service has replaced
@@ -98,5 +101,5 @@ class ServiceRepairer:
 
 
 def duplicate_text(duplicate: Duplicate) -> str:
-    """Return the reason for refusing a row that a unique index does not take."""
+    """Return the message for a repair that would put a value into a unique index twice."""
     return f"another row has the value {duplicate.args[1]!r:.100} in the unique index {duplicate.args[0]}"

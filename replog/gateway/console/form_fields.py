@@ -22,10 +22,10 @@ class FormField:
     """The input for one parameter.
 
     Attributes:
-        kind: How the script converts the input to JSON. A choice's values are JSON already.
+        kind: How the page's JavaScript converts the input to JSON. The values of a choice are JSON already.
         type_name: The type in a word or two, for the label.
-        example: Valid input, or its outline.
-        choices: The label of each choice, by its JSON.
+        example: A sample input, which the user can edit.
+        choices: Maps the JSON of each possible value to its label.
     """
 
     name: str
@@ -62,13 +62,17 @@ def _field(name: str, schema: Schema, definitions: Mapping[str, Schema], *, is_r
     if types == {"string"}:
         return attrs.evolve(field, kind="text", example=_TEXT_EXAMPLES.get(first.get("format", ""), ""))
     if first.get("type") in ("integer", "number") and types <= {"integer", "number", "string"}:
-        return attrs.evolve(field, kind="number")  # the strings are large integers, and such values as NaN
+        return attrs.evolve(field, kind="number")  # a number's schema also allows strings, for large integers and NaN
     example = "text" if is_any else _example(first, definitions, 0)
     return attrs.evolve(field, example=json.dumps(example, indent=2, ensure_ascii=False))
 
 
 def _branches(schema: Schema, definitions: Mapping[str, Schema]) -> list[Schema]:
-    """Return the alternatives of a schema, without references. One that had a name gets it as its ``title``."""
+    """Flatten a JSON Schema into the list of its alternatives, following ``$ref`` and ``anyOf``.
+
+    For example, the schema of ``Order | None`` gives those of ``Order`` and of null. An alternative that came from a
+    ``$ref`` gets the class's name as its ``title``, which the form shows as its type.
+    """
     if "$ref" in schema:
         name = schema["$ref"].removeprefix(SCHEMA_PATH)
         title = name.removeprefix("Tagged").removesuffix("Input")
@@ -85,7 +89,10 @@ def _type_name(schema: Schema) -> str:
 
 
 def _example(schema: Schema, definitions: Mapping[str, Schema], depth: int) -> object:
-    """Return the outline of a value: the required fields of each record, and one item of each list or dict."""
+    """Return a sample value for the user to fill in.
+
+    A record gets its required fields, and a list or dict gets one item. Nesting stops at ``_EXAMPLE_DEPTH_MAX``.
+    """
     schema = _branches(schema, definitions)[0]
     if "const" in schema or "enum" in schema:
         return schema["const"] if "const" in schema else schema["enum"][0]

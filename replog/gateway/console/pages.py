@@ -1,7 +1,7 @@
 """``Console``: the handlers of the console's pages.
 
-The script shows changes by fetching its page again. So each page reads a bounded number of rows, whatever the size of
-the tables.
+A page stays current because its JavaScript fetches it again and again. So each page reads a bounded number of rows,
+whatever the size of the tables.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ COUNTED_ROWS: Final = 1_000
 _FAILED_TIMERS_SHOWN: Final = 16
 _TIMEOUT_S: Final = 5.0
 _JOBS, _HOLDERS = ".jobs", ".holders"
-"""The names of the tables that identify a ``Queue`` and a ``Locks``, after the name of the part."""
+"""The console recognises a ``Queue`` or a ``Locks`` by a table whose name ends like this, as in ``mail.jobs``."""
 _JOB_FILTERS: Final = {
-    "ready": RowFilter(index="by_state", start="moved back", stop="s"),  # the index has two names for this state
+    # The index lists a ready job under "ready" or "moved back". This range covers both.
+    "ready": RowFilter(index="by_state", start="moved back", stop="s"),
     **{state: RowFilter(index="by_state", value=state) for state in ("delayed", "taken", "dead")},
 }
 
@@ -76,7 +77,7 @@ class Console:
             caller_of(request, "read")
             self._service = self._service or (await self._connection.describe()).service
             values = await page(DataReader(await self._connection.client(), timeout_s=_TIMEOUT_S), parameters)
-        except ClusterReplaced:  # the application opens a new client
+        except ClusterReplaced:  # ``Gateway`` handles this by opening a new client
             raise
         except (Problem, ReplogError) as error:
             problem = _problem(error)
@@ -200,7 +201,10 @@ async def _locks(reader: DataReader, parameters: _Parameters) -> dict[str, Any]:
 
 
 async def _claims(reader: DataReader, part: str, holders: RowPage) -> dict[str, dict[str, str]]:
-    """Return when the lease of each holder and waiter ends, by lock and owner. Omit the locks beyond one scan."""
+    """Return when the lease of each holder and waiter ends, by lock and owner.
+
+    This reads at most ``COUNTED_ROWS`` claims. It leaves out the locks whose claims do not all fit in that.
+    """
     claims: dict[str, dict[str, str]] = defaultdict(dict)
     if holders.rows:
         wanted = RowFilter(start=json.dumps([holders.rows[0].key]))

@@ -58,7 +58,10 @@ def _environment() -> jinja2.Environment:
 
 
 def _visible(value: object) -> object:
-    """Write the invisible characters of a text as JSON escapes. Markup, the output of a macro, has had its turn."""
+    """Replace the invisible characters of a text with JSON escapes, so that a stored value cannot mislead the reader.
+
+    The output of a template macro is ``Markup`` and stays as it is, because its values were already replaced.
+    """
     return _INVISIBLE.sub(lambda found: f"\\u{ord(found[0]):04x}", value) if type(value) is str else value
 
 

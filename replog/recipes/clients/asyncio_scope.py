@@ -20,7 +20,10 @@ _stacks: WeakKeyDictionary[asyncio.Task[Any], list[AsyncioScope]] = WeakKeyDicti
 
 
 class AsyncioScope:
-    """Cancels the task that entered it, from ``cancel`` until the exit. The exit absorbs only these cancellations."""
+    """Cancels the ``await`` expressions of a ``with`` block once ``cancel`` is called.
+
+    The end of the block suppresses the cancellations that this scope caused, and lets all others through.
+    """
 
     def __init__(self) -> None:
         task = asyncio.current_task()

@@ -1,4 +1,4 @@
-"""``Link``: the choice of a lease's driver by the kind of its client."""
+"""``Link``: chooses the driver that does a lease's I/O: tasks for an async client, threads for a blocking one."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ RENEW_AFTER: Final = 1 / 3
 TRUSTED_FOR: Final = 0.9
 """The share of a lease after which the client considers it lost. The rest allows for clock drift."""
 GRANTED_WITHIN: Final = 0.75
-"""The share of a lease within which its grant must arrive. A later one leaves too little time to start the block."""
+"""The share of a lease within which the reply that grants it must arrive. A later one leaves too little time."""
 LATE_REPLIES_MAX: Final = 10
 """After this many late replies in a row, the lease is too short to use. A failover causes only one or two."""
 RETRY_PAUSE_S: Final = 0.1
@@ -49,14 +49,14 @@ _TRANSIENT: Final = (Unavailable, Overloaded, StorageFull, *_IN_DOUBT)
 
 
 class Send(NamedTuple):
-    """Submit a command and return its reply. At ``until_s``, raise ``OutcomeUnknown`` or ``Unavailable``."""
+    """A step: submit a command and return its reply. At ``until_s``, raise ``OutcomeUnknown`` or ``Unavailable``."""
 
     request: bytes
     until_s: float
 
 
 class WatchRow(NamedTuple):
-    """Watch one row, and return its value once ``is_news`` accepts it. At ``until_s``, return None.
+    """A step: watch one row, and return its value once ``is_news`` returns true for it. At ``until_s``, return None.
 
     The value of an absent row is None.
     """
@@ -67,7 +67,7 @@ class WatchRow(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Wait until about ``until_s``. If the client is closed, raise its error instead."""
+    """A step: wait until about ``until_s``. If the client is closed, raise its error instead."""
 
     until_s: float
 
@@ -85,7 +85,10 @@ class Granted(NamedTuple):
 
 
 class Queued(NamedTuple):
-    """A place in line that lasts ``length_s``. ``row`` and ``is_news`` are those of the ``WatchRow`` for its turn."""
+    """The client must wait, and keeps its place in the queue for ``length_s``.
+
+    It learns of its turn by watching ``row`` until ``is_news`` returns true (see ``WatchRow``).
+    """
 
     row: Any
     is_news: Callable[[Any], bool]
@@ -97,7 +100,7 @@ Answer = Granted | Queued | None
 
 
 class Outcome(enum.Enum):
-    """How the block of a lease has ended, unless it has raised an ``Exception``."""
+    """How the ``with`` block that held a lease ended. If it raised an ``Exception``, that is used in place of this."""
 
     UNUSED = enum.auto()
     """The block was never entered."""
@@ -132,7 +135,10 @@ class Requests(Protocol):
         """Decode the reply to ``renew``. None means that the lease has ended."""
 
     def falls_back(self, error: ReplogError) -> bool:
-        """Return whether the command that has failed with ``error`` has another form, which is tried next."""
+        """Return whether to try an older form of a command that failed with ``error``.
+
+        For example, a worker falls back to ``take`` if the cluster does not have ``_next`` yet.
+        """
 
     def give_back(self, outcome: Outcome | Exception) -> bytes:
         """Return the command that ends the lease or leaves the line. It must be safe to repeat."""
@@ -143,7 +149,7 @@ class Requests(Protocol):
 
 @attrs.define
 class _Copies:
-    """Counts the copies of a command that have run, or may have."""
+    """Counts how many attempts to send one command have been applied, or may have been."""
 
     count: int = 0
 
@@ -155,7 +161,7 @@ class LeaseMachine:
 
     Args:
         now_s: Returns the client's monotonic time.
-        has_result: Whether giving back a finished block reports a result, which the caller then waits for.
+        has_result: Whether ``give_back`` reports a result, as a job's acknowledgement does. The caller waits for that.
 
     Attributes:
         renew_at_s: When ``renew`` first has work to do.
@@ -234,7 +240,7 @@ class LeaseMachine:
     # --- holding ---
 
     def renew(self) -> Steps[None]:
-        """Renew the lease regularly. Return when it is lost. The driver drops this when the block ends."""
+        """Renew the lease regularly, and return when it is lost. The driver drops this when the block ends."""
         requests = self._requests
         try:
             while not self.is_lost_at(self._now_s()):
@@ -266,7 +272,7 @@ class LeaseMachine:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease is lost, as told to the application. The answer is final once it is True.
+        """Whether the lease is lost. Once the application has seen True, the value stays True.
 
         This reads the clock, because ``renew`` does not run during synchronous work or a pause of the process.
         """
@@ -289,11 +295,14 @@ class LeaseMachine:
 
     @property
     def is_owed(self) -> bool:
-        """Whether ``give_back`` has work to do."""
+        """Whether the client must still tell the cluster that the lease has ended."""
         return self._closing is not None
 
     def waits_until_s(self) -> float:
-        """Return until when the caller runs ``give_back``. It waits for a result as long as the lease lasts."""
+        """Return the time until which the caller waits for ``give_back``, which then continues in the background.
+
+        If the command reports a result, such as a finished job, the caller waits as long as the lease lasts.
+        """
         until_s = self._now_s() + GIVE_BACK_TIMEOUT_S
         return max(until_s, self.deadline_s) if self._is_result else until_s
 
@@ -326,7 +335,10 @@ class LeaseMachine:
     def _call(
         self, request: Callable[[], bytes], until_s: float, copies: _Copies, *, is_once: bool = False
     ) -> Steps[tuple[float, bytes] | None]:
-        """Repeat a command through outages. Return when it was last sent and its reply, or None at ``until_s``."""
+        """Retry a command until it is answered.
+
+        Return the time of the last attempt and the reply, or None if ``until_s`` passes first.
+        """
         while (sent_s := self._now_s()) < until_s:
             step = Send(request(), until_s)
             copies.count += 1

@@ -40,8 +40,9 @@ def _is_absent(value: object) -> bool:
 class LockRequests:
     """The requests of one attempt to hold a lock. Implements ``Requests``.
 
-    A waiter's claim becomes its lease, so the winner of a handover sends no further command. A ``ttl`` above
-    ``waiting_ttl_max`` is the exception: the client then asks with the full ``ttl`` only when it need not wait.
+    A waiter's claim on its place in the queue becomes its lease when its turn comes, so it needs no further command. A
+    crashed waiter delays the others for the length of its claim, so a claim lasts at most ``waiting_ttl_max``. If
+    ``ttl`` is longer, the client asks with the full ``ttl`` only when it need not wait.
 
     Attributes:
         token: The fencing token, once the lock is granted.
@@ -119,7 +120,7 @@ class LockRequests:
 
 @attrs.define
 class Worker:
-    """What the requests of one worker for successive jobs share.
+    """The state that one worker keeps from one job to the next.
 
     Attributes:
         is_cluster_old: Whether the cluster was last seen below version 11.
@@ -132,8 +133,10 @@ class Worker:
 class JobRequests:
     """The requests for one job. Implements ``Requests``.
 
-    Below cluster version 11 the worker uses ``take`` and ``extend``, whose replies do not have the lease's length. It
-    returns to ``_next`` and ``_renew`` before it trusts any lease that was granted under version 11.
+    A worker normally uses ``_next`` and ``_renew``, whose replies state the length of the lease. Below cluster version
+    11 those fail, so it uses ``take`` and ``extend`` and assumes the length that its own class declares. Once the
+    cluster is upgraded, a time limit can shorten a lease. The worker therefore returns to the newer commands before it
+    trusts a lease that was granted under version 11.
 
     Args:
         taker: A new unique id, with which the worker can give back a job whose id it never received.
@@ -154,7 +157,7 @@ class JobRequests:
         """Whether the current request has the form for an old cluster."""
         self._has_fallen_back = False
         self._refusal: bytes | None = None
-        """The command that fails a job which the worker cannot decode, until it is answered."""
+        """The ``fail`` command for a job that the worker cannot decode. ``ask`` repeats it until it is answered."""
 
     def ask(self) -> bytes:
         if self._refusal is not None:

@@ -43,7 +43,7 @@ class TaskDriver:
         return self._client._loop.now_s()
 
     async def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
-        """Acquire a lease. On a timeout, a stop or an exception, give back whatever the requests have created."""
+        """Acquire a lease. After a timeout, a stop or an exception, give up any lease or place in the queue."""
         self._client._check_usable()
         is_granted = False
         try:

@@ -26,11 +26,14 @@ from .lease_stop import Stop
 _T = TypeVar("_T")
 
 CALL_S: Final = 2.0
-"""How long a call may delay a stop. It doubles whenever a command gets no reply in that time."""
+"""The timeout of one blocking call. The driver notices a stop only between calls.
+
+The timeout doubles whenever a command gets no reply in that time, so that a slow cluster can still answer.
+"""
 TIMER_IDLE_S: Final = 1.0
-"""How long the timer thread stays without work. It also wakes this often."""
+"""The timer thread exits after this long without a timer. It also wakes at least this often."""
 _WAIT_S_MAX: Final = 3600.0
-"""The longest single wait. Locks refuse very long timeouts."""
+"""The longest single wait, because ``threading.Lock.acquire`` refuses very long timeouts."""
 
 
 class ThreadDriver:
@@ -41,11 +44,11 @@ class ThreadDriver:
     def __init__(self, client: blocking.Client) -> None:
         self._client = client
         self._process = 0
-        """The process that has acquired the latest lease."""
+        """The id of the process that acquired the latest lease. It differs from the current one after a fork."""
         self._call_s = CALL_S
 
     def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
-        """Acquire a lease. On a timeout, a stop or an exception, give back whatever the requests have created."""
+        """Acquire a lease. After a timeout, a stop or an exception, give up any lease or place in the queue."""
         is_granted, self._process = False, os.getpid()
         try:
             is_granted = bool(self._run(machine.acquire(timeout_s), stop)) and not (stop and stop.is_set)

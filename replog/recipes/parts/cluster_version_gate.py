@@ -1,6 +1,7 @@
 """Makes the methods and arguments that a release added fail until the upgrade to that release is finalized.
 
-A node of the earlier release fails such a call, so the nodes that could run it must fail it too.
+During a rolling upgrade, a node of the earlier release fails such a call, because it lacks the method. The upgraded
+nodes must fail it too, or the replicas would diverge.
 """
 
 from __future__ import annotations

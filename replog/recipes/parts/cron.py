@@ -32,7 +32,7 @@ _CALENDAR_CYCLE: Final = date(2000, 1, 1), date(2027, 12, 31)
 
 
 class _Field(NamedTuple):
-    """One of the five fields of an expression. ``names`` stand for the numbers from ``first`` on."""
+    """One of the five fields of an expression. ``names``, such as JAN, stand for the numbers from ``first`` on."""
 
     title: str
     first: int
@@ -98,7 +98,7 @@ class Cron:
         self._days.update(_DAY.values([item for item in days if item != "L"]))
         self._weekdays = {pair for item in weekdays for pair in _weekdays(item)}
         self._needs_both_days = days[0].startswith("*") or weekdays[0].startswith("*")
-        """Otherwise, as in crontab(5), a day matches if either its number or its day of the week does."""
+        """Whether a date must match both day fields. As in crontab(5), one is enough if neither starts with ``*``."""
         self._is_every_hour = hours[0].startswith("*") and len(self._hours) == 24
         if not any(self._dates(*_CALENDAR_CYCLE)):
             weekday = "" if fields[4] == "*" else f" on the day of the week {fields[4]}"
@@ -107,8 +107,9 @@ class Cron:
     def next_after(self, after: datetime, zone: TimeZone) -> datetime:
         """Return the first due time that is later than ``after``, in UTC.
 
-        A time that the clock skips is due when the clock jumps, and one that it repeats is due the first time. If the
-        hour is ``*``, the expression describes an interval, and matches whatever the clock shows.
+        Daylight saving can skip or repeat a time such as 02:30. A skipped time is due when the clock jumps, and a
+        repeated one is due only the first time. If the hour is ``*``, the expression describes an interval, such as
+        every 15 minutes, and matches whenever the clock shows a matching time.
         """
         time_s = (after - EPOCH.replace(tzinfo=UTC)) // SECOND
         period = zone.period_at(time_s)

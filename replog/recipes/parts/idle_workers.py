@@ -31,7 +31,7 @@ class IdleWorkers(Part):
     _since = Table[str, datetime](name="since")
     _order = _since.index(lambda since: since)
     _woken = Table[None, int](name="woken")
-    """The size of the last round. The row and the timer of the next round exist while jobs and workers both wait."""
+    """How many workers the last round woke. The row exists only while ready jobs and idle workers are both waiting."""
 
     def only(self, taker: str) -> Selection[str, datetime]:
         """Select a worker's row, for ``watch``."""
@@ -54,7 +54,8 @@ class IdleWorkers(Part):
         if None in self._woken:
             if not self._wake(1):
                 self.stop_waking()
-        elif ready == 1 and self._wake(1):  # with more ready jobs and no round, every worker is already awake
+        # If other jobs were already ready and no round is pending, every worker is already awake.
+        elif ready == 1 and self._wake(1):
             self._woken[None] = 1
             self.after(ROUND, self._next_round)
 

@@ -50,14 +50,18 @@ from .value_part import ValuePart
 from .value_table import Undecodable, ValueTable
 
 FREE_RELEASES: Final = 3
-"""How often a job can be released before that counts as a failure. A shutdown and a timeout both release a job."""
+"""How many times a job can be released before that counts as a failure.
+
+A worker's shutdown releases a job and is not the job's fault. So does a timeout around a job that always hangs, which
+must not be retried indefinitely.
+"""
 WORKER_LENGTH_MAX: Final = 200
 JOB_BYTES_MAX: Final = REPLY_BYTES_MAX - 16 * 1024
 """The largest new job. With the fields that its attempts add, it must fit in a reply, or no worker could take it."""
 SET_ASIDE_MAX: Final = 100
 """The most undecodable jobs that one request for a job moves to the dead-letter list."""
 _MOVED_BACK: Final = "moved back"
-"""What the index by state has in place of ``"ready"`` for a job that was put behind the others."""
+"""The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 
 
 class Queue(Schedules[T], ValuePart):
@@ -87,7 +91,11 @@ class Queue(Schedules[T], ValuePart):
     _counts = Table[JobState, int](name="counts")
     _last_id = Table[None, int](name="last_id")
     _moved_back = Table[tuple[int, int], int](name="moved_back")
-    """The ids of the ready jobs that were put behind the others, by the last id at that time and a serial number."""
+    """The ids of the ready jobs that were put behind the others.
+
+    The key is the job's place in line: the highest job id when it was moved, and a serial number. The job runs after
+    the jobs up to that id, and before those that are pushed later.
+    """
     _ids_by_key_hash = Table[bytes, int](name="ids_by_key_hash")
     """The ids of the jobs that have a key and are not dead, by the hash of the key."""
     _idle = IdleWorkers()
@@ -247,7 +255,7 @@ class Queue(Schedules[T], ValuePart):
 
         A worker that runs the job loses its lease at its next renewal.
         """
-        allow_on_full_disk()  # also if the job is gone already
+        allow_on_full_disk()  # discarding frees space, so it is allowed even if this job is already gone
         if job := self._jobs.get(id):
             self._store(job, None)
         return job is not None
@@ -266,7 +274,8 @@ class Queue(Schedules[T], ValuePart):
     @query
     def dead(self, limit: int = 100) -> list[Job[T]]:
         """Return the oldest ``limit`` jobs of the dead-letter list."""
-        if has_cluster_version(CLUSTER_VERSION_11):  # a command may call this, and must fail alike on all replicas
+        # A command may call this query, so below version 11 a huge limit must still fail, as it does on older nodes.
+        if has_cluster_version(CLUSTER_VERSION_11):
             limit = min(limit, sys.maxsize)
         return [_decoded(job) for _, job in islice(self._by_state.find("dead"), max(0, limit))]
 
@@ -296,7 +305,10 @@ class Queue(Schedules[T], ValuePart):
     @command
     @added_in(CLUSTER_VERSION_11)
     def _next(self, taker: str, worker: str) -> Grant | None:
-        """Lease a job like ``take``, or return None. A worker that is not added to the idle ones then asks again."""
+        """Lease a job like ``take``, or return None.
+
+        If no job is ready, the worker is added to the idle workers and waits to be woken. Otherwise it asks again.
+        """
         allow_on_full_disk()
         worker = worker[:WORKER_LENGTH_MAX]
         if type(self).take is Queue.take:
@@ -318,10 +330,10 @@ class Queue(Schedules[T], ValuePart):
         return None if job is None else self._term(job)
 
     def _row_for_worker(self, job: Job[T]) -> bytes:
-        """Return a job as the calling worker's version of the service stores it.
+        """Encode a job with the types of the calling worker's version of the service.
 
         Raises:
-            TypeError: The worker is too old. It would count a failure for every job, so it gets none.
+            TypeError: The service cannot convert jobs to that version. The worker would fail them all.
         """
         frame = current_frame("a queue")
         caller = min(frame.caller or frame.version, frame.version)
@@ -350,7 +362,11 @@ class Queue(Schedules[T], ValuePart):
     # --- leases ---
 
     def _take(self, taker: str, worker: str, *, restarts: bool = False) -> Job[T] | None:
-        """Lease a job. With ``restarts``, a repeated call starts the time limit again, because no work has begun."""
+        """Lease the first ready job, or the job that this ``taker`` already has.
+
+        A worker repeats the call if the reply was lost. With ``restarts``, that starts the job's time limit again,
+        because the worker has not begun the job.
+        """
         if job := self._last_taken_by(taker):
             if job.state == "taken":
                 return self._prolong(job, None if restarts else job.started)
@@ -364,7 +380,8 @@ class Queue(Schedules[T], ValuePart):
     def _undo_take(self, job: Job[T]) -> None:
         failures = job.failures if job.state == "taken" else job.failures - 1
         error = job.error if failures or job.state == "taken" else ""
-        # A worker of an earlier release withdraws a job that it cannot decode, every time.
+        # A worker of an earlier release withdraws a job that it cannot decode, and then takes it again. Moving the job
+        # back keeps it from blocking the queue.
         moves_back = job.attempt > FREE_RELEASES and has_cluster_version(CLUSTER_VERSION_11)
         place = self._last_place() if moves_back else None
         self._change(job, "ready", failures=failures, error=error, taker="", place=place)
@@ -472,15 +489,15 @@ class Queue(Schedules[T], ValuePart):
         place: tuple[int, int] | None = None,
         **changes: Any,
     ) -> Job[T]:
-        """Store and return a changed job. Its timer and its place in line end, unless new ones are given."""
+        """Store and return a changed job. ``until`` and ``place`` replace its timer and its place in line."""
         changed = attrs.evolve(job, state=state, until=until, place=place, **changes)
         self._store(job, changed)
         return changed
 
     def _store(self, old: Job[T] | None, new: Job[T] | None) -> None:
-        """Add, replace or remove a job, and update everything that follows from it.
+        """Add, replace or remove a job, and update the other tables to match.
 
-        The order of the writes is part of the digest.
+        Do not reorder the writes. Replicas compare a digest of them in order, also with replicas of earlier releases.
         """
         job = new or old
         assert job is not None
@@ -527,5 +544,5 @@ def _decoded(job: Job[T]) -> Job[T]:
 
 
 def _hashed(key: str) -> bytes:
-    """Return a short stand-in for a job's key, which can be longer than the key of a table."""
+    """Return the hash of a job's key. The key itself can be too long for the key of a table."""
     return hashlib.blake2b(key.encode(), digest_size=20).digest()

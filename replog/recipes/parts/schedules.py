@@ -26,7 +26,8 @@ from .cron import Cron
 from .value_table import Undecodable, ValueTable
 
 SCHEDULES_MAX: Final = 1000
-# The examples are rare, because a frequent timer hides a service's later timers from the simulator.
+# The simulator uses these examples. They fire rarely, because a frequent timer would keep it from reaching a service's
+# later timers.
 CronExpression = Annotated[str, Parsed("cron expression", Cron, examples=("@yearly", "30 2 29 2 *"))]
 
 
@@ -86,8 +87,8 @@ class Schedules(Part, Generic[T], ABC):
             Rejected: The queue already has 1,000 other schedules.
         """
         if name in self._cron_schedules:
-            allow_on_full_disk()  # a worker repeats the call when it starts
-            self._push_scheduled(name)  # its timer may be overdue, behind those of a full slot
+            allow_on_full_disk()  # workers repeat this call when they start, so it must work on a full disk
+            self._push_scheduled(name)  # the timer may be overdue, because one slot fires a limited number of timers
         elif len(self._cron_schedules) >= SCHEDULES_MAX:
             raise Rejected(f"a queue has at most {SCHEDULES_MAX:,} schedules; remove one with unschedule")
         return self._plan_schedule(name, cron, value, zone)
@@ -96,7 +97,7 @@ class Schedules(Part, Generic[T], ABC):
     @added_in(CLUSTER_VERSION_11)
     def unschedule(self, name: str) -> bool:
         """Remove a schedule, and keep the jobs that it has pushed. Return False if there is no such schedule."""
-        allow_on_full_disk()  # also if the schedule is gone already
+        allow_on_full_disk()  # removing frees space, so it is allowed even if this schedule is already gone
         self.cancel(self._push_scheduled, name)
         return self._cron_schedules.pop(name, None) is not None
 
@@ -118,7 +119,9 @@ class Schedules(Part, Generic[T], ABC):
             self._plan_schedule(name, row.cron, row.value, row.zone)
             try:
                 self.push(row.value)
-            except Rejected:  # The schedule must go on. A timer of its own repeats the call, and reports its failure.
+            # A failed push must not end the schedule. A separate timer repeats the push, so that its failure is
+            # reported.
+            except Rejected:
                 self.after(timedelta(0), self.push, row.value)
 
     def _plan_schedule(self, name: str, cron: str, value: T, zone: tzinfo) -> datetime:

@@ -59,7 +59,7 @@ class ValuePart(Part):
                     table._migrations = with_migration(table._migrations, self._replog_of_rows(table, migration))
 
     def _replog_of_rows(self, table: Table[Any, Any], values: RowMigration) -> RowMigration:
-        """Return the migration of a table's rows that follows from a migration of the values."""
+        """Turn a migration of the values into one of a table's rows, which converts the field ``value`` of each row."""
         resolver = table._resolver.replacing({self._replog_value_variable: Replacement(partial(old_shape, values))})
         down = None if values.down is None else partial(_with_value, values.down)
         row_type = typing.get_args(table._annotation)[1]

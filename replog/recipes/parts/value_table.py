@@ -1,8 +1,8 @@
 """``ValueTable``: a table of jobs or schedules, which keeps working if a deploy makes one of their values invalid.
 
-The library changes the other fields of such a row, and only carries its ``value`` along. So a value that the
-application's class now refuses stays encoded, and is stored again unchanged. Below cluster version 11, reading the row
-fails as in any table.
+For example, a stricter validator may refuse a job that is already stored. The queue must still be able to fail or
+discard that job, and needs only the row's other fields for that. So such a value stays encoded, and is stored again
+unchanged. Below cluster version 11, reading the row fails as in any table.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class ValueTable(Table[K, V]):
 
     @cached_property
     def _bare_row(self) -> Shape:
-        """The codec of a row that has an int in place of its value."""
+        """A codec for the row's other fields. It has an int as a placeholder for ``value``."""
         row_class: Any = self._codec.row.classes[0]
         return self._resolver.shape(row_class[int], f"the row of the table {self.name}")
 
@@ -62,7 +62,8 @@ class ValueTable(Table[K, V]):
     def _lend(self, frame: Frame, stored_key: bytes, data: bytes) -> V:
         row: Any = super()._lend(frame, stored_key, data)
         if type(row.value) is Undecodable:
-            frame.loans.pop(stored_key, None)  # a loan is checked by encoding the row
+            # A lent row is encoded again to detect changes in place, which this row does not allow.
+            frame.loans.pop(stored_key, None)
         return row  # type: ignore[no-any-return]
 
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:

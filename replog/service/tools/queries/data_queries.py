@@ -32,7 +32,7 @@ from .query_context import QueryContext
 METHOD: Final = "?data"
 PAGE_ROWS_MAX: Final = 1000
 _PAGE_BYTES: Final = 2**20
-"""A page ends with the row that brings its stored size to this."""
+"""A page ends once its stored rows have at least this many bytes."""
 _T = TypeVar("_T")
 
 
@@ -67,9 +67,10 @@ class AskPrefix(msgspec.Struct, frozen=True, tag=True):
 
 
 class AskDecoded(msgspec.Struct, frozen=True, tag=True):
-    """Asks for stored rows as ``[key, row]`` pairs in their JSON form, with the types of the service's ``version``.
+    """Asks a node to convert stored rows to ``[key, row]`` pairs in their JSON form.
 
-    A row that is too large for a request is given as None, alone. The node reads it, and it must still have ``etag``.
+    The node refuses unless ``version`` is the active version of the service. A row that is too large for a request is
+    sent alone, with None as its value. The node then reads the row itself, and refuses if it no longer has ``etag``.
     """
 
     table: str
@@ -100,7 +101,7 @@ Question = AskMethods | AskTables | AskPage | AskRow | AskPrefix | AskDecoded | 
 
 
 class Outcome(msgspec.Struct, Generic[_T], frozen=True):
-    """An answer. If the input was invalid or the request is refused, ``result`` is None and that field says why."""
+    """The answer to a question. It has a ``result``, or else the reason in ``invalid`` (bad input) or ``refused``."""
 
     result: _T | None = None
     invalid: str = ""
@@ -162,7 +163,12 @@ class RowPlan(msgspec.Struct, frozen=True):
 
 
 class TimerCall(msgspec.Struct, frozen=True):
-    """A timer's arguments in their JSON form, or None if they do not fit its method, and why it is internal, or ""."""
+    """The call that a timer will make.
+
+    Attributes:
+        arguments: In their JSON form, or None if they do not fit the timer's method.
+        internal: Why the timer cannot be cancelled, or "" if it can.
+    """
 
     arguments: dict[str, Any] | None
     internal: str
@@ -310,7 +316,8 @@ def _decoded(frame: Frame, question: AskDecoded) -> list[tuple[Any, Any]]:
     table, pairs = _table(frame, question.table), []
     key_shape, row_shape, to_json = table._codec.key, table._codec.row, json_form.to_json
     for stored_key, given in question.rows:
-        frame.state.checkpoint()  # the row's class or migration may be slow, and this loop reads nothing
+        # A node can normally pause a query only at a read. This loop reads nothing, and decoding may be slow.
+        frame.state.checkpoint()
         data = frame.state.get(stored_key) if given is None else given
         if data is None or (given is None and etag_of(data) != question.etag):
             raise RepairRefused("a row that is larger than [node] command_bytes_max has changed meanwhile; try again")
@@ -354,7 +361,7 @@ def _plan(frame: Frame, table: Table[Any, Any], question: AskPlan) -> RowPlan:
 
 
 def _checked_row(frame: Frame, table: Table[Any, Any], key: bytes, text: str) -> bytes:
-    """Encode a row, and check that the table's indexes take it."""
+    """Encode a row, and check that every index of the table can store it."""
     shape = table._codec.row
     if text.startswith('"'):  # as ``replog table get`` prints it; ``from_text`` would keep the quotes of a str
         row = json_form.from_json(shape, json_form.loads(text, "row"), "row")
@@ -372,7 +379,11 @@ def _checked_row(frame: Frame, table: Table[Any, Any], key: bytes, text: str) ->
 
 
 def _entries(frame: Frame, table: Table[Any, Any], key: bytes, old: bytes | None) -> list[bytes] | None:
-    """Search the indexes for the entries of a row, if the code cannot compute them. Otherwise return None."""
+    """Return the keys of a row's index entries if the code can no longer compute them, and otherwise None.
+
+    A repair must delete the old row's entries. If the row cannot be decoded or an index function raises, only a scan of
+    the indexes finds them.
+    """
     try:
         for index in _indexes(frame, table).values() if old is not None else ():
             index._entry(key, table._decode_row(old or b""))

@@ -192,10 +192,11 @@ def _reachable_tables(layout: Layout) -> dict[str, Table[Any, Any]]:
 
 
 class _Schemas(json_form.Schemas):
-    """Leaves out the rare forms whose schemas admit values that Python refuses.
+    """Writes the simplified JSON Schemas of the OpenAPI document.
 
-    ``Any`` is any JSON, because its exact schema admits a set of lists. A time zone argument is a name or an offset,
-    because no schema can state that a zone's rules are consistent.
+    Two exact schemas would describe values that the node refuses, and so mislead generated clients and tests. That of
+    ``Any`` allows a set of lists, so ``Any`` is described as any JSON. That of a time zone allows inconsistent rules,
+    so a time zone argument is described as a name or an offset.
     """
 
     def of(self, shape: Shape, *, is_input: bool = False) -> dict[str, Any]:
@@ -251,10 +252,11 @@ def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str]) -
 
 
 def _replying_method(layout: Layout, name: str, encoded_in: int, active: int) -> Method:
-    """Return the method whose types fit the reply to a request that version ``encoded_in`` encoded.
+    """Return the form of a method that can decode the reply to a request which was encoded in version ``encoded_in``.
 
-    The command ran under a version from ``encoded_in`` to ``active`` whose types extend those of the request. The
-    newest such version can read the replies of all the others.
+    An activation may have come between the encoding and the command, so it ran under some version from ``encoded_in``
+    to ``active``. That version's types equal the request's, except for additions such as a field with a default. The
+    newest version with such types can therefore decode the reply in every case.
     """
     is_known = encoded_in >= layout.oldest
     for version in range(active, encoded_in - 1, -1) if is_known else ():
@@ -324,6 +326,7 @@ def _join(context: QueryContext, digests: Sequence[bytes]) -> Answer:
         return Refusal("incomplete", "the node no longer has all pieces of a large value")
     whole = decode_request(b"".join(pieces))
     found = ANSWERS[whole.method.removeprefix(QUERY_PREFIX)](context, whole.arguments)
-    for digest in digests:  # only now, because the node starts a long query a second time
+    # Drop the pieces only now. The node runs a slow query a second time, which needs them again.
+    for digest in digests:
         _pieces.pop(digest, None)
     return found

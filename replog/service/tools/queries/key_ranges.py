@@ -21,7 +21,7 @@ from replog.service.values import keys
 from replog.service.values.value_codecs import ANY, BYTES, SCALARS, STR, Fixed, Items, Nullable, Shape
 
 _SAMPLED_ROWS: Final = 20
-"""How many rows at each end of an index show the type of its values, which no annotation declares."""
+"""An index does not declare the type of its values. It is inferred from this many rows at each end."""
 
 
 class RowFilter(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +104,11 @@ def _prefix(shape: Shape, text: str) -> bytes:
 
 
 def _leading(shape: Shape, text: str, subject: str) -> Any:
-    """Convert a bound. For a tuple, that is an array of its first items, or its first item alone."""
+    """Parse a bound of a scan.
+
+    If the keys are tuples, the bound may have only their first items. For example, ``["ann", 3]``, ``["ann"]`` and
+    ``ann`` are all bounds for ``tuple[str, int]``.
+    """
     if not _is_tuple(shape) or text.lstrip().startswith("{"):
         return json_form.from_text(shape, text, subject)
     shape = _present(shape)
@@ -127,7 +131,10 @@ def _indexed_shape(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, 
 
 
 def _common_shape(values: Sequence[Any]) -> Shape:
-    """Return a shape that reads values like these. All numbers are decimals, since equal ones have one encoding."""
+    """Return a codec that parses text to values of the same type as these.
+
+    Any number is parsed as a ``Decimal``. An index stores equal numbers alike, so that also finds ints and floats.
+    """
     present = [value for value in values if value is not None]
     kinds = {
         Decimal if type(one) in (int, float) else tuple if isinstance(one, tuple) else type(one) for one in present

@@ -34,7 +34,10 @@ def call_text(method: str, arguments: dict[str, Any]) -> str:
 
 
 def only_key(key_type: str) -> str:
-    """Return the text of a key that was left out. Raise ``ConfigError`` unless the table holds a single value."""
+    """Return the key to use when the command line gives none.
+
+    Only a ``Table[None, V]``, which holds a single value, needs no key. For any other, raise ``ConfigError``.
+    """
     if key_type != "None":
         raise ConfigError(f"name the row's key after the table; its type is {key_type}.")
     return "null"
@@ -79,7 +82,9 @@ class StoredValues:
         self.is_service = bool(self._layouts)
 
     def stored_key(self, table: str, key: str | None) -> bytes:
-        """Convert a table's name and a key from the command line. A plain state machine's key is the two together.
+        """Return the stored key for a table's name and a key from the command line.
+
+        A plain state machine has no tables. Its stored key is the bytes of ``table`` followed by those of ``key``.
 
         Raises:
             ConfigError: There is no such table, or the key does not fit it.
@@ -123,7 +128,7 @@ class StoredValues:
         return f"{stored_key.partition(b'/')[0].decode(errors='replace')}[{as_text(self.key(stored_key))}]"
 
     def row(self, stored_key: bytes, data: bytes | None, version: int) -> Any:
-        """Return a row with the type in which it is stored, or the key that an index entry points to. None stays."""
+        """Decode a stored value: a row, or for an index entry the key of its row. Return None if ``data`` is None."""
         if data is None or not self.is_service:
             return data if data is None else _first_of(data)
         if (name := self.table_of(stored_key)) is None:

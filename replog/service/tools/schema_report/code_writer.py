@@ -1,6 +1,7 @@
 """Writes the Python code that ``replog schema check`` proposes: copies of old classes, and conversions between types.
 
-It works from facts alone, because the old classes are gone. It writes ``TODO`` for a value that it cannot derive.
+The old classes no longer exist, so it works from their stored description (``schema.facts``). It writes ``TODO`` for a
+value that it cannot derive. The check fails until the user has replaced each one.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ def walk(root: Type) -> list[Type]:
 
 
 def pair_by_type(old: Mapping[str, Type], new: Mapping[str, Type]) -> dict[str, str]:
-    """Map each field of ``new`` to the field of ``old`` that has its name, or that it has probably replaced."""
+    """Map each field of ``new`` to the field of ``old`` that has its name, or that it has probably replaced.
+
+    A field counts as renamed if it is the only one that was removed while one was added, or the only one of its type.
+    """
     pairs = {step: step for step in new if step in old}
     removed, added = [step for step in old if step not in new], [step for step in new if step not in old]
     if len(removed) == len(added) == 1:
@@ -145,7 +149,7 @@ class CodeWriter:
 
 
 class _Conversion:
-    """Writes the expressions for one direction."""
+    """Writes the expressions that convert values in one direction: from the old types to the new ones, or back."""
 
     def __init__(self, writer: CodeWriter, *, is_downgrade: bool, is_stored: bool = False) -> None:
         self._writer, self._is_downgrade, self._is_stored = writer, is_downgrade, is_stored
@@ -212,7 +216,10 @@ class _Conversion:
         return f"{target.kind}({value})" if source.kind in _CASTS and target.kind in _CASTS else ""
 
     def _arguments(self, value: str, source: Type, target: Type) -> Iterator[str]:
-        """Yield the constructor's arguments. A value that is not a record becomes the first field of its type."""
+        """Yield the arguments for the constructor of the record ``target``.
+
+        If ``source`` is not a record, its value goes to the first field of the same type, as in ``Price(cents=old)``.
+        """
         pairs = pair_by_type(source.parts, target.parts) if source.kind == RECORD else {}
         if source.kind == RECORD:
             given = {step: (_field(value, source, old), source.parts[old]) for step, old in pairs.items()}
@@ -251,7 +258,10 @@ def _members(choice: Type) -> dict[str, str]:
 
 
 def _replaced_members(source: Type, target: Type) -> dict[str, str]:
-    """Map the code for each member that ``target`` lacks to that for the new member with its value, or the only one."""
+    """Guess the new name of each enum member that ``target`` lacks. Both names are returned as Python code.
+
+    The guess is the added member with the same value, or the only added member. Otherwise it is ``TODO``.
+    """
     gone, added = (
         {step.removeprefix(" == "): part.kind for step, part in one.parts.items() if step not in other.parts}
         for one, other in ((source, target), (target, source))

@@ -78,7 +78,7 @@ def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
 
 
 def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:
-    """Report a form that serves the clients of an earlier version, if the code has changed or removed it."""
+    """Report a deployed ``until=`` method, which serves older clients, if the code has changed or removed it."""
     name, _, until = key.partition(UNTIL)
     old, now = (comparison.old.methods or {})[key], (comparison.now.methods or {}).get(key)
     subject = f"{old['kind'].text} {name} for versions below {until}"
@@ -175,13 +175,17 @@ def _report_internal(comparison: Comparison, name: str, *, is_gated: bool) -> No
 
 
 def _converted_rows(comparison: Comparison, new: Facts) -> dict[str, str]:
-    """Return the paths at which a method has a row class that a proposed migration converts, with the class."""
+    """Find the arguments and results whose class a proposed migration converts. Return each class by its path."""
     classes = {path: fact.code.partition(" = ")[0] for path, fact in new.items()}
     return {path: cls for path, cls in classes.items() if cls in comparison.converted_rows}
 
 
 def _misconverted_rows(comparison: Comparison, old: Facts, new: Facts) -> list[str]:
-    """Return the converted row classes for which a method had another type than the old row, or has a union."""
+    """Return the row classes for which a proposed migration would convert this method's values wrongly.
+
+    A migration's ``up`` and ``down`` also convert arguments and results of the new row class. That is wrong where the
+    deployed method had another type than the old row, or where the class is a member of a union.
+    """
     return [
         cls
         for path, cls in _converted_rows(comparison, new).items()
@@ -190,7 +194,10 @@ def _misconverted_rows(comparison: Comparison, old: Facts, new: Facts) -> list[s
 
 
 def _is_converted(comparison: Comparison, old: Facts, new: Facts) -> bool:
-    """Return whether a method differs only within the row classes whose proposed migration converts calls too."""
+    """Return whether a method has changed only inside row classes that a proposed migration converts.
+
+    Such a method needs no ``until=`` form, because ``up`` and ``down`` convert its calls too.
+    """
     inside = tuple(path + step for path in _converted_rows(comparison, new) if path in old for step in ".[( ")
     return bool(inside) and all(f"{path} ".startswith(inside) for path, _ in differences(old, new))
 

@@ -111,5 +111,9 @@ def decode(text: str, name: str) -> Deployed:
 
 
 def _facts(lines: dict[str, _Line]) -> Facts:
-    """Convert lines to facts. Of an old fact, the checks need to know only whether it is required, and not by what."""
+    """Convert the file's lines to facts.
+
+    The file says only whether a fact is required, and not by which record. That is enough for the deployed side of a
+    comparison, so the fact's own path stands in for ``required_by``.
+    """
     return {path: Fact(line.text, path if line.required else "", code=line.code) for path, line in lines.items()}

@@ -1,6 +1,7 @@
 """Finds declarations that have the right types, but whose code would fail once it is deployed.
 
-It reads the names in the bytecode, and runs nothing. Where the names leave a doubt, it reports nothing.
+An example is a migration that still contains ``TODO``. The checks read the names in the bytecode, and run nothing. If
+the names do not prove a mistake, they report nothing.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _TIMER_METHODS: Final = frozenset({"after", "at", "cancel"})
 
 
 def report_undefined_names(comparison: Comparison) -> None:
-    """Report the old forms and the conversions that use an undefined name, such as the ``TODO`` of proposed code."""
+    """Report each ``until=`` method and each ``up`` or ``down`` that uses an undefined name, such as ``TODO``."""
     layout = comparison.layout
     used: list[tuple[str, Any]] = []
     for name, table in layout.tables.items():
@@ -69,7 +70,11 @@ def report_early_timers(comparison: Comparison) -> None:
 
 
 def _running(comparison: Comparison, method: Method) -> Iterator[FunctionType]:
-    """Yield the functions beside ``method`` that the deployed version reaches without a test of ``self.version``."""
+    """Yield the functions of ``method``'s class that can run while the deployed version is active.
+
+    The search starts at the commands and queries, and follows their calls. It skips a function that reads
+    ``self.version``, because that function probably handles both versions.
+    """
     layout, owner = comparison.layout, comparison.layout.cls if method.part is None else type(method.part)
     members: dict[str, Any] = {
         name: value.fget if isinstance(value, property) else value for name, value in inspect.getmembers_static(owner)
@@ -94,7 +99,10 @@ def _attributes(function: FunctionType) -> set[str]:
 
 
 def _timer_targets(function: FunctionType) -> set[str]:
-    """Return the attributes that a function which uses timers takes as values, and does not call."""
+    """Return the names of the methods that a function may pass to ``after``, ``at`` or ``cancel``.
+
+    These are the attributes that it reads without calling them, such as ``expire`` in ``self.at(due, self.expire)``.
+    """
     if _TIMER_METHODS.isdisjoint(_attributes(function)):
         return set()
     loads = (one for one in _instructions(function.__code__) if one.opname == "LOAD_ATTR")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import functools
+from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -18,6 +20,7 @@ def module_of(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
+@functools.cache
 def _is_module(name: str) -> bool:
     """Return whether a dotted name is a module of the library. ``replog.local_cluster`` is also a function."""
     path = ROOT.joinpath(*name.split("."))
@@ -31,20 +34,36 @@ def source_of(path: Path, node: ast.ImportFrom) -> str:
     return ".".join((*base, *(node.module.split(".") if node.module else ())))
 
 
+def _statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the statements below ``node``. Skipping the expressions makes this much faster than ``ast.walk``."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from _statements(child)
+
+
+@functools.cache
+def import_statements(path: Path) -> tuple[tuple[ast.Import | ast.ImportFrom, bool], ...]:
+    """Return each import statement of a file, and whether only the type checker sees it."""
+    statements = list(_statements(ast.parse(path.read_text())))
+    for_types = {
+        inner
+        for node in statements
+        if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
+        for statement in node.body
+        for inner in (statement, *_statements(statement))
+    }
+    return tuple((node, node in for_types) for node in statements if isinstance(node, ast.Import | ast.ImportFrom))
+
+
 def imported_modules(path: Path, *, is_typing_left_out: bool = False) -> set[str]:
     """Return the absolute names of all modules that ``path`` imports, including lazy imports.
 
     With ``is_typing_left_out``, imports that only the type checker sees are omitted.
     """
-    tree = ast.parse(path.read_text())
-    for_types: set[ast.AST] = set()
-    if is_typing_left_out:
-        for node in ast.walk(tree):
-            if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING":
-                for_types.update(inner for statement in node.body for inner in ast.walk(statement))
     found: set[str] = set()
-    for node in ast.walk(tree):
-        if node in for_types:
+    for node, is_for_types in import_statements(path):
+        if is_for_types and is_typing_left_out:
             continue
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)

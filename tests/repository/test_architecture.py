@@ -102,6 +102,8 @@ def test_the_library_never_configures_logging() -> None:
 def test_the_global_random_generator_is_not_used() -> None:
     """A host program that seeds it expects the same numbers again, and two such programs would draw the same ids."""
     for path in files("replog", "shop_sm"):
+        if "random" not in imported_modules(path):
+            continue
         modules, used = set(), set()
         for node in ast.walk(ast.parse(path.read_text())):
             match node:

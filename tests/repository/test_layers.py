@@ -12,7 +12,7 @@ import pytest
 
 import replog
 
-from .imports import ROOT, files, imported_modules, module_of, source_of
+from .imports import ROOT, files, import_statements, imported_modules, module_of, source_of
 
 LAYERS = (
     ("errors", "paxos", "admin_http", "histogram", "command_start", "first_import", "moved_modules"),
@@ -117,7 +117,7 @@ def test_no_module_imports_a_name_from_the_top_of_the_library() -> None:
     violations = [
         (module_of(path), alias.name)
         for path in files("replog")
-        for node in ast.walk(ast.parse(path.read_text()))
+        for node, _ in import_statements(path)
         if isinstance(node, ast.ImportFrom) and source_of(path, node) == "replog"
         for alias in node.names
         if f"replog.{alias.name}" not in MODULES and alias.name != "__version__"

@@ -123,7 +123,7 @@ class Cluster:
             exited = {node: process.returncode for node, process in self._nodes.items() if process.poll() is not None}
             assert not exited, f"nodes exited before {description}: {exited}\n{self._logs()}"
             assert time.monotonic() < deadline, f"timed out waiting until {description}\n{self._logs()}"
-            time.sleep(0.05)
+            time.sleep(0.2)  # a condition usually runs a command, which competes with the nodes
 
     def workload(self, *words: object) -> tuple[object, ...]:
         """Return the arguments that run ``programs/workload.py`` against this cluster."""

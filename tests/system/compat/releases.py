@@ -11,9 +11,11 @@ from typing import Any
 
 import attrs
 
+from tests.fork_server import run_forked
+
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(__file__).parent / "programs"
-COMMAND_TIMEOUT_S = 240.0
+COMMAND_TIMEOUT_S = 240
 
 
 @attrs.frozen
@@ -51,6 +53,7 @@ RELEASES = (
     Release("7792e108", "0.1.0", 9, has_backups=False, has_http=False, has_journal=False),
     Release("b0af8f34", "0.1.0", 9),
     Release("46631f8c", "0.2.0.dev0", 10),
+    Release("1597d9a7", "0.3.0.dev0", 11),
 )
 """Oldest first. To add a release, add a row."""
 

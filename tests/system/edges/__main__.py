@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from queue import SimpleQueue
 
 from anyio.from_thread import start_blocking_portal
 
@@ -18,9 +17,8 @@ from replog.cli_kit import print_line
 from replog.cli_kit.console import shown
 from replog.local_cluster import local_cluster
 
-from .fork_server import WarmStart
 from .rows import Row, every_row
-from .runner import TIMEOUT_S, RowResult, run_row, template
+from .runner import RowResult, run_row, template
 
 
 def main() -> int:
@@ -52,20 +50,9 @@ def _ended(rows: list[Row]) -> Iterator[RowResult]:
         served = stack.enter_context(shop).endpoints[0]
         templates = template(folder)
         workers = 2 * (os.cpu_count() or 1)
-        idle: SimpleQueue[WarmStart] = SimpleQueue()
-        for _ in range(workers):
-            idle.put(stack.enter_context(WarmStart(TIMEOUT_S)))
-
-        def run_one(row: Row) -> RowResult:
-            warm = idle.get()
-            try:
-                return run_row(row, templates, folder, served, warm)
-            finally:
-                idle.put(warm)
-
         pool = ThreadPoolExecutor(workers)
         stack.callback(pool.shutdown, cancel_futures=True)
-        yield from pool.map(run_one, rows)
+        yield from pool.map(lambda row: run_row(row, templates, folder, served), rows)
 
 
 def _line(ended: RowResult) -> str:

@@ -17,8 +17,8 @@ import attrs
 
 from replog.cli_kit import ExitCode
 from replog.storage.datadir.create import format_directory
+from tests.fork_server import run_forked
 
-from .fork_server import WarmStart
 from .rows import Row
 
 MODULES = {"replog": "replog", "shop": "shop_sm", "bench": "bench"}
@@ -55,19 +55,19 @@ def template(folder: Path) -> Path:
     return folder
 
 
-def run_row(row: Row, templates: Path, folder: Path, served: str = "", warm: WarmStart | None = None) -> RowResult:
+def run_row(row: Row, templates: Path, folder: Path, served: str = "") -> RowResult:
     """Run ``row`` in a new directory inside ``folder``.
 
     Args:
         served: The endpoints of a running shop cluster.
-        warm: A fork server for rows that do not need a fresh interpreter.
     """
     place = Path(tempfile.mkdtemp(dir=folder))
     words = [word.replace("{T}", str(templates)) for word in row.words]
     variables = _environment(row.variables, served if row.is_served else "")
     began = time.monotonic()
-    if warm is not None and row.is_plain:
-        code, *written = warm.run(MODULES[words[0]], words[1:], place, variables)
+    if row.is_plain:  # the other rows test the environment or file descriptors, which needs a fresh interpreter
+        ended = run_forked(["-m", MODULES[words[0]], *words[1:]], cwd=place, env=variables, timeout_s=TIMEOUT_S)
+        code, *written = ended.returncode, ended.stdout, ended.stderr
     else:
         code, *written = _run_cold(row.start.replace("{T}", str(templates)), words, place, variables)
     out, err = (_text(stream, row.variables) for stream in written)

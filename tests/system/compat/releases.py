@@ -71,20 +71,27 @@ class Tree:
 
     def start(self, *arguments: object, **options: Any) -> subprocess.Popen[str]:
         """Start ``python ARGUMENTS`` with this tree ahead of the installed package. Options go to ``Popen``."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
-        environment["PYTHONPATH"] = os.pathsep.join([str(self.path), str(PROGRAMS)])
         command = [str(self.python), "-P", *map(str, arguments)]
-        return subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, text=True, **options)
+        return subprocess.Popen(command, env=self._environment(), stdin=subprocess.DEVNULL, text=True, **options)
 
     def run(self, *arguments: object, exit_codes: tuple[int, ...] = (0,), cwd: Path | None = None) -> str:
-        """Run ``python ARGUMENTS``, check its exit code and return its standard output."""
-        with self.start(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=cwd) as process:
-            try:
-                output, errors = process.communicate(timeout=COMMAND_TIMEOUT_S)
-            finally:
-                process.kill()
-        assert process.returncode in exit_codes, f"{self.path}: {arguments}: {process.returncode}\n{output}\n{errors}"
+        """Run ``python ARGUMENTS``, check its exit code and return its standard output.
+
+        A program after ``-c`` gets a fresh interpreter. A module or script is forked from a server for this tree.
+        """
+        options = {"cwd": cwd, "env": self._environment()}
+        if arguments[0] == "-c":
+            command = [str(self.python), "-P", *map(str, arguments)]
+            done = subprocess.run(command, input=b"", capture_output=True, timeout=COMMAND_TIMEOUT_S, **options)
+        else:
+            done = run_forked(arguments, python=self.python, timeout_s=COMMAND_TIMEOUT_S, **options)
+        output, errors = done.stdout.decode(), done.stderr.decode()
+        assert done.returncode in exit_codes, f"{self.path}: {arguments}: {done.returncode}\n{output}\n{errors}"
         return output
+
+    def _environment(self) -> dict[str, str]:
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
+        return environment | {"PYTHONPATH": os.pathsep.join([str(self.path), str(PROGRAMS)])}
 
     def replog(self, *words: object, exit_codes: tuple[int, ...] = (0,)) -> Any:
         """Run ``replog WORDS --json`` and return the parsed output."""

@@ -17,13 +17,17 @@ import msgspec
 from catalog import LONG, SHORT, Book, Catalog, CatalogV2, CatalogV3, Chapter, Isbn, Size
 from catalog_samples import BOOKS, EAST, KEYS, NOON, UNSORTED, VALUES
 from client_replies import replies_in
-from replog.apply.versions import NEWEST_CLUSTER_VERSION
 from replog.service.method_lookup import method_of
 
 from replog.apply.applier import Applier
 from replog.apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession, Tick
 from replog.paxos.values import Batch, encode_value
 from replog.storage.state.memory_store import MemoryStateStore
+
+try:
+    from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+except ModuleNotFoundError:  # release 0.2
+    from replog.apply.versions import NEWEST_CLUSTER_VERSION
 
 KEY = b"the only session"
 SECOND = timedelta(seconds=1)
@@ -77,7 +81,8 @@ class Log:
         versions = self._applier.versions
         if versions.migration is None or versions.migration.error:
             return False
-        self.append("migration step", MigrateStep(versions.machine, versions.migration.steps))
+        version = getattr(versions, "newest_machine", versions.machine)  # release 0.2 has no preparation
+        self.append("migration step", MigrateStep(version, versions.migration.steps))
         return True
 
     @property

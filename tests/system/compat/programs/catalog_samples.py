@@ -9,10 +9,15 @@ from uuid import UUID
 
 from catalog import Book, Box, Chapter, Cover, Format, Isbn, Shelf, Size
 
+import replog
+
 EAST = timezone(timedelta(hours=5, minutes=30))
 NOON = datetime(2020, 2, 29, 12, 0, 0, 1, tzinfo=UTC)
 UNSORTED = {1, 8, 17, 64, -3}
 """CPython does not iterate over these integers in sorted order."""
+
+_FEWEST = 0 if hasattr(replog, "IdempotencyConflict") else -1
+"""Release 0.2 ignored the constraint on ``copies``, so its data violates it. Later callers refuse such a value."""
 
 BOOKS = {
     1: Book(
@@ -44,7 +49,7 @@ BOOKS = {
     ),
     2: Book("Defaults"),
     -3: Book("A\x00zero", author="ann", price=Decimal("1E+1"), language=0, boxed=Box(1), measures=[1, 2.5]),
-    4: Book("A" + "long " * 60, Isbn("978-4"), "ann", date(2020, 1, 1), Decimal("-0.001"), Cover.HARD, copies=-1),
+    4: Book("A" + "long " * 60, Isbn("978-4"), "ann", date(2020, 1, 1), Decimal("-0.001"), Cover.HARD, copies=_FEWEST),
     2**65: Book("A" + "long " * 61, acquired=datetime(2020, 1, 1), size=Size(math.inf, math.nan), measures="none"),
 }
 

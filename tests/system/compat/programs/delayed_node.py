@@ -12,9 +12,12 @@ _DELAY_NS = 10 * 365 * 86_400 * 10**9
 
 
 def main() -> None:
-    from replog.node.driver.upgrades import Upgrades
-
     from replog.apply.submission_format import MigrateStep
+
+    try:
+        from replog.node.deploys.upgrades import Upgrades
+    except ModuleNotFoundError:  # release 0.2
+        from replog.node.driver.upgrades import Upgrades
 
     propose, time_ns = Upgrades._propose, time.time_ns
 

@@ -236,20 +236,25 @@ def type_at(facts: Facts, root: str) -> Type:
     return chains[root][0]
 
 
-def accepts(new: Type, old: Type, *, may_gain_defaults: bool, _seen: set[tuple[int, int]] | None = None) -> bool:
-    """Return whether ``new`` decodes every value of ``old`` unchanged, as ``int | None`` does an ``int``."""
+def accepts(
+    new: Type, old: Type, *, may_gain_defaults: bool, may_round: bool = True, _seen: set[tuple[int, int]] | None = None
+) -> bool:
+    """Return whether ``new`` decodes every value of ``old`` unchanged, as ``int | None`` does an ``int``.
+
+    With ``may_round``, an ``int`` may become a ``float``, although some ints above 2**53 have no equal float.
+    """
     if new.kind == OPTIONAL != old.kind:
         new = new.parts["[0]"]
     seen = set() if _seen is None else _seen
     if (pair := (id(new.parts), id(old.parts))) in seen:  # any difference in it decides the whole comparison
         return True
     seen.add(pair)
-    if new.kind != old.kind and (old.kind, new.kind) != ("int", "float"):
+    if new.kind != old.kind and not (may_round and (old.kind, new.kind) == ("int", "float")):
         return False
     return not any(part.is_required for step, part in new.parts.items() if step not in old.parts) and all(
         (other := new.parts.get(step)) is not None
         and (other.default == part.default or (may_gain_defaults and part.default is None))
         and other.is_required <= part.is_required
-        and accepts(other, part, may_gain_defaults=may_gain_defaults, _seen=seen)
+        and accepts(other, part, may_gain_defaults=may_gain_defaults, may_round=may_round, _seen=seen)
         for step, part in old.parts.items()
     )

@@ -6,18 +6,26 @@ run either does not count.
 
 A timer's name starts with its command, so the check reads only the timers of the commands whose parameters have
 changed, and stops at the first broken one. It runs none of the user's code.
+
+An activation runs the check inside ``apply``, so all releases must agree on its result. Below cluster version 12 it
+therefore overlooks some changes, as release 0.3 does. The *strict* check also compares the kinds of containers, the
+members of enums and flags, and whether an int has an equal float.
 """
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+import attrs
 import msgspec
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.calls.methods import decode_request
 from replog.service.class_members import Layout
-from replog.service.values.value_codecs import pack
+from replog.service.values.value_codecs import INT, pack
 
 from .checked_state import CheckedState
 from .description import UNTIL, key_for, methods_at
@@ -36,6 +44,12 @@ _STORED_AS: Final[Mapping[str, tuple[type, ...]]] = {
     "bool": (bool,),
     "None": (type(None),),
 }
+_CONTAINERS: Final = {
+    RECORD: RECORD,
+    "dict": "a dict",
+    **dict.fromkeys(("list", "tuple"), "a sequence"),
+    **dict.fromkeys(("set", "frozenset"), "a set"),
+}
 
 
 class BrokenTimers(NamedTuple):
@@ -49,7 +63,12 @@ class BrokenTimers(NamedTuple):
 
 
 def broken_timers(
-    view: CheckedState, before: Mapping[str, Facts], after: Mapping[str, Facts], count_max: int | None = None
+    view: CheckedState,
+    before: Mapping[str, Facts],
+    after: Mapping[str, Facts],
+    count_max: int | None = None,
+    *,
+    is_strict: bool = True,
 ) -> Iterator[BrokenTimers]:
     """Compare two sets of methods, and yield each command that has a timer which only ``before`` can run.
 
@@ -57,16 +76,23 @@ def broken_timers(
     """
     for name in sorted({key.partition(UNTIL)[0] for key in before}):
         untils = [int(key.partition(UNTIL)[2]) for key in (*before, *after) if key.startswith(name + UNTIL)]
-        changes = {caller: _change(before, after, name, caller) for caller in sorted({1, *untils}, reverse=True)}
+        changes = {
+            caller: _change(before, after, name, caller, is_strict) for caller in sorted({1, *untils}, reverse=True)
+        }
         if any(changes.values()):
             payloads = view.timer_payloads(pack((name, None))[:-1])
-            if problem := _first_problem(payloads, changes, count_max):
+            if problem := _first_problem(payloads, changes, count_max, is_strict):
                 yield BrokenTimers(name, problem)
 
 
 def broken_by_activation(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
     """Yield each command whose timers would break if a class switched from version ``old`` to ``new``."""
-    return broken_timers(view, methods_at(layout, old), methods_at(layout, new), ACTIVATION_TIMERS_MAX)
+    before, after, is_strict = (
+        methods_at(layout, old),
+        methods_at(layout, new),
+        view.versions.cluster >= CLUSTER_VERSION_12,
+    )
+    return broken_timers(view, before, after, ACTIVATION_TIMERS_MAX, is_strict=is_strict)
 
 
 class _Change(NamedTuple):
@@ -76,7 +102,9 @@ class _Change(NamedTuple):
     new: Type | str
 
 
-def _change(before: Mapping[str, Facts], after: Mapping[str, Facts], name: str, caller: int) -> _Change | None:
+def _change(
+    before: Mapping[str, Facts], after: Mapping[str, Facts], name: str, caller: int, is_strict: bool
+) -> _Change | None:
     """Return the change for the timers that version ``caller`` has set, or None if none of them can break."""
     old_key, new_key = key_for(before, name, caller), key_for(after, name, caller)
     if old_key not in before or before[old_key]["kind"].text != "command":
@@ -87,10 +115,12 @@ def _change(before: Mapping[str, Facts], after: Mapping[str, Facts], name: str, 
     if UNTIL in old_key and UNTIL not in new_key:  # the same types may have another meaning in the newer form
         return _Change(old, f"whose form for versions below {old_key.partition(UNTIL)[2]} was removed")
     new = type_at(after[new_key], "arguments")
-    return None if accepts(new, old, may_gain_defaults=False) else _Change(old, new)
+    return None if accepts(new, old, may_gain_defaults=False, may_round=not is_strict) else _Change(old, new)
 
 
-def _first_problem(payloads: Iterable[bytes], changes: dict[int, _Change | None], count_max: int | None) -> str:
+def _first_problem(
+    payloads: Iterable[bytes], changes: dict[int, _Change | None], count_max: int | None, is_strict: bool
+) -> str:
     """Return why the first broken timer breaks. ``changes`` has each form by its first version, newest first."""
     for count, payload in enumerate(payloads):
         if count == count_max:
@@ -100,31 +130,41 @@ def _first_problem(payloads: Iterable[bytes], changes: dict[int, _Change | None]
             change = next((one for first, one in changes.items() if first <= request.version), changes[1])
             if change is None:
                 continue
-            before = _meanings(change.old, request.arguments)
+            before = _meanings(change.old, request.arguments, is_strict)
         except (ValueError, RecursionError):
             continue  # it was already broken
         if isinstance(change.new, str):
             return change.new
         try:
-            after = _meanings(change.new, request.arguments)
+            after = _meanings(change.new, request.arguments, is_strict)
         except ValueError as error:
             return f"whose {error}"
-        for path, meaning in before.items():
-            if after.get(path, meaning) != meaning:
-                return f"whose {path} was {meaning} and would be {after[path]}"
+        for path, was in before.items():
+            if (now := after.get(path, was)).text != was.text:
+                return f"whose {path} was {was.text} and would be {now.text}"
+            if now != was:
+                return f"whose {path} would have another value"
     return ""
 
 
-def _meanings(root: Type, arguments: Any) -> dict[str, str]:
+class _Meaning(NamedTuple):
+    """How a type reads one stored value. ``text`` is for messages. ``detail`` reveals the value, so none has it."""
+
+    text: str
+    detail: object = None
+
+
+def _meanings(root: Type, arguments: Any, is_strict: bool) -> dict[str, _Meaning]:
     """Return how a type reads each value in a timer's arguments, by path. Raise ``ValueError`` if it cannot."""
     found, values = {}, [("arguments", root, arguments)]
     for path, own, plain in values:
         kind, parts, cls = own.kind, own.parts, type(plain)
         if own.default is not None and ascii(plain) == own.default:
-            found[path] = "equal to its default, so that cancel would miss the timer"
-        elif kind == OPTIONAL:
+            found[path] = _Meaning("equal to its default, so that cancel would miss the timer")
+            continue
+        if kind == OPTIONAL:
             values += [] if plain is None else [(path, parts["[0]"], plain)]
-            found[path] = "None"
+            found[path] = _Meaning("None")
         elif kind == RECORD and cls is dict:
             if any(f".{name}" not in parts for name in plain):
                 raise ValueError(f"{path}.{min(str(name) for name in plain if f'.{name}' not in parts)} was removed")
@@ -134,7 +174,8 @@ def _meanings(root: Type, arguments: Any) -> dict[str, str]:
                 elif part.is_required:
                     raise ValueError(f"{path}{step} is required, and the timers lack it")
                 else:
-                    found[path + step] = f"the default {part.default}"
+                    found[path + step] = _Meaning(f"the default {part.default}")
+                    values += _default_of(f"{path}{step}'s default", part) if is_strict else []
         elif kind == UNION and cls is list and len(plain) == 2 and f"({plain[0]})" in parts:
             values.append((path, parts[f"({plain[0]})"], plain[1]))
         elif kind in SEQUENCES and cls is list:
@@ -146,11 +187,36 @@ def _meanings(root: Type, arguments: Any) -> dict[str, str]:
                 (f"{path}[{at}][{i}]", parts[f"[{i}]"], pair[i]) for at, pair in enumerate(plain) for i in (0, 1)
             ]
         elif kind == CHOICE and f" == {plain!a}" in parts:
-            found[path] = "a number" if cls is int else cls.__name__
+            found[path] = _Meaning("a number" if cls is int else cls.__name__)
         elif cls in _STORED_AS.get(kind, ()):
-            found[path] = "a number" if kind in ("int", "float") else kind
+            found[path] = _Meaning("a number" if kind in ("int", "float") else kind)
         elif kind in (RECORD, UNION, CHOICE, "dict", *SEQUENCES, *_STORED_AS) or kind.startswith(TUPLE):
             raise ValueError(f"{path} has a value that is not {own.annotation}")
         else:
-            found[path] = kind
+            found[path] = _Meaning(kind)
+        if is_strict and (meaning := _strict_meaning(own, plain)):
+            found[path] = meaning
     return found
+
+
+def _default_of(path: str, field: Type) -> list[tuple[str, Type, Any]]:
+    """Return a field's stored default as one more value to compare, since 1 may be an int or a ``timedelta``."""
+    with suppress(ValueError):  # no default is stored, or it contains a float that is not finite
+        return [(path, attrs.evolve(field, default=None), ast.literal_eval(field.default or "unknown"))]
+    return []
+
+
+def _strict_meaning(own: Type, plain: Any) -> _Meaning | None:
+    """Return what only the strict check knows about a value that fits its type, if anything."""
+    kind = "tuple" if own.kind.startswith(TUPLE) else own.kind
+    if kind in _CONTAINERS:
+        return _Meaning(_CONTAINERS[kind], len(plain))
+    if kind == "float" and type(plain) is int and float(plain) != plain:
+        return _Meaning("a rounded number")
+    if kind == CHOICE and own.parts[f" == {plain!a}"].kind != ascii(plain):  # it is stored by name, not by value
+        return _Meaning("a member of an enum")
+    if kind == FLAGS:  # flags are stored by number, so their names say what the number means
+        bits = INT.structure(plain)
+        numbers = {name: int(flag.kind) for name, flag in own.parts.items()}
+        return _Meaning(FLAGS, {name: number for name, number in numbers.items() if number & bits})
+    return None

@@ -22,6 +22,9 @@ from tests.unit.service.cluster_versions import unfinalized
 DAY = timedelta(days=1)
 Plan = enum.Enum("Plan", ["FREE", "PAID"])
 OnlyFree = enum.Enum("Plan", ["FREE"])
+Reordered = enum.Enum("Plan", ["PAID", "FREE"])
+Mode = enum.Flag("Mode", ["READ", "WRITE", "RUN"])
+Swapped = enum.Flag("Mode", ["READ", "RUN", "WRITE"])
 
 
 @attrs.frozen
@@ -74,7 +77,23 @@ def fired(sandbox: Sandbox, cls: Any) -> int:
     return sandbox.call(cls.count)
 
 
+FOUND_BY_THE_STRICT_CHECK = [
+    ("_expire(tree: Node)", "(Node(5),)", "_expire(tree: Any)"),
+    ("_expire(users: list[str])", "(['str', 'ann'],)", "_expire(users: Any)"),
+    ("_expire(users: dict[str, int])", "({},)", "_expire(users: Any)"),
+    ("_expire(users: Any)", "('ann',)", "_expire(users: list[str])"),
+    ("_expire(days: list[int])", "([3, 1, 3],)", "_expire(days: set[int])"),
+    ("_expire(days: list[list[int]])", "([[3, 1], [3, 2]],)", "_expire(days: dict[int, int])"),
+    ("_expire(days: list[str] | int)", "([],)", "_expire(days: list[Any])"),
+    ("_expire(mode: Mode)", "(Mode.READ | Mode.WRITE,)", "_expire(mode: Swapped)"),
+    ("_expire(mode: Mode = Mode.WRITE)", "()", "_expire(mode: Swapped = Swapped.RUN)"),
+    ("_expire(days: int = 1)", "()", "_expire(days: timedelta = timedelta(microseconds=1))"),
+    ("_expire(user: int)", "(1,), (2**53 + 1,)", "_expire(user: float)"),
+    ("_expire(users: list[int])", "([-(2**53) - 1],)", "_expire(users: list[float | None])"),
+    ("_expire(plan: Plan)", "(Plan.FREE,)", "_expire(plan: str)"),
+]
 BREAKING = [
+    *FOUND_BY_THE_STRICT_CHECK,
     ("_expire(user: str)", "('ann',)", "_end(user: str)"),
     ("_expire(user: str)", "('ann',)", "_expire(name: str)"),
     ("_expire(user: str)", "('ann',)", "_expire(user: int)"),
@@ -93,6 +112,11 @@ BREAKING = [
     ("_expire(user: str)", "('a' * 500,)", "_end(user: str)"),
 ]
 HARMLESS = [
+    ("_expire(mode: Mode)", "(Mode.READ,)", "_expire(mode: Swapped)"),
+    ("_expire(plan: Plan)", "(Plan.FREE,)", "_expire(plan: Reordered)"),
+    ("_expire(user: int)", "(2**60,)", "_expire(user: float)"),
+    ("_expire(days: set[int])", "({3, 1},)", "_expire(days: frozenset[int])"),
+    ("_expire(days: list[int] | None)", "([3, 1],)", "_expire(days: tuple[int, int])"),
     ("_expire(user: str)", "('ann',)", "_expire(user: str, reason: str = '')"),
     ("_expire(user: str)", "('ann',)", "_expire(user: str | None)"),
     ("_expire(user: str)", "('ann',)", "_expire(user: str = 'bob')"),
@@ -139,6 +163,16 @@ def test_a_change_that_no_timer_notices_is_accepted(old: str, timers: str, new: 
     sandbox = started(before := service(old, timers))
     sandbox.upgrade((after := service(new, version=2, previous=before) if is_versioned else service(new))())
     assert fired(sandbox, after) == 1
+
+
+@pytest.mark.parametrize(("old", "timers", "new"), FOUND_BY_THE_STRICT_CHECK)
+def test_below_cluster_version_12_an_activation_gives_the_result_of_release_0_3(
+    old: str, timers: str, new: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", 11)
+    sandbox = started(before := service(old, timers))
+    sandbox.upgrade(service(new, version=2, previous=before)())
+    assert sandbox._applier.versions.machine == 2
 
 
 def reminders(count_max: int) -> Any:
@@ -230,7 +264,8 @@ def test_a_timer_that_is_set_while_indexes_are_built_keeps_the_old_version_activ
     ("new", "count"),
     [
         ("_expire(user: int, days: int = 1)", 0),
-        ("_expire(user: float | None, days: int = 1, reason: str = '')", 0),
+        ("_expire(user: int | None, days: int = 1, reason: str = '')", 0),
+        ("_expire(user: float, days: int = 1)", 50),
         ("_end(user: int)", 1),
         ("_expire(user: str)", 1),
         ("_expire(user: int)", 50),

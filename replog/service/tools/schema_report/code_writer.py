@@ -1,7 +1,8 @@
 """Writes the Python code that ``replog schema check`` proposes: copies of old classes, and conversions between types.
 
 The old classes no longer exist, so it works from their stored description (``schema.facts``). It writes ``TODO`` for a
-value that it cannot derive. The check fails until the user has replaced each one.
+value that it cannot derive. A guess that can lose data is written as ``TODO(guess)``. The check fails
+until the user has replaced each ``TODO``.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from replog.service.values.source_code import is_plain_name
 
 TODO: Final = "TODO"
 _CASTS: Final = ("str", "int", "float", "Decimal")
-_MODULES: Final = ("attrs", "enum", "replog")
+_ROUNDING_CASTS: Final = (("Decimal", "int"), ("Decimal", "float"), ("float", "int"), ("int", "float"))
+_MODULES: Final = ("attrs", "enum", "pydantic", "replog")
 _STANDARD_NAMES: Final = {
     **dict.fromkeys(("date", "datetime", "time", "timedelta", "timezone", "tzinfo"), "datetime"),
     **dict.fromkeys(("Any", "Literal", "NotRequired", "TypedDict"), "typing"),
@@ -79,6 +81,8 @@ class CodeWriter:
         self._copies: dict[str, str] = {}
         """The name of each copy, by the name of the old class."""
         self._unfinished: set[str] = set()
+        self.models: set[str] = set()
+        """The names of the copies that are pydantic models."""
         self.definitions: list[str] = []
         """The statements that define the copies, in the order in which they must run."""
 
@@ -131,8 +135,19 @@ class CodeWriter:
                 line = self.declaration(step, part, is_key=True)
                 yield line if part.is_required else line.replace(": ", ": NotRequired[", 1) + "]"
         else:
-            yield f"@attrs.frozen(kw_only=True)\nclass {name}:"
+            if self._was_model(old):
+                self.models.add(name)
+                yield f"class {name}(pydantic.BaseModel, frozen=True, arbitrary_types_allowed=True):"
+            else:
+                yield f"@attrs.frozen(kw_only=True)\nclass {name}:"
             yield from (self.declaration(step, part) for step, part in old.parts.items())
+
+    def _was_model(self, old: Type) -> bool:
+        """Guess whether an old record was a pydantic model, by the new class of its name or else by all new records."""
+        names = {own.annotation.partition("[")[0] for own in self._current if own.kind == RECORD}
+        classes = [known_classes.get(name) for name in names & {old.annotation.partition("[")[0]} or names]
+        has_private_field = any(step.startswith("._") for step in old.parts)  # a model cannot have one
+        return bool(classes) and all(cls and is_model(cls) for cls in classes) and not has_private_field
 
     # --- conversions ---
 
@@ -163,9 +178,31 @@ class _Conversion:
             return TODO
         self._open.append(id(source.parts))
         try:
-            return self._nested(value, source, target) or self._named(value, source, target) or TODO
+            code = self._nested(value, source, target) or self._named(value, source, target) or TODO
         finally:
             self._open.pop()
+        return f"{TODO}({code})" if code != TODO and self._may_lose_data(source, target) else code
+
+    def _may_lose_data(self, source: Type, target: Type) -> bool:
+        """Return whether the guessed conversion can silently change a value. Nested values are judged separately."""
+        if (source.kind, target.kind) in _ROUNDING_CASTS:
+            return True
+        if source.kind == target.kind == FLAGS:  # the guess keeps the number, which may now mean other flags
+            old, new = _members(source), _members(target)
+            return any(new.get(name, number) != number for name, number in old.items())
+        if self._is_downgrade or {OPTIONAL, UNION} & {source.kind, target.kind}:
+            return False  # the other guesses of a downgrade only undo those of the upgrade
+        if source.kind == target.kind == RECORD:  # a removed field may have been renamed to one with a default
+            pairs = pair_by_type(source.parts, target.parts)
+            has_default = any(not part.is_required for step, part in target.parts.items() if step not in pairs)
+            return has_default and len(pairs) < len(source.parts)
+        if source.kind == RECORD:  # the guess keeps one field
+            return len(source.parts) > 1
+        if target.kind == RECORD:  # no field may take the value
+            return all(part.kind != source.kind for part in target.parts.values())
+        if source.kind in ("list", "tuple"):
+            return target.kind in ("set", "frozenset")
+        return source.kind == "str" and target.kind in _CASTS  # such as "007"
 
     def _nested(self, value: str, source: Type, target: Type) -> str:
         """Convert an optional value, a union or a collection. Return "" for other types."""
@@ -198,7 +235,8 @@ class _Conversion:
         """Convert a record, an enum or a scalar. Return "" if the types have nothing in common."""
         if target.kind == RECORD:
             cls = known_classes.get(name := self._name(target))
-            method = ".model_construct" if self._is_stored and cls is not None and is_model(cls) else ""
+            is_stored_model = self._is_stored and cls is not None and is_model(cls)
+            method = ".model_construct" if is_stored_model or name in self._writer.models else ""
             return f"{name}{method}({', '.join(self._arguments(value, source, target))})"
         if source.kind == RECORD:
             step = next((step for step, part in source.parts.items() if part.kind == target.kind), "")
@@ -238,7 +276,7 @@ class _Conversion:
     def _aliases(self, record: Type) -> dict[str, str]:
         """Return the keyword that a record's constructor takes for each field."""
         if self._is_downgrade and self._name(record) != record.annotation and not record.is_keyed:
-            return {step[1:]: step[1:].lstrip("_") for step in record.parts}  # a copy is an attrs class
+            return {step[1:]: step[1:].lstrip("_") for step in record.parts}  # a copy has no aliases
         cls = known_classes.get(self._name(record))
         kind = cls and kind_of(cls)
         return {field.name: field.alias for field in kind.fields(cls)} if kind else {}

@@ -89,6 +89,8 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
         guesses = " Review the conversions: replog guesses them from names and types." * any(
             "lambda" in edit.code or "until=" in edit.code for edit in edits
         )
+        if any(f"{TODO}(" in edit.code for edit in edits):
+            guesses += f" The guess inside {TODO}(...) can lose data."
         yield f"Make the changes above{todo}, and run this check again.{guesses}"
     if not comparison.changes and version == active:
         return

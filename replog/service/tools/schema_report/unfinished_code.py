@@ -59,14 +59,28 @@ def report_early_timers(comparison: Comparison) -> None:
             continue
         own = method.function.__name__
         if setters := [one.__name__ for one in _running(comparison, method) if own in _timer_targets(one)]:
-            old_form = "the deployed command's old form" if deployed is None else f"self.{deployed.function.__name__}"
             comparison.report(
                 "missing",
                 f"command {name}",
                 f"has timers that {' and '.join(setters)} would set or cancel before version {method.since} is active",
-                f"Name {old_form} there, with its arguments. Name self.{own} only where self.version >= "
-                f"{method.since}, and then cancel both.",
+                _early_timer_advice(comparison, method, deployed),
             )
+
+
+def _early_timer_advice(comparison: Comparison, method: Method, deployed: Method | None) -> str:
+    """Return the advice for a timer of ``method`` that is set too early. ``deployed`` is its form in that version."""
+    condition = f"self.{method.function.__name__} only where self.version >= {method.since}"
+    if deployed is not None:
+        return (
+            f"Name self.{deployed.function.__name__} there, with its arguments. Name {condition}, and then cancel both."
+        )
+    retired = " or ".join(
+        f"self.{one.function.__name__}"
+        for one in comparison.layout.methods.values()
+        if one.is_command and one.part is method.part and one.until == method.since
+    )
+    replaced = f" If it replaces {retired}, name that until then, and afterwards cancel both." if retired else ""
+    return f"The command does not exist before that version. Name {condition}.{replaced}"
 
 
 def _running(comparison: Comparison, method: Method) -> Iterator[FunctionType]:

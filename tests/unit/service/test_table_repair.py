@@ -63,6 +63,23 @@ async def test_nothing_is_written_if_the_row_has_changed() -> None:
     assert state_of(sandbox) == before
 
 
+async def test_a_repair_that_was_planned_before_an_activation_is_refused() -> None:
+    class Euros(replog.Service):
+        prices = replog.Table[str, int]()
+
+    class Cents(replog.Service, version=2, previous=Euros):
+        prices = replog.Table[str, int]()
+        prices.migrate(to=2, old=int, up=lambda euros: 100 * euros)
+
+    sandbox = Sandbox(Euros())
+    _, repairs = operator(sandbox)
+    plan = await repairs.plan_row("prices", "tea", "3")  # a new row, whose etag the migration does not change
+    sandbox.upgrade(Cents())
+    with pytest.raises(replog.Refused, match="activated"):
+        await repairs.submit(plan.repair, "")
+    assert sandbox.rows(Cents.prices) == {}
+
+
 async def test_a_unique_index_refuses_in_the_plan_and_in_the_log() -> None:
     sandbox, row = billed(), json.dumps({"customer": "new", "amount": "1", "number": 7})
     _, repairs = operator(sandbox)

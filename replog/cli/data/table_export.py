@@ -162,7 +162,7 @@ async def _export(
 
 
 def _restart(sink: _Sink, attempts: int) -> None:
-    cause = "the leader changed, its disk is full, or nothing was read for 5 minutes"
+    cause = "the leader changed, its disk is full, a version was activated, or nothing was read for 5 minutes"
     if not sink.can_restart or attempts == _ATTEMPTS_MAX:
         error = Unavailable(f"the export is incomplete, because its snapshot was lost: {cause}.")
         error.add_note(

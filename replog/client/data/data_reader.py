@@ -188,11 +188,16 @@ class DataReader:
     # --- requests ---
 
     async def ask(
-        self, question: data_queries.Question, kind: type[_T], *, consistency: Consistency | None = None
+        self,
+        question: data_queries.Question,
+        kind: type[_T],
+        *,
+        consistency: Consistency | None = None,
+        min_slot: int = 0,
     ) -> _T:
         """Send a built-in query to a service, and return its result. Raise ``Refused`` if the node refuses it."""
         try:
-            reply = await self._query(_encoded((data_queries.METHOD, question)), consistency)
+            reply = await self._query(_encoded((data_queries.METHOD, question)), consistency, min_slot)
         except CommandFailed:
             await self.summary()  # another node may be answering now
             raise
@@ -210,8 +215,10 @@ class DataReader:
             raise NodeTooOld(_TOO_OLD)
         return msgspec.msgpack.decode(reply[len(inspection.ANSWER_PREFIX) :], type=kind)
 
-    async def _query(self, request: bytes, consistency: Consistency | None = None) -> bytes:
-        return await self._client.query(request, consistency=consistency or self._consistency, timeout=self._timeout_s)
+    async def _query(self, request: bytes, consistency: Consistency | None = None, min_slot: int = 0) -> bytes:
+        return await self._client.query(
+            request, consistency=consistency or self._consistency, min_slot=min_slot, timeout=self._timeout_s
+        )
 
 
 def bytes_text(data: bytes) -> str:

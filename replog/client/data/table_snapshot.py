@@ -7,13 +7,14 @@ which it applies commands and sends heartbeats. Neither side holds more than a f
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
 
 from replog.apply.repairs import etag_of
-from replog.client.client import Client
-from replog.errors import CommandTooLarge
+from replog.client.client import Client, Consistency
+from replog.errors import CommandTooLarge, Refused
 from replog.service.tools.queries.data_queries import AskDecoded
 
 from .data_reader import DataReader, TableInfo, bytes_text
@@ -30,7 +31,8 @@ class SnapshotPage:
     """Consecutive rows of the snapshot at ``slot``.
 
     Attributes:
-        is_first: Whether a snapshot begins here. After a failover, a new one begins, and the earlier pages are void.
+        is_first: Whether a snapshot begins here. After a failover or an activation, a new one begins, and the earlier
+            pages are void.
         fields: As in ``TableInfo``.
     """
 
@@ -48,20 +50,40 @@ async def snapshot_pages(
     Raises the errors of ``DataReader`` and ``Client.watch``, and ``Refused`` for a row that cannot be decoded.
     """
     reader = DataReader(client, timeout_s=timeout_s)
-    info: TableInfo | None = None
-    async with client.watch(await reader.stored_prefix(table, prefix), timeout=timeout_s) as watch:
-        watch._state.is_export = True
-        async for batch in watch:
-            if batch.reset and await reader.is_service():
-                info = await reader.table(table)  # only now, so that its version is at least that of the snapshot
-            stored = [(change.key, change.value or b"") for change in batch.changes]
-            if info is None:
-                rows = [(bytes_text(key), bytes_text(value)) for key, value in stored]
-            else:
-                rows = [row for chunk in _chunks(stored) for row in await _decoded(reader, info, chunk)]
-            yield SnapshotPage(rows=rows, slot=batch.slot, is_first=batch.reset, fields=info.fields if info else None)
-            if batch.is_complete:
-                return
+    while True:
+        info: TableInfo | None = None
+        async with client.watch(await reader.stored_prefix(table, prefix), timeout=timeout_s) as watch:
+            watch._state.is_export = True
+            async for batch in watch:
+                if batch.reset and await reader.is_service():
+                    info = await reader.table(table)  # only now, so that its version is at least that of the snapshot
+                stored = [(change.key, change.value or b"") for change in batch.changes]
+                if (rows := await _json_rows(reader, info, stored, batch.slot)) is None:
+                    break
+                fields = info.fields if info else None
+                yield SnapshotPage(rows=rows, slot=batch.slot, is_first=batch.reset, fields=fields)
+                if batch.is_complete:
+                    return
+
+
+async def _json_rows(
+    reader: DataReader, info: TableInfo | None, stored: Sequence[_Stored], slot: int
+) -> list[tuple[Any, Any]] | None:
+    """Convert rows of the snapshot at ``slot``. Return None if a version was activated since ``info`` was read."""
+    if info is None:
+        return [(bytes_text(key), bytes_text(value)) for key, value in stored]
+
+    async def convert(consistency: Consistency) -> list[tuple[Any, Any]]:
+        return [row for chunk in _chunks(stored) for row in await _decoded(reader, info, chunk, consistency, slot)]
+
+    with suppress(Refused):  # a node that is behind may not have activated the version yet
+        return await convert("stale")
+    try:
+        return await convert("linearizable")
+    except Refused:
+        if (await reader.table(info.name)).version == info.version:
+            raise
+        return None
 
 
 def _chunks(rows: Sequence[_Stored]) -> Iterator[Sequence[_Stored]]:
@@ -73,10 +95,12 @@ def _chunks(rows: Sequence[_Stored]) -> Iterator[Sequence[_Stored]]:
             start, size = end, 0
 
 
-async def _decoded(reader: DataReader, info: TableInfo, rows: Sequence[_Stored]) -> list[tuple[Any, Any]]:
+async def _decoded(
+    reader: DataReader, info: TableInfo, rows: Sequence[_Stored], consistency: Consistency, slot: int
+) -> list[tuple[Any, Any]]:
     async def ask(given: Sequence[tuple[bytes, bytes | None]], etag: str = "") -> list[tuple[Any, Any]]:
         question = AskDecoded(info.name, info.version, given, etag)
-        return await reader.ask(question, list[tuple[Any, Any]], consistency="stale")
+        return await reader.ask(question, list[tuple[Any, Any]], consistency=consistency, min_slot=slot)
 
     try:
         return await ask(rows)
@@ -84,4 +108,5 @@ async def _decoded(reader: DataReader, info: TableInfo, rows: Sequence[_Stored])
         if len(rows) == 1:
             return await ask([(rows[0][0], None)], etag_of(rows[0][1]))
     middle = len(rows) // 2
-    return await _decoded(reader, info, rows[:middle]) + await _decoded(reader, info, rows[middle:])
+    halves = rows[:middle], rows[middle:]
+    return [row for half in halves for row in await _decoded(reader, info, half, consistency, slot)]

@@ -47,6 +47,11 @@ class _SnapshotReader(Reader):
         """Iterate over a range of keys and their values. See ``StateView.scan``."""
         return self._with_checkpoints(super().scan(prefix, start=start, stop=stop, is_reverse=is_reverse))
 
+    def checkpoint(self) -> None:
+        """Let the node suspend the query here. If that raises, every later read raises too."""
+        self._reads_left = 0
+        super().checkpoint()
+
     def _with_checkpoints(self, rows: Rows) -> Iterator[tuple[bytes, bytes]]:
         yield from islice(rows, 1)  # a lookup takes one row, and must not make the scan read further batches
         while some := list(islice(rows, self._reads_per_checkpoint)):
@@ -121,7 +126,7 @@ class LongQueries:
         The caller must hold ``fixed_stack.limits_lock``. The state machine's exceptions propagate, and end the query.
 
         Raises:
-            RuntimeError: The query's snapshot has expired.
+            RuntimeError: The query's snapshot has expired, or the query was not resumed in time.
         """
         query, other_work_s = self._queries[number], self._reads.clock() - self._slice_ended_s
         methods = self._reads.methods

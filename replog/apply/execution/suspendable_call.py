@@ -2,21 +2,41 @@
 
 The call and its owner take turns: each blocks while the other runs. So the call needs no lock to use the owner's
 objects, and the order of their steps is deterministic.
+
+There is one exception. A suspended call may hold a lock, such as the hidden one of ``functools.cached_property`` on
+Python 3.11. If the owner then waits for that lock, neither could ever go on. So a call whose owner seems to be stuck
+unwinds by itself, which releases its locks, and its next ``resume`` raises ``RuntimeError``.
 """
 
 from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Callable
 from contextvars import Context
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from replog.process.fork import end_child
 
+from . import fixed_stack
 from .fixed_stack import get_limit, set_limit, start_thread
 
 _T = TypeVar("_T")
+
+OWNER_POLL_S: Final = 0.05
+"""How often a suspended call looks at its owner. The limits count polls, so a stopped process does not use them up."""
+BLOCKED_POLLS_MAX: Final = 20
+"""The limit while the owner is in a command or query, and the process uses almost no CPU time: it waits for a lock."""
+BUSY_POLLS_MAX: Final = 100
+"""The limit while the owner is in a command or query, and the process computes. That may also be another thread."""
+POLLS_MAX: Final = 600
+"""The limit in any case. The owner's own code can need a lock too, such as that of a log handler."""
+_IDLE_CPU_SHARE: Final = 0.05
+_OVERDUE: Final = (
+    "the query was paused and the node did not resume it in time, probably because another call waited for a lock that "
+    "a paused query held; do not read a table while holding a lock, or in a functools.cached_property on Python 3.11"
+)
 
 
 class Interrupted(BaseException):
@@ -34,14 +54,14 @@ class SuspendableCall(Generic[_T]):
         self._suspended.acquire()
         self._owner_limit = get_limit()
         """The recursion limit to restore for the owner, which a lower one could crash."""
-        self._has_thread = self._is_cancelled = False
+        self._has_thread = self._is_cancelled = self._is_overdue = False
         self._result: _T | None = None
         self._error: BaseException | None = None
 
     def resume(self) -> _T | None:
         """Run the call until it suspends itself or ends. Return its result, or None if it is suspended.
 
-        Raises the call's exception, or ``RuntimeError`` if the process cannot start a thread.
+        Raises the call's exception, or ``RuntimeError`` if the process cannot start a thread or the call is overdue.
         """
         if not self._has_thread:
             start_thread(self._name, self._run)
@@ -58,14 +78,29 @@ class SuspendableCall(Generic[_T]):
         """Hand control to the owner until it resumes the call. Only the call itself may use this.
 
         Raises:
-            Interrupted: The owner has cancelled the call.
+            Interrupted: The owner has cancelled the call, or has not resumed it in time. In the second case the owner
+                may be running, so the call must unwind without using the owner's objects.
         """
-        if not self._is_cancelled:
+        if not (self._is_cancelled or self._is_overdue):
             set_limit(self._owner_limit)
             self._suspended.release()
-            self._resumed.acquire()
-        if self._is_cancelled:
+            self._is_overdue = not self._wait_for_owner()
+        if self._is_cancelled or self._is_overdue:
             raise Interrupted
+
+    def _wait_for_owner(self) -> bool:
+        """Wait until the owner resumes the call, and return True. Return False if the owner seems to be stuck."""
+        polls_in_call, cpu_s = 0, 0.0
+        for _ in range(POLLS_MAX):
+            if self._resumed.acquire(timeout=OWNER_POLL_S):
+                return True
+            polls_in_call = polls_in_call + 1 if fixed_stack.limits_lock.locked() else 0
+            if polls_in_call <= 1:
+                cpu_s = time.process_time()
+            is_idle = time.process_time() - cpu_s < _IDLE_CPU_SHARE * polls_in_call * OWNER_POLL_S
+            if polls_in_call >= (BLOCKED_POLLS_MAX if is_idle else BUSY_POLLS_MAX):
+                break
+        return False
 
     def cancel(self) -> None:
         """Unwind the call if it is suspended, and discard its outcome. Call this once, also after its end."""
@@ -87,6 +122,9 @@ class SuspendableCall(Generic[_T]):
             self._result = Context().run(self._call)
         except BaseException as error:
             self._error = error
+        if self._is_overdue:  # this also drops the traceback, whose frames may hold a generator that has a lock
+            self._result, self._error = None, RuntimeError(_OVERDUE)
+            self._resumed.acquire()
         set_limit(self._owner_limit)
         if os.getpid() != process:
             end_child()  # the call forked, and its owner exists only in the parent

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -11,7 +12,7 @@ from random import Random
 import pytest
 
 from replog.apply.applier import Applier
-from replog.apply.execution import snapshots
+from replog.apply.execution import fixed_stack, snapshots, suspendable_call
 from replog.apply.execution.snapshots import Snapshots
 from replog.apply.execution.suspendable_call import SuspendableCall
 from replog.errors import Damaged
@@ -168,3 +169,55 @@ def test_a_suspended_call_does_not_leave_its_recursion_limit_to_its_owner() -> N
 
     call, before = SuspendableCall("test", lower_twice), sys.getrecursionlimit()
     assert [(call.resume(), sys.getrecursionlimit()) for _ in range(2)] == [(None, before), (True, before)]
+
+
+@pytest.mark.parametrize("limit", ["BLOCKED_POLLS_MAX", "BUSY_POLLS_MAX", "POLLS_MAX"])
+def test_a_suspended_call_releases_the_lock_that_its_owner_waits_for(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("BLOCKED_POLLS_MAX", "BUSY_POLLS_MAX", "POLLS_MAX"):
+        monkeypatch.setattr(suspendable_call, name, 2 if name == limit else 10**6)
+    monkeypatch.setattr(suspendable_call, "_IDLE_CPU_SHARE", 10**6 if limit == "BLOCKED_POLLS_MAX" else 0)
+    lock = threading.Lock()
+
+    def rows() -> Iterator[None]:
+        with lock:
+            yield
+
+    def hold_lock() -> bool:
+        next(unfinished := rows())
+        with contextlib.suppress(BaseException):
+            call.suspend()
+        return bool(unfinished)
+
+    call = SuspendableCall("test", hold_lock)
+    assert call.resume() is None
+    with contextlib.nullcontext() if limit == "POLLS_MAX" else fixed_stack.limits_lock:
+        assert lock.acquire(timeout=60)
+    with pytest.raises(RuntimeError, match="did not resume it in time"):
+        call.resume()
+    call.cancel()
+
+
+def test_a_query_that_was_not_resumed_fails_and_reads_nothing_more(
+    node: DrivenNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outcomes, has_ended, queries = [], threading.Event(), node.driver.applier.long_queries
+
+    def ask(view: StateView, _request: bytes) -> bytes:
+        try:
+            view.checkpoint()
+        finally:
+            try:
+                outcomes.append(view.get(b"key"))
+            finally:
+                has_ended.set()
+        return b""
+
+    monkeypatch.setattr(suspendable_call, "POLLS_MAX", 1)
+    monkeypatch.setattr(queries, "_ask", ask)
+    monkeypatch.setattr(node.driver.applier._reads, "reads_per_checkpoint", 100)
+    queries.begin(1, b"")
+    assert resume_query(node.driver.applier, 1) is None
+    assert has_ended.wait(60)
+    assert (finish(node)[1], outcomes) == (True, [])

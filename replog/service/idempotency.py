@@ -6,6 +6,9 @@ A record identifies its call in two ways, and a repeat must match one. A hash of
 code, so it still matches after an upgrade has changed or removed the method. A hash of each argument's value matches
 however a caller spells it. Both are a stored format: no release may change them.
 
+From cluster version 12 on, the second hash has only the name of a time zone. Before, it had the zone's rules, which
+differ between the files of two hosts. A repeat is compared in both ways, so it also matches an earlier record.
+
 The digest covers these hashes, so they depend only on the request and on the parameters' types. They run no constructor
 and use no default, which a deploy may change without changing a result.
 
@@ -18,11 +21,12 @@ import hashlib
 from collections.abc import Callable
 from datetime import datetime
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
@@ -31,6 +35,7 @@ from .calls.methods import KeyedRequest
 from .class_members import Layout
 from .values import value_codecs
 from .values.record_codecs import Record
+from .values.time_zones import Zone
 from .values.value_codecs import ANY, Shape, pack, representative
 
 _HASH_BYTES: Final = 16
@@ -61,12 +66,14 @@ def run_once(
     if state.versions.cluster < CLUSTER_VERSION_11:  # the command must fail, as it does in the previous release
         raise ValueError("idempotency keys are not available until you run `replog upgrade finalize`")
     key, as_sent = _hash(request.scope, request.key), _hash(request.method, request.arguments)
-    arguments = _argument_hashes(request, layout, version)
+    has_zone_names = state.versions.cluster >= CLUSTER_VERSION_12
+    arguments = _argument_hashes(request, layout, version, has_zone_names)
     call = _Fingerprint(as_sent, request.method, arguments, request.version or version, request.compatible_since)
     first: KeyRecord | None = state.find_key_record(key, time_ms)
     if first is not None:
         known = _decode_fingerprint(first.fingerprint)
-        if known.as_sent != as_sent and not _is_same_call(known, call, layout, version):
+        is_same = partial(_is_same_call, known, request, layout, version)
+        if not (known.as_sent == as_sent or is_same(has_zone_names) or (has_zone_names and is_same(False))):
             return CONFLICT_REPLY
         is_readable = call.compatible_since <= known.version and known.compatible_since <= call.version
         return _repeat(first, state) if is_readable or first.is_rejected else OTHER_VERSION_REPLY
@@ -93,54 +100,64 @@ def _hash(*plain: object) -> bytes:
     return hashlib.blake2b(pack(plain), digest_size=_HASH_BYTES).digest()
 
 
-def _argument_hashes(request: KeyedRequest, layout: Layout, version: int) -> dict[str, bytes] | None:
+def _argument_hashes(
+    request: KeyedRequest, layout: Layout, version: int, has_zone_names: bool
+) -> dict[str, bytes] | None:
     """Return the hash of each argument, or None if the call cannot be decoded."""
     try:
         shapes = layout.method(request.method, version, request.version).parameters
-        return {name: _argument_hash(shapes[name], request.arguments[name]) for name in sorted(request.arguments)}
+        return {
+            name: _argument_hash(shapes[name], request.arguments[name], has_zone_names)
+            for name in sorted(request.arguments)
+        }
     except (MemoryError, RecursionError):  # the cause may be local, so the command loop must see it
         raise
     except Exception:  # the arguments may be any data
         return None
 
 
-def _argument_hash(shape: Shape, plain: Any) -> bytes:
-    return _hash(_normal(shape, plain))[:_ARGUMENT_HASH_BYTES]
+def _argument_hash(shape: Shape, plain: Any, has_zone_names: bool) -> bytes:
+    return _hash(_normal(shape, plain, has_zone_names))[:_ARGUMENT_HASH_BYTES]
 
 
-def _is_same_call(first: _Fingerprint, call: _Fingerprint, layout: Layout, version: int) -> bool:
+def _is_same_call(first: _Fingerprint, call: KeyedRequest, layout: Layout, version: int, has_zone_names: bool) -> bool:
     """Return whether two calls have the same method and equal arguments. One that is left out has its default."""
-    if first.method != call.method or first.arguments is None or call.arguments is None:
+    arguments = _argument_hashes(call, layout, version, has_zone_names)
+    if first.method != call.method or first.arguments is None or arguments is None:
         return False
-    method = layout.method(call.method, version, call.version)
+    method = layout.method(call.method, version, call.version or version)
     defaults = {
-        name: _argument_hash(shape, value_codecs.unpack(default))
+        name: _argument_hash(shape, value_codecs.unpack(default), has_zone_names)
         for name, shape in method.parameters.items()
         if name not in method.required and (default := method.default_of(name)) is not None
     }
-    return defaults | first.arguments == defaults | call.arguments
+    return defaults | first.arguments == defaults | arguments
 
 
-def _normal(shape: Shape, plain: Any) -> Any:
+def _normal(shape: Shape, plain: Any, has_zone_names: bool) -> Any:
     """Return the same plain data for equal values. Their encodings can differ in time zones and trailing zeros."""
     if plain is None or type(plain) is shape.unchecked_class:
         return plain
+    normal = partial(_normal, has_zone_names=has_zone_names)
     match shape:
         case Record():
             shapes = {field.name: field.shape for field in shape.fields}
-            return {name: _normal(shapes.get(name, ANY), value) for name, value in sorted(plain.items())}
+            return {name: normal(shapes.get(name, ANY), value) for name, value in sorted(plain.items())}
         case value_codecs.Nullable():
-            return _normal(shape.parts[0], plain)
+            return normal(shape.parts[0], plain)
         case value_codecs.Union():
             name, value = plain
-            return name, _normal(next(member for member in shape.parts if member.name == name), value)
+            return name, normal(next(member for member in shape.parts if member.name == name), value)
         case value_codecs.Items():
-            items = [_normal(shape.parts[0], item) for item in plain]
+            items = [normal(shape.parts[0], item) for item in plain]
             return sorted(set(map(pack, items))) if shape.classes[0] in (set, frozenset) else items
         case value_codecs.Fixed():
-            return list(map(_normal, shape.parts, plain))
+            return list(map(normal, shape.parts, plain))
         case value_codecs.Pairs():
-            return sorted((list(map(_normal, shape.parts, pair)) for pair in plain), key=pack)
+            return sorted((list(map(normal, shape.parts, pair)) for pair in plain), key=pack)
+        case Zone() if has_zone_names:
+            name, transitions_s, _, _, rule = plain
+            return name if transitions_s or rule else plain  # a fixed offset can have any name
     value = shape.structure(plain)
     is_respelled = isinstance(shape, value_codecs.Dynamic) or isinstance(value, (Decimal, datetime, float))
     return ANY.unstructure(representative(value)) if is_respelled else plain

@@ -23,12 +23,12 @@ def in_command(cluster_version: int) -> Iterator[None]:
         running.reset(token)
 
 
-def unfinalized(service: replog.Service) -> testing.Sandbox:
-    """Return a sandbox with cluster version 10."""
-    with mock.patch.object(testing, "NEWEST_CLUSTER_VERSION", 10):
+def unfinalized(service: replog.Service, cluster_version: int = 10) -> testing.Sandbox:
+    """Return a sandbox with an earlier cluster version."""
+    with mock.patch.object(testing, "NEWEST_CLUSTER_VERSION", cluster_version):
         return testing.Sandbox(service)
 
 
-def finalize(sandbox: testing.Sandbox) -> None:
-    sandbox._apply(ActivateCluster(11))
-    assert sandbox._applier.versions.cluster == 11
+def finalize(sandbox: testing.Sandbox, cluster_version: int = 11) -> None:
+    sandbox._apply(ActivateCluster(cluster_version))
+    assert sandbox._applier.versions.cluster == cluster_version

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from typing import Annotated, Any
 
@@ -22,10 +22,12 @@ from replog.apply.metadata import begin_new_timeline
 from replog.apply.submission_format import ActivateCluster, Commands
 from replog.client.pending_submits import Receipt
 from replog.client.typed_calls import BlockingCalls
+from replog.service.values.time_zones import TimeZone
 from replog.service.values.value_codecs import pack
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.testing import Sandbox
 
+from .cluster_versions import finalize, unfinalized
 from .test_rejections import KEY, ORDER, OTHERS, PUT, SESSION, Node, Shop, raising, request
 
 DAY, MILLISECOND = timedelta(days=1), timedelta(milliseconds=1)
@@ -477,3 +479,35 @@ def test_a_plain_state_machine_gets_no_keyed_command() -> None:
 
     with pytest.raises(replog.Refused, match="need a replog"):
         Sandbox(Echo()).with_options(idempotency_key="k").submit(b"command")
+
+
+class Meetings(replog.Service):
+    zones = replog.Table[int, str]()
+
+    @replog.command
+    def book(self, zones: list[tzinfo], hours: Decimal = Decimal(1)) -> int:
+        self.zones[len(self.zones)] = str(zones[0])
+        return len(self.zones)
+
+
+def zone(name: str, *transitions_s: int) -> TimeZone:
+    count = len(transitions_s) + 1
+    return TimeZone(name, transitions_s, [3600] * count, ["CET"] * count, "CET-1")
+
+
+def test_a_zone_counts_by_its_name_and_a_fixed_offset_by_its_value() -> None:
+    meetings = Sandbox(Meetings())
+    assert [keyed(meetings)(Meetings.book, [one]) for one in (zone("Berlin"), zone("Berlin", 0))] == [1, 1]
+    keyed(meetings, "fixed")(Meetings.book, [timezone(timedelta(hours=1), "office")])
+    for key, other in (("k", zone("Paris")), ("fixed", timezone(timedelta(hours=2), "office"))):
+        with pytest.raises(replog.IdempotencyConflict):
+            keyed(meetings, key)(Meetings.book, [other])
+
+
+def test_a_zone_counts_by_its_rules_in_a_record_of_cluster_version_11() -> None:
+    meetings = unfinalized(Meetings(), 11)
+    keyed(meetings)(Meetings.book, [zone("Berlin")])
+    with pytest.raises(replog.IdempotencyConflict):
+        keyed(meetings)(Meetings.book, [zone("Berlin", 0)])
+    finalize(meetings, 12)
+    assert keyed(meetings)(Meetings.book, [zone("Berlin")], Decimal("1.0")) == 1

@@ -194,7 +194,7 @@ class ServiceWorkload:
                 continue
             try:
                 caller = method.until - 1 if method.until else 0
-                return method.name, method.unstructure(given), caller, caller
+                return method.name, method.encode_arguments(given), caller, caller
             except ValueError as error:  # a constraint
                 failure = error
             except TypeError as error:

@@ -19,6 +19,7 @@ def call(
     /,
     *arguments: Annotated[str, Parameter(metavar="NAME=VALUE")],
     stale: bool = False,
+    exact: bool = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     json: AsJson = False,
@@ -38,6 +39,7 @@ def call(
         method: The method's name. A method of a part has the part's name in front, as in kv.put.
         arguments: The method's arguments.
         stale: Let any node answer a query from its own state, without a leader.
+        exact: Print the result in the exact JSON form of `replog table get` and the gateway, which `NAME:=JSON` reads.
     """
     import trio
 
@@ -49,7 +51,7 @@ def call(
             problem = "is given twice" if is_repeated else "must have the form NAME=VALUE"
             raise ConfigError(f"the argument {argument!r:.100} {problem}; `replog call` lists the methods.")
         given[name] = value
-    return trio.run(_call, endpoints, method, given, "stale" if stale else "linearizable", timeout, json)
+    return trio.run(_call, endpoints, method, given, "stale" if stale else "linearizable", timeout, json, exact)
 
 
 async def _call(
@@ -59,6 +61,7 @@ async def _call(
     consistency: Consistency,
     timeout_s: float,
     is_json: bool,
+    is_exact: bool,
 ) -> int:
     import msgspec
 
@@ -71,6 +74,7 @@ async def _call(
             raise ConfigError("the arguments must be valid UTF-8; write bytes as 0x and hex digits.") from None
         return await client.query(request, consistency=consistency, timeout=timeout_s)
 
+    form = "?exact." if is_exact else "?"
     async with connect(endpoints, name="replog call") as client:
         try:
             methods = msgspec.json.decode(await ask(client, "?methods"), type=list[dict[str, Any]])
@@ -81,15 +85,20 @@ async def _call(
         if method is None:
             _print_methods(methods, is_json=is_json)
             return ExitCode.OK
+        if is_exact:
+            try:
+                await ask(client, "?exact.methods")
+            except CommandFailed:
+                raise Refused("--exact needs nodes of release 0.4 or later; nothing was called.") from None
         encoded = msgspec.msgpack.decode(await ask(client, "?encode", method=method, arguments=given))
         if isinstance(encoded, str):
             raise ConfigError(encoded if encoded.endswith("?") else f"{encoded}.")
         is_command, request = encoded
         if not is_command:
-            return _print_outcome(await ask(client, "?query", method=method, request=request), is_json=is_json)
+            return _print_outcome(await ask(client, f"{form}query", method=method, request=request), is_json=is_json)
         receipt = await client.submit(request, timeout=timeout_s)
         try:
-            outcome = await ask(client, "?render", method=method, request=request, reply=receipt.reply)
+            outcome = await ask(client, f"{form}render", method=method, request=request, reply=receipt.reply)
         except ReplogError as error:
             error.add_note(f"the command ran in slot {receipt.slot:,}; only its result could not be shown.")
             error.exit_code = ExitCode.OUTCOME_UNKNOWN

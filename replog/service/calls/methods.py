@@ -11,6 +11,7 @@ cannot decode that, whereas it would ignore a further item and run a repeat.
 from __future__ import annotations
 
 import inspect
+import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cached_property, partial
@@ -25,6 +26,8 @@ from replog.service.values import constraints
 from replog.service.values.annotations import Resolver, packed_default
 from replog.service.values.codec_rules import Mode, has_current_rules, in_mode
 from replog.service.values.lazy_annotations import signature_of
+from replog.service.values.pydantic_validation import Declaration, Validator, uses_pydantic
+from replog.service.values.record_kinds import ABSENT, is_field_info
 from replog.service.values.value_codecs import (
     ANY,
     NONE,
@@ -41,6 +44,7 @@ from replog.service.values.value_codecs import (
 
 from . import large_results, rejections
 from .optional_fields import list_optional_fields
+from .parameter_defaults import with_usable_defaults
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _SEQUENCES: Final = (list, tuple)
@@ -85,6 +89,7 @@ def _decorate(function: Any, marker: Marker) -> Any:
     is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
     if is_async or (inspect.isgeneratorfunction(function) and marker.kind != "invariant"):
         raise TypeError(f"{function.__qualname__} must be a plain function: no async def, no yield")
+    function = with_usable_defaults(function)
     vars(function)[MARKER_ATTRIBUTE] = marker
     return function
 
@@ -247,7 +252,9 @@ class Method:
             if name not in hints:
                 raise TypeError(f"{where} needs a type annotation")
             found[name] = shape = resolver.shape(hints[name], where)
-            if parameter.kind is Parameter.VAR_POSITIONAL:
+            if is_field_info(parameter.default):
+                found[name] = constraints.constrained(shape, [parameter.default])
+            elif parameter.kind is Parameter.VAR_POSITIONAL:
                 found[name] = Items(tuple, shape, tuple)
             elif parameter.kind is Parameter.VAR_KEYWORD:
                 found[name] = Pairs(STR, shape)
@@ -294,11 +301,51 @@ class Method:
             raise TypeError(self.internal_text())
         return max(version for version, _ in self.declared_in), min(since() for _, since in self.declared_in)
 
+    @cached_property
+    def validator(self) -> Validator | None:
+        """What lets pydantic validate the arguments. It is None if no parameter uses pydantic."""
+        if "pydantic" not in sys.modules:
+            return None
+        hints, resolver, found = self._resolver.hints(self.function, self._title), self._resolver.strict(), {}
+        shapes = self.parameters
+        for name, one in self.signature.parameters.items():
+            hint, default = resolver.for_pydantic(hints[name]), ABSENT if one.default is one.empty else one.default
+            if one.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
+                hint = tuple[hint, ...] if one.kind is Parameter.VAR_POSITIONAL else dict[str, hint]  # type: ignore[valid-type]
+            found[name] = Declaration.of(hint, default, has_default=name not in self.required)
+        return Validator(found, shapes) if uses_pydantic(one.hint for one in found.values()) else None
+
+    @property
+    def required_from_callers(self) -> set[str]:
+        """The parameters that a caller must pass. Unlike ``required``, it knows whether a ``Field`` has a default."""
+        return self.required if self.validator is None else self.validator.required
+
     def encode_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
         """Validate the arguments of a call and return the request."""
         version, since = self._versions
-        call = self.name, self.unstructure(self._bind(args, kwargs)), version, since
+        if self.validator is None:
+            call = self.name, self.unstructure(self._bind(args, kwargs)), version, since
+        else:
+            call = self.name, self.encode_arguments(self._bind_partly(args, kwargs)), version, since
         return _encode_request(call if self.optional_fields is None else (*call, self.optional_fields))
+
+    def encode_arguments(self, given: Mapping[str, Any]) -> dict[str, Any]:
+        """Validate a caller's arguments, given by parameter name, and return them as plain data."""
+        if self.validator is None:
+            return self.unstructure(given)
+        if missing := self.validator.required - given.keys():
+            raise TypeError(f"{self._title}: missing a required argument: {min(missing)!r}")
+        try:
+            return self.validator.encode(given)
+        except Mismatch as error:
+            error.path = error.path.removeprefix(".") or "the call"
+            raise error.of(f"{self._title}: ") from error.__cause__
+
+    def _bind_partly(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
+        try:
+            return self.signature.bind_partial(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self._title}: {error}") from None
 
     def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         given = dict(zip(self._positional, args))  # noqa: B905 - the keyword would double the cost
@@ -316,7 +363,8 @@ class Method:
     def unstructure(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Convert a call's arguments, given by parameter name, to the built-in types that MessagePack can encode.
 
-        Outside a command, this also checks their constraints, and raises ``ValueError`` for a violation.
+        Outside a command, this also checks their constraints, and raises ``ValueError`` for a violation. A caller's
+        arguments go through ``encode_arguments``, which also applies pydantic.
         """
         plain = {}
         for name, shape in self.parameters.items():

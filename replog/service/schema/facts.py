@@ -89,7 +89,7 @@ def facts_of(
                 yield at, fact._replace(is_addition=True) if is_addition else fact
     elif isinstance(shape, value_codecs.Choice):
         yield path, Fact(FLAGS if isinstance(shape, value_codecs.Bits) else CHOICE, code=shape.name)
-        for value in shape.values:
+        for value in (*shape.values, *shape.aliases):
             name, content = (value.name, value.value) if isinstance(value, enum.Enum) else (value, value)
             yield f"{path} == {name!a}", Fact(ascii(content) if _is_described(content, path) else "a member")
     elif isinstance(shape, value_codecs.Union):

@@ -2,7 +2,8 @@
 
 - ``value_codecs`` has the shapes, which validate and encode values. ``annotations`` derives them from type hints.
 - ``record_kinds`` inspects record classes, and ``record_codecs`` generates their conversions with ``source_code``.
-- ``pydantic_models`` makes records of pydantic's classes, and ``constraints`` checks the constraints in ``Annotated``.
+- ``constraints`` checks the constraints in ``Annotated``, before a call enters the log.
+- ``pydantic_models`` has the codecs of pydantic's classes, and ``pydantic_validation`` lets pydantic validate a call.
 - ``ordered_sets`` and ``time_zones`` replace two kinds of value that would differ between hosts.
 - ``keys`` encodes keys so that they sort as in Python.
 - ``codec_rules`` selects the rules of the cluster version in force.

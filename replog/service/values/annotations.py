@@ -10,7 +10,7 @@ import weakref
 from collections import ChainMap, abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import tzinfo
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, TypeVar
 from zoneinfo import ZoneInfo
 
 # is_typeddict also recognises this package's own TypedDict, which pydantic needs on Python 3.11.
@@ -19,8 +19,20 @@ from typing_extensions import ReadOnly, is_typeddict
 from . import constraints, pydantic_models, value_codecs
 from .codec_rules import Mode, in_mode
 from .lazy_annotations import annotations_of, unhide_types
+from .pydantic_validation import Declaration, IterableAsList, RecordValidator
 from .record_codecs import Field, Keyed, Record
-from .record_kinds import ABSENT, DeclaredField, checked_fields, is_model, is_record, kind_of, mutable_ids
+from .record_kinds import (
+    ABSENT,
+    DeclaredField,
+    checked_fields,
+    has_constant_default,
+    is_field_info,
+    is_model,
+    is_pydantic_dataclass,
+    is_record,
+    kind_of,
+    mutable_ids,
+)
 from .time_zones import ZONE, Zone
 from .value_codecs import ANY, NONE, SCALARS, Constraint, Mismatch, Shape
 
@@ -56,10 +68,12 @@ class Replacement(NamedTuple):
 
     Attributes:
         converting: Returns a codec that encodes a value of the replaced type, such as a default, as ``shape`` would.
+        annotation: Returns the earlier type as ``Resolver.for_pydantic`` does. It takes no argument.
     """
 
     shape: Callable[[bool], Shape]
     converting: Callable[[bool], Shape] | None = None
+    annotation: Callable[[], Any] = lambda: Any
 
 
 class Resolver:
@@ -157,7 +171,7 @@ class Resolver:
             return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, where)
-        if type(origin).__name__ == "TypeAliasType":
+        if _is_alias(origin):
             return self._inside_alias(origin, arguments, where)._expanded(origin.__value__, where)
         if type(hint).__name__ == "PydanticRecursiveRef":
             models = (key[0] for key in self._records if is_model(key[0]))
@@ -173,6 +187,37 @@ class Resolver:
         if isinstance(origin, type) and (shape := self._class_shape(origin, arguments, hint, where)):
             return shape
         raise TypeError(f"{where} has the unsupported type {inspect.formatannotation(hint)}; use {_SUPPORTED}")
+
+    def for_pydantic(self, hint: Any) -> Any:
+        """Return a supported annotation in the form that pydantic validates.
+
+        Names, aliases and type variables are replaced by their types, and each record class by its ``RecordValidator``.
+        """
+        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if isinstance(hint, (type, TypeVar)) and hint in self._replacements:
+            return self._replacements[hint].annotation()
+        if isinstance(hint, (str, typing.ForwardRef)):
+            return self.for_pydantic(self.evaluate(hint, ""))
+        if isinstance(hint, TypeVar) and hint in self._variables:
+            value, resolver = self._variables[hint]
+            return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).for_pydantic(value)
+        if isinstance(hint, typing.NewType):
+            return self.for_pydantic(hint.__supertype__)
+        if _is_alias(origin):
+            return self._inside_alias(origin, arguments, "").for_pydantic(origin.__value__)
+        if origin in _QUALIFIERS and arguments:
+            inner = self.for_pydantic(arguments[0])
+            return Annotated[(inner, *arguments[1:])] if origin is Annotated else inner
+        if origin is typing.Literal:
+            return typing.Literal[tuple(_literal_values(arguments))]
+        if isinstance(origin, type) and (is_record(origin) or is_typeddict(origin)):
+            return Annotated[origin, self._record(origin, arguments, "").validator]
+        parts = tuple(one if one is ... else self.for_pydantic(one) for one in arguments)
+        if origin in (abc.Iterable, abc.Collection):
+            return Annotated[types.GenericAlias(list, parts or Any), IterableAsList()]
+        if origin in (typing.Union, types.UnionType):
+            return typing.Union[parts]  # noqa: UP007
+        return origin[parts] if parts else hint
 
     def _inside_alias(self, alias: Any, arguments: tuple[Any, ...], where: str) -> Resolver:
         """Return the resolver for the value of a type alias. A parameter without an argument has its default."""
@@ -198,9 +243,9 @@ class Resolver:
             return SCALARS[cls]
         if cls is tzinfo:
             return ZONE
-        if scalar := pydantic_models.checked_scalar(cls):
-            plain, test = scalar
-            return plain.with_constraints([Constraint("validator", cls, test)]) if self._is_strict else plain
+        if plain := pydantic_models.stored_scalar(cls):
+            check = Constraint("validator", cls, constraints.pydantic_test(cls, ()))
+            return plain.with_constraints([check]) if self._is_strict else plain
         if issubclass(cls, enum.Enum):
             known_classes[cls.__name__] = cls
             kind = value_codecs.Bits if issubclass(cls, enum.Flag) else value_codecs.Choice
@@ -217,17 +262,20 @@ class Resolver:
         return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
 
     def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
-        kind = kind_of(cls)
+        kind, unapplied = kind_of(cls), arguments
         if is_model(cls):  # for pydantic, ``Page[T]`` with the class's own variable is just ``Page``
             is_bound = any(one in self._variables for one in _parameters_of(cls))
             own = {one: one if one in self._variables else _default_of(one) for one in _parameters_of(cls)}
-            arguments = pydantic_models.origin_of(cls)[1] or (tuple(own.values()) if is_bound else ())
+            unapplied = tuple(own.values()) if is_bound else ()
+            arguments = pydantic_models.origin_of(cls)[1] or unapplied
         shapes = [self.shape(argument, where) for argument in arguments]
         if (key := (cls, *map(_identity, shapes))) in self._records:
             return self._records[key]
         record = self._records[key] = self._empty_record(cls, where)
         record.name += f"[{', '.join(shape.name for shape in shapes)}]" if shapes else ""
         record.arguments = shapes
+        declared: list[tuple[DeclaredField, Resolver]] = []
+        record.validator = self._validator(record, cls, unapplied, declared)
         try:
             if is_model(cls):  # pydantic has evaluated the annotations, and put the type arguments in
                 hints, variables = {}, dict.fromkeys(cls.__mro__, own)
@@ -238,7 +286,14 @@ class Resolver:
                 place = f"{where}: the field {cls.__name__}.{name}"
                 if (hint := hints.get(name, own_hint)) is ABSENT:
                     raise TypeError(f"{place} needs a type annotation")
-                shape = (inner := self.binding(variables.get(_declaring_class(cls, name), {}))).shape(hint, place)
+                inner = self.binding(variables.get(_declaring_class(cls, name), {}))
+                declared.append((DeclaredField(name, alias, hint, is_required, default), inner))
+                is_field = self._is_strict and is_field_info(default)  # as in ``count: int = Field(5, gt=0)``
+                shape = inner.shape(hint, place)
+                if is_field:
+                    shape = constraints.constrained(shape, [default])
+                if self._is_strict and record.validator.takes_raw_input(name):
+                    shape = constraints.constrained(shape, [constraints.RAW_INPUT])
                 if is_model(cls):
                     pydantic_models.check_field(cls, shape, place)
                     if self._is_strict:
@@ -248,7 +303,8 @@ class Resolver:
                 if packed is None and default is not ABSENT and (converting := inner._converting()):
                     packed = packed_default(converting.shape(hint, place), default)
                     is_mutable = packed is not None  # the constructor's default has the replaced type
-                fields.append(Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable))
+                field = Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable)
+                fields.append(field._replace(has_input_default=is_field and has_constant_default(default)))
             if isinstance(record, Keyed):
                 record.once_required = _once_required(cls, hints, fields)
             checked, unstored = (checked_fields(cls), kind.unstored(cls)) if kind else ([], iter(()))
@@ -259,9 +315,30 @@ class Resolver:
         known_classes[cls.__name__] = cls
         return record
 
+    def _validator(
+        self, record: Record, cls: Any, arguments: tuple[Any, ...], fields: Sequence[tuple[DeclaredField, Resolver]]
+    ) -> RecordValidator:
+        """Return the validator of a record. It reads ``fields`` only at its first use, when the record is complete."""
+
+        def hint() -> Any:
+            return cls[tuple(map(self.for_pydantic, arguments))] if arguments else cls
+
+        def declarations() -> dict[str, Declaration]:
+            return {
+                one.name: Declaration.of(inner.for_pydantic(one.hint), one.default, has_default=not one.is_required)
+                for one, inner in fields
+            }
+
+        validator = RecordValidator(record, cls, hint, declarations if self._is_strict else None)
+        if validator.is_self_validating:
+            record.create = validator.create
+        return validator
+
     def _empty_record(self, cls: Any, where: str) -> Record:
         if (kind := kind_of(cls)) is None:
             return Keyed(cls.__name__)
+        if is_pydantic_dataclass(cls):
+            return pydantic_models.DataclassRecord(cls, is_frozen=kind.is_frozen(cls))
         if not is_model(cls):
             return Record(cls, cls, is_frozen=kind.is_frozen(cls))
         pydantic_models.check_class(cls, where)
@@ -318,8 +395,27 @@ def _default_of(parameter: Any) -> Any:
     return parameter.__default__ if getattr(parameter, "has_default", bool)() else Any
 
 
-def _literal(values: tuple[Any, ...], where: str) -> Shape:
-    shape = value_codecs.Choice(f"Literal[{', '.join(sorted(map(_literal_text, values)))}]", values)
+def _is_alias(hint: Any) -> bool:
+    return type(hint).__name__ == "TypeAliasType"
+
+
+def _literal_values(arguments: Sequence[Any]) -> Iterator[Any]:
+    """Yield the values of a ``Literal`` with these arguments. A type alias among them stands for its own values."""
+    for argument in arguments:
+        if _is_alias(argument):
+            yield from _literal_values([argument.__value__])
+        elif typing.get_origin(argument) in (typing.Literal, typing.Union, types.UnionType):
+            yield from _literal_values(typing.get_args(argument))
+        else:
+            yield None if argument is type(None) else argument
+
+
+def _literal(written: tuple[Any, ...], where: str) -> Shape:
+    name = f"Literal[{', '.join(sorted(map(_literal_text, written)))}]"  # a union stores this name
+    shape = value_codecs.Choice(name, written)
+    if any(map(_is_alias, written)):
+        values = {(type(value), value): value for value in _literal_values(written)}
+        shape = value_codecs.AliasedChoice(name, values.values(), written)
     if shape.is_ambiguous:
         raise TypeError(f"{where} is {shape.name}, but an enum member is stored by its name, which must be unique here")
     return shape

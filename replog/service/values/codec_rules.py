@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.service.context import running
 
 _T = TypeVar("_T")
@@ -25,7 +25,7 @@ class Mode(enum.Enum):
     EXACT = enum.auto()
     """Refuse a value that would decode to another class, such as an int for a float. A union tries this first."""
     INPUT = enum.auto()
-    """Decode data that no program has validated yet, so a pydantic model runs its validators."""
+    """Decode data that no program has validated yet, which comes from JSON."""
     NO_RESTORING = enum.auto()
     """Let the error of a record's constructor through, also for stored data."""
     DISPLAY = enum.auto()
@@ -47,3 +47,9 @@ def in_mode(wanted: Mode, convert: Callable[[Any], _T], value: Any) -> _T:
 def has_current_rules() -> bool:
     frame = running.get(None)
     return (frame is None or frame.state.versions.cluster >= CLUSTER_VERSION_11) and mode.get() is not Mode.RELEASED
+
+
+def has_rules_of_version_12() -> bool:
+    """Return whether the codecs follow the rules of cluster version 12: in a client, or once it is active."""
+    frame = running.get(None)
+    return frame is None or frame.state.versions.cluster >= CLUSTER_VERSION_12

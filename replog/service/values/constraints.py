@@ -1,32 +1,35 @@
-"""The constraints of msgspec, annotated-types and pydantic: reading them from ``Annotated``, and checking arguments.
+"""Reads the constraints in ``Annotated``, and checks those of msgspec and annotated-types.
 
 Only callers check, before a call enters the log. A check in ``apply`` would let a stricter constraint, or another
 version of a validation library, change the result of a logged command. Only the shapes of parameters have constraints.
 
-A check never changes a value, and replog imports none of these libraries except msgspec.
+A check never changes a value. If a method uses pydantic, ``pydantic_validation`` validates its arguments first, and
+only the constraints that pydantic does not know remain to be checked here. The shapes still list pydantic's
+constraints, for the JSON Schemas and for the simulator's choice of values.
 """
 
 from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal
-from functools import partial
-from typing import Any, Final
+from functools import cache, partial
+from typing import Annotated, Any, Final
 
 import msgspec
 
-from . import pydantic_models
-from .codec_rules import Mode, in_mode
-from .pydantic_models import ModelRecord
 from .record_codecs import Record
-from .value_codecs import NONE, Constraint, Fixed, Invalid, Items, Nullable, Pairs, Shape, Union
+from .value_codecs import NONE, SCALARS, Constraint, Fixed, Invalid, Items, Nullable, Pairs, Shape, Union
 
 _NUMBERS: Final = (int, float, Decimal)
 _DIGITS_MAX: Final = 5000
 """The largest quotient that ``multiple_of`` computes. A short decimal can have a huge exponent."""
+_PARSERS: Final = ("BeforeValidator", "WrapValidator", "PlainValidator", "Json", "GetPydanticSchema", "ValidateAs")
+RAW_INPUT: Final = object()
+"""The item of ``Annotated`` that marks a field whose input goes to one of its class's validator methods first."""
 
 
 def _compares(compare: Callable[[Any, Any], bool], value: Any, limit: Any) -> bool:
@@ -86,6 +89,13 @@ def _is_from(library: str, annotation: object) -> bool:
     return any(cls.__module__.partition(".")[0] == library for cls in type(annotation).__mro__)
 
 
+def is_for_pydantic(annotation: object) -> bool:
+    """Return whether a class or an item of ``Annotated`` belongs to pydantic, or defines a schema for it."""
+    cls = annotation if isinstance(annotation, type) else type(annotation)
+    is_own = any(one.__module__.partition(".")[0] == "pydantic" for one in cls.__mro__)
+    return is_own or (hasattr(cls, "__get_pydantic_core_schema__") and "pydantic" in sys.modules)
+
+
 def _flattened(metadata: Iterable[Any]) -> Iterator[Any]:
     for one in metadata:
         if _is_from("pydantic", one) and hasattr(one, "metadata"):  # a ``Field``
@@ -111,30 +121,60 @@ def constrained(shape: Shape, metadata: Iterable[Any], *, is_member: bool = Fals
 
     The constraints of a union go to the members that they are meant for.
     """
-    metadata = list(_flattened(metadata))
+    metadata = list(metadata)
     if not metadata or shape is NONE:
         return shape
     if isinstance(shape, Nullable):
         return Nullable(constrained(shape.parts[0], metadata))
     if isinstance(shape, Union):
         return Union(constrained(member, metadata, is_member=True) for member in shape.parts)
-    found, for_pydantic = [], []
-    for one in metadata:
+    found, applicable = [], []
+    for one in _flattened(metadata):
         limits = list(_limits(one))
         if is_member and not all(issubclass(cls, _RULES[word][2]) for word, _ in limits for cls in shape.classes):
             continue
-        if is_pydantic := _is_from("pydantic", one):  # pydantic has its own dialect of patterns
-            for_pydantic += [one] if pydantic_models.is_check(one) else []
-        elif _is_from("annotated_types", one):
-            for_pydantic += [one] if limits and not hasattr(one, "tz") else []
-            if callable(predicate := getattr(one, "func", None)):
-                found.append(
-                    Constraint("validator", one, partial(_test_predicate, one if callable(one) else predicate))
-                )
-        found += [Constraint(word, to, None if is_pydantic else partial(_test, word, to)) for word, to in limits]
-    if any(_is_from("pydantic", one) for one in for_pydantic):
-        found.append(Constraint("validator", for_pydantic, pydantic_models.validator_of(shape, for_pydantic)))
+        applicable.append(one)
+        if _is_from("annotated_types", one) and not is_for_pydantic(one) and callable(getattr(one, "func", None)):
+            found.append(Constraint("validator", one, partial(_test_predicate, one if callable(one) else one.func)))
+        for word, limit in limits:
+            test = None if is_for_pydantic(one) else partial(_test, word, limit)  # it has its own dialect of patterns
+            is_ignored = isinstance(one, msgspec.Meta) or word == "tz"
+            found.append(Constraint(word, limit, test, is_known_to_pydantic=not is_ignored))
+    if RAW_INPUT in applicable or any(map(is_for_pydantic, metadata)):
+        is_scalar = len(shape.classes) == 1 and shape.classes[0] in SCALARS
+        ask = pydantic_test(shape.classes[0], applicable) if is_scalar else None
+        found.append(Constraint("validator", applicable, ask))
     return shape.with_constraints(found) if found else shape
+
+
+def pydantic_test(cls: type, metadata: Sequence[Any]) -> Callable[[Any], None]:
+    """Return a test that asks pydantic about a single scalar. The simulator chooses its values with it."""
+    adapter = cache(lambda: sys.modules["pydantic"].TypeAdapter(Annotated[(cls, *metadata)] if metadata else cls))
+
+    def test(value: Any) -> None:
+        try:
+            adapter().validate_python(value)
+        except Exception as error:
+            raise Invalid(f"is invalid: {error!s:.300}") from None
+
+    return test
+
+
+def pydantic_items(shape: Shape) -> list[Any]:
+    """Return the items of a shape's ``Annotated``, if pydantic is needed for any of them."""
+    return [one for found in shape.constraints if type(found.limit) is list for one in found.limit]
+
+
+def takes_raw_input(shape: Shape) -> bool:
+    """Return whether one of pydantic's validators gets a value before its type is checked, and so may parse it."""
+    if isinstance(shape, (Nullable, Union)) or shape.alternatives:
+        return any(map(takes_raw_input, shape.alternatives or shape.parts))
+    if isinstance(shape, Record) and shape.validator.takes_raw_input():
+        return True
+    return any(
+        one is RAW_INPUT or type(one).__name__ in _PARSERS or (is_for_pydantic(one) and not _is_from("pydantic", one))
+        for one in pydantic_items(shape)
+    )
 
 
 def either(first: Shape, second: Shape) -> Shape:
@@ -148,41 +188,50 @@ def either(first: Shape, second: Shape) -> Shape:
 
 def needs_check(shape: Shape) -> bool:
     """Return whether ``check`` can refuse a value of this type."""
-    return any(part.constraints or part.alternatives or isinstance(part, ModelRecord) for part in shape.walk())
+    return any(part.constraints or part.alternatives or _is_for_pydantic_record(part) for part in shape.walk())
 
 
-def structure_input(shape: Shape, plain: Any) -> Any:
-    """Decode an argument that comes from JSON. Unlike ``structure``, this lets pydantic's validators normalize it."""
-    return in_mode(Mode.INPUT, shape.structure, plain)
+def _is_for_pydantic_record(shape: Shape) -> bool:
+    return isinstance(shape, Record) and shape.validator.uses_pydantic
 
 
-def check(shape: Shape, plain: Any, *, is_validated: bool = False) -> None:
-    """Raise ``Invalid`` if an encoded argument violates a constraint. A default that was left out is not checked.
+def check(shape: Shape, plain: Any) -> None:
+    """Raise ``Invalid`` if an encoded value violates a constraint. A default that was left out is not checked.
 
     The tests get decoded copies. They therefore see what the service will see, and cannot change the caller's value.
+    """
+    _check(shape, plain, is_validated=False, are_records_validated=False)
+
+
+def check_after_pydantic(shape: Shape, plain: Any) -> None:
+    """Check only the constraints that pydantic has not enforced, in an argument that it has just validated."""
+    _check(shape, plain, is_validated=True, are_records_validated=True)
+
+
+def _check(shape: Shape, plain: Any, *, is_validated: bool, are_records_validated: bool) -> None:
+    """Check a value and the values inside it.
 
     Args:
-        is_validated: Whether the model around the value has checked its constraints. It does not look into records.
+        is_validated: Whether pydantic has validated this value. That says nothing about the records inside it.
+        are_records_validated: Whether it has also validated every record inside it that uses pydantic.
     """
     if shape.alternatives:
         try:
-            return check(shape.alternatives[0], plain, is_validated=is_validated)
+            _check(shape.alternatives[0], plain, is_validated=is_validated, are_records_validated=are_records_validated)
         except Invalid:
-            check(shape.alternatives[1], plain, is_validated=is_validated)
-    if shape.constraints and not is_validated:
+            _check(shape.alternatives[1], plain, is_validated=is_validated, are_records_validated=are_records_validated)
+    if tests := [one.test for one in shape.constraints if one.test and not (is_validated and one.is_known_to_pydantic)]:
         value = shape.structure(plain)
-        for constraint in shape.constraints:
-            if constraint.test is not None:
-                constraint.test(value)
-    if isinstance(shape, Record):
-        is_validated = isinstance(shape, ModelRecord) and shape.validated(shape.structure(plain)) is not None
+        for test in tests:
+            test(value)
+    if isinstance(shape, Record) and (is_validated := shape.validator.uses_pydantic) and not are_records_validated:
+        shape.validator.check(plain)
     for step, part, item in () if shape.alternatives else _contents(shape, plain):
         try:
             if part.constraints or part.parts or part.alternatives or isinstance(part, Record):
-                check(part, item, is_validated=is_validated)
+                _check(part, item, is_validated=is_validated, are_records_validated=are_records_validated)
         except Invalid as error:
             raise error.within(step) from None
-    return None
 
 
 def _contents(shape: Shape, plain: Any) -> Iterator[tuple[str, Shape, Any]]:

@@ -1,27 +1,26 @@
-"""pydantic v2 models as records. A model is stored like the dataclass with the same fields.
+"""The codecs of pydantic's models and dataclasses. Each is stored like the standard dataclass with the same fields.
 
-Decoding never validates: it fills the instance as unpickling does. ``model_construct`` would look for aliases, call
-default factories and run ``model_post_init``. Callers validate arguments (see ``constraints``), because
-``model_construct``, ``model_copy`` and assignment all make instances that no validator has seen.
+Decoding runs no validator, because it happens inside ``apply``, where a validator that reads the clock would make the
+replicas differ. It fills the instance as unpickling does. ``model_construct`` would look for aliases, call default
+factories and run ``model_post_init``. Callers validate the arguments instead: see ``pydantic_validation``.
 
-pydantic is optional. This module takes it from ``sys.modules``, once the application has shown one of its classes.
+pydantic is optional, so this module recognizes its classes without importing it.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import enum
-import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, datetime
-from functools import cache, partial
-from typing import Annotated, Any, Final, get_args
+from typing import Any, Final, get_args
 
 from replog.service.context import running
 
-from .codec_rules import Mode, mode
+from .codec_rules import Mode, has_rules_of_version_12, mode
 from .ordered_sets import OrderedSet
 from .record_codecs import Field, Record
-from .record_kinds import ABSENT, is_model, model_aliases, model_fields
+from .record_kinds import ABSENT, is_field_info, is_model, model_fields
 from .value_codecs import SCALARS, Choice, Invalid, Mismatch, Shape, unpack
 
 _PLAIN_CLASSES: Final[Mapping[str, type]] = {
@@ -30,13 +29,8 @@ _PLAIN_CLASSES: Final[Mapping[str, type]] = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
 }
 """The classes of pydantic that only stand for a check, with the class that their values have."""
-_CHECKS: Final = ("AfterValidator", "BeforeValidator", "WrapValidator", "PlainValidator", "UuidVersion")
-_CHECK_SETTINGS: Final = ("pattern", "max_digits", "decimal_places", "allow_inf_nan", "strip_whitespace", "ascii_only")
 _DECODING: Final = ("Json", "EncodedBytes", "EncodedStr")
 """The items of ``Annotated`` that decode their input, and so refuse or change their own output."""
-_NOT_A_VERDICT: Final = (TypeError, AttributeError, LookupError)
-"""What a validator raises if it was written for raw input, such as text to parse, and gets a value of the field's type.
-pydantic does not take these for a verdict either."""
 _set: Final = object.__setattr__
 
 
@@ -105,10 +99,9 @@ class ModelRecord(Record):
     """
 
     def __init__(self, cls: Any, *, is_frozen: bool) -> None:
-        self._origin, self._aliases = origin_of(cls)[0], model_aliases(cls)
-        self._declared = list(model_fields(cls))
+        self._origin, self._declared = origin_of(cls)[0], list(model_fields(cls))
         super().__init__(cls, self._filled, is_frozen=is_frozen)
-        self.name, self.create = self._origin.__name__, self._created
+        self.name = self._origin.__name__
 
     def _generate(self, fields: Sequence[Field]) -> None:
         super()._generate(fields)
@@ -129,8 +122,7 @@ class ModelRecord(Record):
     def structure(self, plain: Any) -> Any:
         model = self._structure(plain)
         _set(model, "__pydantic_fields_set__", OrderedSet(self._defaults.keys() & plain))
-        validated = self.validated(model) if mode.get() is Mode.INPUT else None
-        return model if validated is None or self._allowed is None else validated  # an imported row must not change
+        return model
 
     def unstructure(self, value: Any) -> Any:
         cls = type(value)
@@ -156,65 +148,50 @@ class ModelRecord(Record):
     def _arguments(self, model: Any, names: Any) -> dict[str, Any]:
         return {one.alias: vars(model)[one.name] for one in self._declared if one.name in names}
 
-    def _created(self, /, **arguments: Any) -> Any:
+
+class DataclassRecord(Record):
+    """The codec for a pydantic dataclass, whose own constructor validates.
+
+    Below cluster version 12, replicas still decode through that constructor, as release 0.3 does.
+    """
+
+    def __init__(self, cls: Any, *, is_frozen: bool) -> None:
+        super().__init__(cls, self._filled, is_frozen=is_frozen)
+
+    def _filled(self, /, **arguments: Any) -> Any:
+        """Do what the constructor of a standard dataclass does: assign the fields and call ``__post_init__``."""
         cls: Any = self.classes[0]
-        try:
-            if self._aliases is None:
-                return cls.model_validate(arguments, by_alias=False, by_name=True)
+        if not has_rules_of_version_12():
             return cls(**arguments)
-        except sys.modules["pydantic"].ValidationError as error:
-            raise _invalid(error, {one.alias: one.name for one in self._declared}) from None
-
-    def validated(self, model: Any) -> Any:
-        """Return the model that pydantic makes of the set fields of ``model``, or None if it reaches no verdict.
-
-        Raises:
-            Invalid: The model's validation fails.
-        """
-        try:
-            return self._created(**self._arguments(model, model.model_fields_set))
-        except Invalid:
-            raise
-        except _NOT_A_VERDICT:
-            return None
-
-
-def _invalid(error: Any, names: Mapping[str, str]) -> Mismatch:
-    """Convert the first problem in a ``ValidationError``. ``names`` has the name of each field by its alias."""
-    problem = error.errors()[0]
-    steps = [names.get(step, step) if position == 0 else step for position, step in enumerate(problem["loc"])]
-    path = "".join(f"[{step}]" if isinstance(step, int) else f".{step:.60}" for step in steps)
-    return Invalid(f"is invalid: {problem['msg']:.300}").within(path)
+        record, fields = object.__new__(cls), dataclasses.fields(cls)
+        for field in fields:
+            if (value := arguments[field.name] if field.name in arguments else _default_of(field)) is not ABSENT:
+                _set(record, field.name, value)
+        if hasattr(cls, "__post_init__"):
+            init_vars = [
+                cls.__dataclass_fields__[name] for name, one in cls.__pydantic_fields__.items() if one.init_var
+            ]
+            if any(_default_of(field) is ABSENT for field in init_vars):
+                raise TypeError("an InitVar without a default is not stored")
+            record.__post_init__(*map(_default_of, init_vars))
+        if not all(field.init for field in fields):  # such a field is not stored, and a validator may compute it
+            for validator in cls.__pydantic_decorators__.model_validators.values():
+                if validator.info.mode == "after":
+                    validator.func(record)
+        return record
 
 
-def is_check(annotation: Any) -> bool:
-    """Return whether one of pydantic's items of ``Annotated`` can refuse a value of the right type."""
-    is_set = (getattr(annotation, setting, None) is not None for setting in _CHECK_SETTINGS)
-    return type(annotation).__name__ in _CHECKS or any(is_set)
+def _default_of(field: dataclasses.Field[Any]) -> Any:
+    """Return the default of a pydantic dataclass's field, or ``ABSENT`` if it has none."""
+    default: Any = field.default
+    if is_field_info(default):
+        return ABSENT if default.is_required() else default.get_default(call_default_factory=True)
+    if field.default_factory is not dataclasses.MISSING:
+        return field.default_factory()
+    return ABSENT if default is dataclasses.MISSING else default
 
 
-def validator_of(shape: Shape, metadata: Sequence[Any]) -> Callable[[Any], None]:
-    """Return a test that lets pydantic check a value against items of ``Annotated``."""
-    is_known = len(shape.classes) == 1 and shape.classes[0] in (*SCALARS, list, tuple, set, frozenset, dict)
-    return _validator(lambda: Annotated[(shape.classes[0] if is_known else Any, *metadata)])
-
-
-def _validator(hint: Callable[[], Any]) -> Callable[[Any], None]:
-    adapter = cache(lambda: sys.modules["pydantic"].TypeAdapter(hint()))  # built at the first check, so never in apply
-    return partial(_validate, adapter)
-
-
-def _validate(adapter: Callable[[], Any], value: Any) -> None:
-    validate = adapter().validate_python
-    try:
-        validate(value)
-    except sys.modules["pydantic"].ValidationError as error:
-        raise _invalid(error, {}) from None
-    except _NOT_A_VERDICT:
-        pass
-
-
-def checked_scalar(cls: type) -> tuple[Shape, Callable[[Any], None]] | None:
-    """Return the shape and the test for a class such as ``EmailStr``, or None for any other class."""
-    plain_class = _PLAIN_CLASSES.get(cls.__name__, ABSENT) if cls.__module__.startswith("pydantic.") else ABSENT
-    return None if plain_class is ABSENT else (SCALARS[plain_class], _validator(lambda: cls))
+def stored_scalar(cls: type) -> Shape | None:
+    """Return the codec for a class of pydantic such as ``EmailStr``, or None for any other class."""
+    plain_class = _PLAIN_CLASSES.get(cls.__name__) if cls.__module__.startswith("pydantic.") else None
+    return None if plain_class is None else SCALARS[plain_class]

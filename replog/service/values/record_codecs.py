@@ -8,7 +8,9 @@ order in which the fields are checked.
 from __future__ import annotations
 
 import enum
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from operator import itemgetter
 from types import FunctionType
 from typing import Any, Final, NamedTuple, Self
@@ -23,6 +25,7 @@ from .value_codecs import SCALARS, Constraint, Dynamic, Mismatch, Shape, pack, u
 
 LOCAL_ERRORS: Final = (MemoryError, OSError, RecursionError)
 """The errors of a constructor that depend on the process, and not on the value."""
+_RECORDS_PER_SWEEP: Final = 16
 
 
 class Field(NamedTuple):
@@ -32,6 +35,7 @@ class Field(NamedTuple):
         alias: The field's name as a constructor argument.
         is_required: Whether the encoding must contain the field.
         default: The packed default, which is never stored. None if there is none, or if it can vary, like ``uuid4()``.
+        has_input_default: Whether JSON input may omit the field, because its ``pydantic.Field`` has a default.
     """
 
     name: str
@@ -40,6 +44,7 @@ class Field(NamedTuple):
     is_required: bool
     default: bytes | None = None
     is_default_mutable: bool = False
+    has_input_default: bool = False
 
 
 class Record(Shape):
@@ -53,10 +58,12 @@ class Record(Shape):
     Attributes:
         create: Like ``construct``, but for a new value. It runs the validators of a pydantic model.
         arguments: The shapes of a generic class's type arguments.
+        validator: The ``RecordValidator`` through which callers let pydantic validate the record.
     """
 
     fields: Sequence[Field] = ()
     arguments: Sequence[Shape] = ()
+    validator: Any
     _twins: Sequence[Record] = ()
     """The copies with constraints that were made before ``define``."""
     is_complete = False
@@ -141,6 +148,11 @@ class Record(Shape):
             "return plain",
         ]
 
+    def check_recreatable(self, value: Any) -> None:
+        """Raise ``TypeError`` if building ``value`` again from its fields would lose one that is not stored."""
+        if self._unstored:
+            self._check_constructor(value)
+
     def _check_constructor(self, value: Any) -> None:
         """Raise ``TypeError`` unless the constructor recreates ``value`` from its fields, as decoding needs."""
         problem = f"{self.name} cannot be encoded: decoding passes its fields to the constructor, which"
@@ -165,7 +177,7 @@ class Record(Shape):
             self._check_defaults(value, arguments)
         for field in self._unstored if self._unstored and has_current_rules() else ():
             if (field.default is not ABSENT or stored is None or self._allowed is not None) and _is_lost(
-                field, value, again, arguments
+                field, value, again, partial(self.construct, **arguments)
             ):
                 raise TypeError(
                     f"{self.name} cannot be encoded: its field {field.name} has init=False, so it is not stored, and "
@@ -252,15 +264,39 @@ class _Stored(NamedTuple):
     """Whether its constructor refused it as it was stored, and not only after a change in place."""
 
 
+class _StoredRecords(dict[int, _Stored]):
+    """The records from stored data that the running call can still reach, by identity.
+
+    A class with slots has no weak references. So whenever the number of records has doubled, this drops those that only
+    it refers to. Otherwise a query that streams over a table would keep every row in memory.
+    """
+
+    _sweep_at = _RECORDS_PER_SWEEP
+
+    def add(self, record: Any, was_refused: bool) -> None:
+        if len(self) >= self._sweep_at:
+            unused = _Stored(object(), False)
+            for identity in reversed(list(self)):  # a record is added after the records inside it, which it keeps alive
+                if _references(self[identity]) <= _references(unused):
+                    del self[identity]
+            self._sweep_at = 2 * len(self) + _RECORDS_PER_SWEEP
+        self[id(record)] = _Stored(record, was_refused)
+
+
+def _references(stored: _Stored) -> int:
+    return sys.getrefcount(stored.record)
+
+
 def _remembered(record: Any, *, was_refused: bool = False) -> Any:
     """Note that a record comes from stored data, and return it."""
     if (frame := running.get(None)) is not None:
-        frame.stored_records = frame.stored_records or {}
-        frame.stored_records[id(record)] = _Stored(record, was_refused)
+        if not isinstance(frame.stored_records, _StoredRecords):
+            frame.stored_records = _StoredRecords()
+        frame.stored_records.add(record, was_refused)
     return record
 
 
-def _is_lost(field: DeclaredField, record: Any, again: Any, arguments: Mapping[str, Any]) -> bool:
+def _is_lost(field: DeclaredField, record: Any, again: Any, recreate: Callable[[], Any]) -> bool:
     """Return whether decoding loses the value of a field with ``init=False``. ``again`` is the recreated record."""
     before, after = getattr(record, field.name, None), getattr(again, field.name, None)
     if field.is_required and type(before) in SCALARS and before:  # a factory such as ``date.today`` varies only later
@@ -268,7 +304,7 @@ def _is_lost(field: DeclaredField, record: Any, again: Any, arguments: Mapping[s
     if before is after or before == after or (before != before and after != after) or _has_no_equality(before):
         return False
     # A derived field is out of date after a change in place. Decoding computes it again, which loses nothing.
-    is_derived = field.default is ABSENT and after == getattr(type(record)(**arguments), field.name, None)
+    is_derived = field.default is ABSENT and after == getattr(recreate(), field.name, None)
     return not (is_derived and any(mutable_ids(record)))
 
 

@@ -107,11 +107,26 @@ def is_model(cls: type) -> bool:
     return "__pydantic_generic_metadata__" in vars(cls) and hasattr(cls, "model_construct")
 
 
+def is_pydantic_dataclass(cls: Any) -> bool:
+    """Return whether a class is a dataclass with pydantic's validating constructor."""
+    return getattr(cls.__init__, "__module__", "") == "pydantic._internal._dataclasses"
+
+
+def is_field_info(value: object) -> bool:
+    """Return whether a value is the result of ``pydantic.Field(...)``."""
+    return any((cls.__module__, cls.__name__) == ("pydantic.fields", "FieldInfo") for cls in type(value).__mro__)
+
+
+def has_constant_default(info: Any) -> bool:
+    """Return whether a ``pydantic.Field(...)`` has a default that is the same in every call."""
+    return not info.is_required() and (info.default_factory is None or _constant(info.default_factory) is not ABSENT)
+
+
 def model_aliases(cls: Any) -> dict[str, str] | None:
-    """Return the keyword that a model's constructor takes for each field, or None if some field has none of its own."""
-    aliases = {}
-    for name, info in cls.model_fields.items():
-        alias = info.validation_alias if cls.model_config.get("validate_by_alias", True) else None
+    """Return the keyword that pydantic takes for each field, or None if some field has none of its own."""
+    aliases, config = {}, cls.model_config if is_model(cls) else cls.__pydantic_config__
+    for name, info in cls.__pydantic_fields__.items():
+        alias = info.validation_alias if config.get("validate_by_alias", True) else None
         choices = getattr(alias, "choices", [alias or name])
         aliases[name] = next((one for one in choices if isinstance(one, str)), "")
     return aliases if all(aliases.values()) and len(set(aliases.values())) == len(aliases) else None
@@ -167,6 +182,21 @@ def mutable_ids(value: Any) -> Iterator[int]:
         items = [getattr(value, field.name) for field in _fields(cls)]
     for item in items:
         yield from mutable_ids(item)
+
+
+def nested_values(value: Any) -> list[Any]:
+    """Return a value and the values inside its containers and records, once each. A container precedes its items."""
+    found, seen = [value], {id(value)}
+    for one in found:
+        if isinstance(one, (list, tuple, set, frozenset, dict)):
+            items = [*one, *(one.values() if isinstance(one, dict) else ())]
+        else:
+            items = [] if type(one) in SCALARS else [getattr(one, field.name, None) for field in _fields(type(one))]
+        for item in items:
+            if id(item) not in seen:
+                seen.add(id(item))
+                found.append(item)
+    return found
 
 
 def checked_fields(cls: Any) -> list[str]:

@@ -212,12 +212,12 @@ def with_rules(zone: object) -> TimeZone:
     except pickle.PicklingError:
         raise Invalid("comes from ZoneInfo.from_file, whose rules cannot be read back; use ZoneInfo(key)") from None
     try:
-        return from_tzif(zone.key, _read_tzif(zone.key))
+        return from_tzif(zone.key, read_tzif(zone.key))
     except (OSError, ImportError, ValueError, IndexError, struct.error) as error:
         raise Invalid(f"is {zone.key}, whose rules cannot be read on this host ({error})") from None
 
 
-def _read_tzif(key: str) -> bytes:
+def read_tzif(key: str) -> bytes:
     """Read a zone's file from where ``zoneinfo`` looks for it."""
     for folder in zoneinfo.TZPATH:
         if (path := Path(folder, key)).is_file():

@@ -28,7 +28,7 @@ import msgspec
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.service.context import ITEMS_PER_CHECKPOINT, has_cluster_version, with_checkpoints
 
-from .codec_rules import Mode, has_current_rules, in_mode, mode
+from .codec_rules import Mode, has_current_rules, has_rules_of_version_12, in_mode, mode
 from .ordered_sets import BUILT_IN, ORDERED
 from .source_code import SourceCode
 
@@ -111,12 +111,14 @@ class Constraint(NamedTuple):
 
     Attributes:
         keyword: The name that ``msgspec.Meta`` has for it, or ``validator`` for a function.
-        test: Raises ``Invalid`` for a value that violates it. None if a ``validator`` beside it does that.
+        test: Raises ``Invalid`` for a value that violates it. None if only pydantic can tell.
+        is_known_to_pydantic: Whether pydantic enforces it when it validates the value. It ignores ``msgspec.Meta``.
     """
 
     keyword: str
     limit: Any
     test: Callable[[Any], None] | None
+    is_known_to_pydantic: bool = True
 
 
 def _check_conversion(shape: Shape, value: object) -> None:
@@ -363,12 +365,19 @@ class Parsed(Shape):
 
 
 class Choice(Shape):
-    """One of a fixed set of values: an ``Enum`` or a ``Literal``. An enum member is stored by name."""
+    """One of a fixed set of values: an ``Enum`` or a ``Literal``. An enum member is stored by name.
+
+    Attributes:
+        plains: The plain data of each of the ``values``.
+        aliases: The type aliases among the arguments of a ``Literal``. A stored schema lists them like values.
+    """
+
+    aliases: Sequence[Any] = ()
 
     def __init__(self, name: str, values: Iterable[Any]) -> None:
         self.name, self.values = name, list(values)
         self.classes = tuple(dict.fromkeys(map(type, self.values)))
-        plains = [value.name if isinstance(value, enum.Enum) else value for value in self.values]
+        self.plains = plains = [value.name if isinstance(value, enum.Enum) else value for value in self.values]
         # The keys include the type, because 1 == True. A member of an enum with a mixin may have no hash.
         self._plains = {
             (type(value), id(value) if type(value).__hash__ is None else value): plain
@@ -399,6 +408,27 @@ class Choice(Shape):
             return table[type(value), id(value) if type(value).__hash__ is None else value]
         except (KeyError, TypeError):
             raise Mismatch(self.name, value, self.classes) from None
+
+
+class AliasedChoice(Choice):
+    """A ``Literal`` that includes a type alias of other literals. Replicas accept those from cluster version 12 on.
+
+    Args:
+        written: The arguments of the ``Literal``, with the aliases among them.
+    """
+
+    def __init__(self, name: str, values: Iterable[Any], written: Iterable[Any]) -> None:
+        super().__init__(name, values)
+        self._released = Choice(name, written)
+        self.aliases = [one for one in self._released.values if one not in self.values]
+
+    def unstructure(self, value: Any) -> Any:
+        return super().unstructure(value) if has_rules_of_version_12() else self._released.unstructure(value)
+
+    def structure(self, plain: Any) -> Any:
+        return super().structure(plain) if has_rules_of_version_12() else self._released.structure(plain)
+
+    unstructure_source, structure_source = Shape.unstructure_source, Shape.structure_source
 
 
 class Bits(Choice):

@@ -47,6 +47,11 @@ def old_shape(migration: RowMigration, is_strict: bool = False) -> Shape:
     )
 
 
+def _old_annotation(migration: RowMigration) -> Any:
+    assert migration.resolver is not None
+    return migration.resolver.strict().for_pydantic(migration.old)
+
+
 class _Migrated(Shape):
     """The codec for values that have the newest type in the code, and an earlier type in a request or reply."""
 
@@ -92,7 +97,10 @@ class ConvertedMethod(Method):
             marker = Marker("command" if newest.is_command else "query", newest.since, until, "", newest.internal)
             return newest.name, newest.function, marker, resolver, newest.part
 
-        super().__init__(*arguments(lambda one: Replacement(partial(old, one), partial(_Migrated, one))))
+        def replacement(one: _Conversion) -> Replacement:
+            return Replacement(partial(old, one), partial(_Migrated, one), partial(_old_annotation, one.migrations[0]))
+
+        super().__init__(*arguments(replacement))
         self.declared_in = [(until - 1, lambda: 0)]
         _ = self.parameters
         self.argument_tables = list({table.name: table for one in used for table in one.tables}.values())

@@ -271,6 +271,8 @@ def test_replog_call(endpoints: tuple[str, ...]) -> None:
     assert call("set", "name=shell", "value=6", "expect=7") == (4, '{"rejected": "Conflict", "args": [1]}\n')
     code, text = call("echo", 'lines=[{"price": 1.10}]', "wait=2h", "--json")
     assert (code, json.loads(text)["result"]) == (0, [[{"price": "1.10", "tags": []}], 7200])
+    assert call("set", "name=shell", "value=6", "expect=7", "--exact")[0] == 4
+    assert json.loads(call("echo", "lines=[]", "wait=2h", "--exact")[1]) == [[], 7200]
     code, text = call("set", "name=shell", "value=6", "expect=seven")
     assert (code, 'expect must be int, not "seven"' in text) == (2, True)
     code, text = call()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Literal
 from uuid import UUID
@@ -100,3 +100,64 @@ def test_stored_rows_become_json() -> None:
     ((key, row),) = sandbox._store.scan(b"flags/", None)
     reply = sandbox.query(pack(["?rows", {"table": "flags", "changes": [[key, row], [key, None]]}]))
     assert json.loads(reply) == [["dark", {"value": "on", "revision": 1}], ["dark", None]]
+
+
+@pytest.mark.parametrize(
+    ("hint", "text", "advice"),
+    [
+        (Any, '{"rate": 5,}', "NAME:="),
+        (Any, " ['a']", "NAME:="),
+        (Any, '"open', "NAME:="),
+        (list[str] | str, "[a, b]", "NAME:="),
+        (Any, "True", "write true"),
+        (Any, "None", "write null"),
+        (bool, "False", "write false"),
+        (bool, "yes", "true or false"),
+        (int, "1.000", "all its digits"),
+        (int | None, "1.23457E+17", "all its digits"),
+        (list[int], "[1.000]", "all its digits"),
+        (Color, "1.000", "must be Color"),
+        (time, "09.30", "09:30"),
+        (time, "10.30", "09:30"),
+        (time, "09:30.5", "09:30"),
+        (datetime, "2030-01-02 09,30", "2030-01-31T09:30"),
+        (datetime, "2030-01-02-05:00", "2030-01-31T09:30"),
+        (timedelta, "1h30m", "write 90m"),
+        (dict[str, int], '{"a": 1, "a": 2}', "twice"),
+        (Any, '[{"a": 1, "a": 2}]', "twice"),
+        (dict[Decimal, int], '{"1": 1, "1.0": 2}', "twice"),
+    ],
+)
+def test_text_that_could_be_misread_is_refused_with_the_right_spelling(hint: Any, text: str, advice: str) -> None:
+    assert advice in echo(hint, {"value": text})["refused"]
+
+
+@pytest.mark.parametrize(
+    ("hint", "text", "shown"),
+    [
+        (str, "[draft", "[draft"),
+        (int | str, "[draft", "[draft"),
+        (str, "True", "True"),
+        (float, "1.000", 1.0),
+        (time, "0930", "09:30:00"),
+        (time, "09:30:00.5+02", "09:30:00.500000+02:00"),
+        (datetime, "2030-01-02", "2030-01-02T00:00:00"),
+        (datetime, "2030-01-02 09:30 +0100", "2030-01-02T09:30:00+01:00"),
+    ],
+)
+def test_similar_text_with_one_meaning_is_accepted(hint: Any, text: str, shown: object) -> None:
+    assert echo(hint, {"value": text}) == shown
+
+
+def test_a_result_in_the_exact_form_can_be_passed_again() -> None:
+    class Numbers(replog.Service):
+        @replog.query
+        def echo(self, value: Any) -> Any:
+            return value
+
+    sandbox, text = Sandbox(Numbers()), json.dumps([{"$type": "Decimal", "value": "1.50"}])
+    _, request = unpack(sandbox.query(pack(["?encode", {"method": "echo", "arguments": {"value:": text}}])))
+    given = {"method": "echo", "request": request, "reply": sandbox.query(request)}
+    for name in ("?exact.query", "?exact.render"):
+        assert json.loads(sandbox.query(pack([name, given]))) == {"result": json.loads(text)}
+    assert json.loads(sandbox.query(pack(["?query", given]))) == {"result": ["1.50"]}

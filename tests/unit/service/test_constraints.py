@@ -76,8 +76,8 @@ GENERATED = [
     (Annotated[bytes, at.MaxLen(1)], b"a", b"ab"),
     (Annotated[str, Meta(pattern="^a")], "ab", "ba"),
     (Annotated[str, pydantic.Field(pattern=r"^\p{L}+$")], "é", "a\n"),
-    (Annotated[str, pydantic.StringConstraints(strip_whitespace=True, min_length=1)], " a", " "),
-    (Annotated[str, pydantic.AfterValidator(not_root)], "ann", "root"),
+    (Annotated[str, pydantic.StringConstraints(strip_whitespace=True, min_length=1)], "a", " "),
+    (Annotated[str, pydantic.AfterValidator(not_root)], "ANN", "root"),
     (at.LowerCase[str], "a", "A"),
     (at.IsNotNan[float], 1.0, math.nan),
     (pydantic.FiniteFloat, 1.0, math.inf),
@@ -111,7 +111,7 @@ def test_the_simulator_finds_values_that_meet_the_constraints(hint: Any) -> None
     for _ in range(10):
         given = unpack(workload.command(random, 0, 0))[1]
         method.structure(given)
-        method.unstructure(given)
+        method.encode_arguments(given)
 
 
 def test_the_simulator_asks_for_values_that_it_cannot_find() -> None:

@@ -7,6 +7,7 @@ import enum
 import itertools
 import sys
 import threading
+import weakref
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -421,3 +422,44 @@ def test_an_error_in_decoding_names_the_field() -> None:
     with pytest.raises(Mismatch) as raised:
         Resolver(globals()).shape(Box[Point], "value").structure({"item": {"x": "1"}})
     assert str(raised.value.of("row")).startswith("row.item.x must be int")
+
+
+def test_a_literal_includes_the_values_of_a_type_alias_from_cluster_version_12_on() -> None:
+    inner = TypeAliasType("inner", Literal["new"] | None)
+    outer = TypeAliasType("outer", Literal[inner, "paid"])
+    shape = Resolver({}).shape(Literal[outer, "closed", "paid"], "value")
+    assert [shape.structure(shape.unstructure(one)) for one in ("new", None, "paid")] == ["new", None, "paid"]
+    with pytest.raises(Mismatch):
+        shape.unstructure("outer")
+    with in_command(11):
+        assert shape.structure("closed") == "closed"
+        with pytest.raises(Mismatch):
+            shape.structure("new")
+
+
+def test_a_scan_frees_the_rows_with_an_unstored_field_and_can_still_return_those_that_it_keeps() -> None:
+    alive, numbers = weakref.WeakSet[Any](), itertools.count()
+
+    @dataclasses.dataclass(frozen=True, eq=False)
+    class Page:
+        number: int = dataclasses.field(init=False)
+
+        def __post_init__(self) -> None:
+            alive.add(self)
+            object.__setattr__(self, "number", next(numbers) if is_reading else 0)
+
+    class Archive(replog.Service):
+        pages = replog.Table[int, Page]()
+
+        @replog.command
+        def fill(self) -> None:
+            self.pages.update(dict.fromkeys(range(500), Page()))
+
+        @replog.query
+        def scan(self) -> tuple[Page, int]:
+            return self.pages[0], max(len(alive) for _ in self.pages.values())
+
+    archive, is_reading = Sandbox(Archive()), False
+    archive.call(Archive.fill)
+    is_reading = True  # only a page that is known to be stored can be encoded now
+    assert archive.call(Archive.scan)[1] < 50

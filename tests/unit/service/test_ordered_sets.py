@@ -24,6 +24,8 @@ from replog.service.values.ordered_sets import OrderedFrozenSet, OrderedSet
 from replog.testing import Sandbox
 from tests.repository.imports import ROOT
 
+from .cluster_versions import unfinalized
+
 WORDS = ["egg", "fig", "ham", "jam", "oil", "rye", "tea"]
 Word = enum.Enum("Word", "egg fig ham jam")
 Mode = enum.Flag("Mode", "read write run")
@@ -157,3 +159,41 @@ def test_below_cluster_version_11_a_service_gets_built_in_sets(monkeypatch: pyte
     assert not Sandbox(Pantry()).call(Pantry.are_built_in, {1}, frozenset({1}))
     monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", CLUSTER_VERSION_10)
     assert Sandbox(Pantry()).call(Pantry.are_built_in, {1}, frozenset({1}))
+
+
+HASH_ORDER = frozenset({8, 1})
+
+
+@attrs.frozen
+class Route:
+    stops: tuple[frozenset[int], ...]
+
+
+class Defaults(replog.Service):
+    seen = replog.Table[int, str]()
+
+    @replog.command
+    def plain(self, stops: frozenset[int] = HASH_ORDER) -> str:
+        return self.seen.setdefault(len(self.seen), str(list(stops)))
+
+    @replog.command
+    def nested(self, skipped: int = 0, route: Route = Route((HASH_ORDER,)), /, *rest: int) -> str:
+        return str(list(route.stops[0]))
+
+    @replog.command
+    def mutable(self, *, stops: set[int] = {8, 1}) -> str:  # noqa: B006
+        return str([stops.pop(), *stops])
+
+    @replog.command
+    def indirect(self) -> str:
+        self.after(timedelta(0), self.plain, HASH_ORDER)
+        return self.nested()
+
+
+@pytest.mark.parametrize("method", [Defaults.plain, Defaults.nested, Defaults.mutable, Defaults.indirect])
+def test_a_set_in_a_default_is_ordered_from_cluster_version_12_on(method: Any) -> None:
+    sandbox = Sandbox(Defaults())
+    assert [sandbox.call(method), sandbox.call(method)] == ["[1, 8]", "[1, 8]"]
+    sandbox.advance(timedelta(0))
+    assert set(sandbox.rows(Defaults.seen).values()) <= {"[1, 8]"}
+    assert unfinalized(Defaults(), 11).call(Defaults.plain) == "[8, 1]"

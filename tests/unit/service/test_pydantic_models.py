@@ -38,9 +38,10 @@ from pydantic.alias_generators import to_camel
 
 import replog
 from replog.recipes import Queue
+from replog.service.calls.method_lookup import method_of
+from replog.service.tools.json import json_form
 from replog.service.values.annotations import Resolver
-from replog.service.values.constraints import structure_input
-from replog.service.values.value_codecs import Invalid, pack, unpack
+from replog.service.values.value_codecs import pack, unpack
 from replog.sim import ServiceWorkload
 from replog.testing import Sandbox
 
@@ -329,7 +330,7 @@ class Parsed(Frozen):
     @field_validator("count")
     @classmethod
     def agrees(cls, count: int, info: ValidationInfo) -> int:
-        assert count == len(info.data["words"])
+        assert "words" not in info.data or count == len(info.data["words"])
         return count
 
     @computed_field
@@ -372,7 +373,7 @@ def test_a_model_comes_back_equal(hint: Any, value: Any) -> None:
     [
         (Paths(numbers=[1]).model_copy(update={"first": 0}), r"value\.first"),
         (Swapped(b=1, a="x").model_copy(update={"a": "x"}), r"value\.a must be int"),
-        (PARSED.model_copy(update={"words": ["a", "b", "c"]}), r"value\.words must have a length"),
+        (PARSED.model_copy(update={"words": ["a", "b", "c"]}), r"value\.words is invalid: List should have at most 2"),
         (Late.model_construct(when=datetime(2030, 1, 1)), r"value\.when"),
         (Tree[PositiveInt].model_construct(value=0), r"value\.value"),
     ],
@@ -438,11 +439,12 @@ def test_a_field_that_decodes_its_input_is_refused_only_in_an_argument(hint: Any
 
 
 def test_input_from_json_is_normalized_by_the_validators() -> None:
-    shape = Resolver(globals(), is_strict=True).shape(list[Order], "value")
-    assert structure_input(shape, [{"customer_name": "ANN"}]) == [Order(customerName="ann")]
-    with pytest.raises(Invalid) as raised:
-        structure_input(shape, [{"customer_name": "a", "lines": [{"sku": ""}]}])
-    assert "lines.sku" in str(raised.value.of("orders"))
+    method = method_of(echo_service(list[Order]).echo)
+    encoded = json_form.encode_arguments(method, {"value": [{"customer_name": "ANN"}]})
+    assert encoded == {"value": [{"customer_name": "ann"}]}
+    with pytest.raises(json_form.JsonError) as raised:
+        json_form.encode_arguments(method, {"value": [{"customer_name": "a", "lines": [{"sku": ""}]}]})
+    assert raised.value.pointer == "/value/0/lines/0/sku"
 
 
 @pytest.mark.parametrize("name", ["order", "order:"], ids=["lenient", "exact"])

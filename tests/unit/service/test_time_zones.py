@@ -8,6 +8,7 @@ import zoneinfo
 from collections.abc import Iterator
 from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from importlib import resources
+from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -15,6 +16,7 @@ import attrs
 import pytest
 
 import replog
+from replog.service.tools.json import json_form
 from replog.service.values import time_zones
 from replog.service.values.time_zones import ZONE, TimeZone, from_tzif, with_rules
 from replog.testing import Sandbox
@@ -118,7 +120,7 @@ def test_a_command_uses_the_zone_that_the_caller_sent(monkeypatch: pytest.Monkey
     sandbox = Sandbox(Offices(), now=datetime(2050, 7, 1, 23, tzinfo=UTC))
     sandbox.call(Offices.add, "berlin", ZoneInfo("Europe/Berlin"))
     sandbox.call(Offices.add, "ship", timezone(timedelta(hours=-3)))
-    monkeypatch.delattr(time_zones, "_read_tzif")
+    monkeypatch.delattr(time_zones, "read_tzif")
     sandbox.restart()
     assert sandbox.call(Offices.opens, "berlin").isoformat() == "2050-07-02T09:00:00+02:00"
     assert sandbox.call(Offices.opens, "ship").isoformat() == "2050-07-01T09:00:00-03:00"
@@ -151,3 +153,19 @@ def test_the_caller_refuses_a_zone_whose_rules_it_cannot_send() -> None:
         sandbox.call(Offices.add, "name", "Mars/Olympus")
     with pytest.raises(ValueError, match=r"zone comes from ZoneInfo\.from_file"):
         sandbox.call(Offices.add, "name", ZoneInfo.from_file(io.BytesIO(packaged("Asia/Tokyo")), key="Europe/Berlin"))
+
+
+def test_a_name_in_json_has_the_rules_that_the_files_have_now(tmp_path: Path) -> None:
+    before = zoneinfo.TZPATH
+    zoneinfo.reset_tzpath([tmp_path / "zones"])
+    try:
+        (tmp_path / "zones").mkdir()
+        (tmp_path / "Outside").write_bytes(packaged("UTC"))
+        for name in ("Office", "../Outside", str(tmp_path / "Outside")):
+            with pytest.raises(json_form.JsonError):
+                json_form.from_json(ZONE, name)
+        for key in ("Europe/Berlin", "Asia/Kathmandu"):
+            (tmp_path / "zones/Office").write_bytes(packaged(key))
+            assert json_form.from_json(ZONE, "Office") == from_tzif("Office", packaged(key))
+    finally:
+        zoneinfo.reset_tzpath(before)

@@ -10,6 +10,9 @@ TABLES = ("tests/unit/service/test_table.py",)
 CONSTRAINTS = ("tests/unit/service/test_constraints.py",)
 EXACT = ("tests/unit/service/test_exact_values.py",)
 GENERATED = ("tests/unit/service/test_record_codecs.py",)
+AGREEMENT = ("tests/unit/service/test_pydantic_agreement.py",)
+PYDANTIC = ("tests/unit/service/test_pydantic_validation.py",)
+VALIDATION = "service/values/pydantic_validation.py"
 EXECUTOR, SESSIONS, STATE = (
     "apply/execution/command_loop.py",
     "apply/sessions/session_table.py",
@@ -197,8 +200,65 @@ MUTANTS = (
     _mutant(
         "a stored model is validated when it is read",
         "service/values/pydantic_models.py",
-        "self.validated(model) if mode.get() is Mode.INPUT else None",
-        "self.validated(model)",
+        "OrderedSet(self._defaults.keys() & plain))\n",
+        "OrderedSet(self._defaults.keys() & plain))\n        self.validator.check(plain)\n",
         ("tests/unit/service/test_pydantic_models.py",),
+    ),
+    _mutant(
+        "an exception in a validator approves the arguments",
+        VALIDATION,
+        "return self._encoded(refusing_on_error(self.validate, given))",
+        "try:\n            given = self.validate(given)\n        except LookupError:\n"
+        "            pass\n        return self._encoded(given)",
+        AGREEMENT,
+    ),
+    _mutant(
+        "a command gets the raw value and not the validated one",
+        VALIDATION,
+        "return {name: value for name, value in values.items() if",
+        "return {name: given.get(name, value) for name, value in values.items() if",
+        AGREEMENT,
+    ),
+    _mutant(
+        "a model instance is trusted without a check",
+        VALIDATION,
+        "            constraints.check(record, record.unstructure(value))\n            return value\n",
+        "            return value\n",
+        PYDANTIC,
+    ),
+    _mutant(
+        "a pydantic dataclass skips its validators below cluster version 12",
+        "service/values/pydantic_models.py",
+        "if not has_rules_of_version_12():",
+        "if False:",
+        PYDANTIC,
+    ),
+    _mutant(
+        "a default is replaced below cluster version 12",
+        "service/calls/parameter_defaults.py",
+        "in replaced if has_rules_of_version_12() else ():",
+        "in replaced:",
+        SETS,
+    ),
+    _mutant(
+        "a stored record is forgotten while the query still has it",
+        RECORDS,
+        "if _references(self[identity]) <= _references(unused):",
+        "if _references(unused):",
+        EXACT,
+    ),
+    _mutant(
+        "an idempotency key compares zones by name below cluster version 12",
+        "service/idempotency.py",
+        "has_zone_names = state.versions.cluster >= CLUSTER_VERSION_12",
+        "has_zone_names = True",
+        ("tests/unit/service/test_idempotency.py",),
+    ),
+    _mutant(
+        "a query that was not resumed in time goes on reading",
+        "apply/execution/long_queries.py",
+        "        self._reads_left = 0\n",
+        "",
+        ("tests/unit/apply/test_long_queries.py",),
     ),
 )

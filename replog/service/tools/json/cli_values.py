@@ -1,6 +1,7 @@
 """The values of ``replog call`` and ``replog watch``: arguments from text, and results as JSON.
 
-This form is lenient and loses some types, but scripts rely on it, so no release may change what it accepts or prints.
+This form is lenient and loses some types. Scripts rely on it, so no release may change what it prints, or refuse text
+that has only one meaning. Text that could be misread, such as ``09.30`` for a time, is refused with the right spelling.
 Everything else uses ``json_form``. So does an argument that is written as ``NAME:=JSON``.
 """
 
@@ -10,9 +11,9 @@ import enum
 import json
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import date, time, timedelta, tzinfo
+from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
@@ -23,17 +24,34 @@ import msgspec
 from replog.service.calls.methods import Method
 from replog.service.calls.rejections import shape_of
 from replog.service.values import value_codecs
+from replog.service.values.pydantic_validation import check_input
 from replog.service.values.record_codecs import Record
 from replog.service.values.record_kinds import is_record
 from replog.service.values.value_codecs import Invalid, Mismatch, Shape, pack
 
 from . import json_form
-from .json_containers import check_names
-from .json_scalars import JsonError, unfit
+from .json_containers import check_names, form_of
+from .json_scalars import JsonError, shown, unfit
 from .json_scalars import closest as closest
 
 _DURATION: Final = re.compile(r"(-?[0-9.]+)(ms|s|m|h|d)?")
 _UNITS_S: Final = {"ms": 0.001, "s": 1, None: 1, "m": 60, "h": 3600, "d": 86_400}
+_CLOCK: Final = r"[0-9]{2}(:?[0-9]{2}(:?[0-9]{2}([.,][0-9]+)?)?)?"
+_TIME: Final = rf"{_CLOCK} ?(Z|[+-]{_CLOCK})?"
+_ISO_FORMS: Final = {
+    time: (f"T?{_TIME}", "09:30"),
+    datetime: (rf"[0-9]{{4}}-?([0-9]{{2}}-?[0-9]{{2}}|W[0-9]{{2}}(-?[0-9])?)([^0-9+.,:-]{_TIME})?", "2030-01-31T09:30"),
+}
+"""The texts that ``fromisoformat`` reads correctly, with an example. It would read 09.30 as 0.3 seconds after nine."""
+_JSON_WORDS: Final = {"True": "true", "False": "false", "None": "null"}
+
+
+class _Misspelled(JsonError):
+    """Text does not fit its type, and the message gives the spelling that does."""
+
+
+class _Ambiguous(JsonError):
+    """Text has a likely meaning that it does not spell correctly, so it must not be read in another way."""
 
 
 def request_from_texts(method: Method, texts: Mapping[str, str]) -> bytes:
@@ -48,39 +66,54 @@ def request_from_texts(method: Method, texts: Mapping[str, str]) -> bytes:
         known = ", ".join(method.signature.parameters) or "none"
         advice = closest(min(unknown), method.parameters) or f"; its parameters are: {known}"
         raise TypeError(f"{method.name} has no parameter {min(unknown):.60}{advice}")
-    if missing := method.required - names.keys():
+    if missing := method.required_from_callers - names.keys():
         raise TypeError(f"{method.name} needs {' '.join(f'{name}=...' for name in sorted(missing))}")
-    values = {}
+    read_exactly, plain = _checked_plain if method.validator is None else json_form.read_input, {}
     for name, written in names.items():
         shape, text = method.parameters[name], texts[written]
         try:
             is_exact = written != name
-            values[name] = (
-                json_form.from_json(shape, json_form.loads(text, is_exact=True)) if is_exact else _argument(shape, text)
+            plain[name] = (
+                read_exactly(shape, json_form.loads(text, is_exact=True), name)
+                if is_exact
+                else _argument(shape, text, read_exactly)
             )
         except JsonError as error:
             error.subject = name
             raise
+    if method.validator is not None:
+        return pack((method.name, json_form.encode_input(method, plain)))
+    values = {name: method.parameters[name].structure(one) for name, one in plain.items()}
     return pack((method.name, method.unstructure(values)))
 
 
-def _argument(shape: Shape, text: str) -> Any:
-    """Read an argument. What the lenient form refuses may still be ``None``, or be in the exact form."""
+def _checked_plain(shape: Shape, data: Any, subject: str) -> Any:
+    return shape.unstructure(json_form.from_json(shape, data, subject))
+
+
+def _argument(shape: Shape, text: str, read_exactly: Callable[[Shape, Any, str], Any]) -> Any:
+    """Read an argument as plain data. What the lenient form refuses may still be ``None``, or be in the exact form."""
     try:
         return _from_text(shape, text)
+    except _Ambiguous:
+        raise
     except JsonError:
         with suppress(JsonError):
-            return json_form.from_text(shape, "null" if text == "None" else text)
+            is_none = text == "None" and "null" in form_of(shape).usual_types
+            return json_form.from_text(shape, "null" if is_none else text, "the value", read_exactly)
         raise
 
 
 def _from_text(shape: Shape, text: str) -> Any:
-    """Read an argument as JSON if that fits its type, and otherwise as a string. A ``str`` is always taken as it is."""
+    """Read text as JSON if that fits the type, and otherwise as a string. A ``str`` is always taken as it is."""
     if shape.plain_class is str:
         return _from_json(shape, text)
-    is_container = text.startswith(("{", "["))
+    is_container, types = text.lstrip().startswith(("{", "[")), form_of(shape).usual_types
+    advice = "; for a string, write NAME:='\"text\"'" if "string" in types else ""
+    if text in _JSON_WORDS and "boolean" in types and (text != "None" or {"null", "string"} <= types):
+        raise _Ambiguous(f"is {text}, which JSON spells {_JSON_WORDS[text]}; write {_JSON_WORDS[text]}{advice}")
     try:
-        return _from_json(shape, json.loads(text, parse_float=Decimal))
+        return _from_json(shape, json.loads(text, parse_float=Decimal, object_pairs_hook=json_form.unique_keys))
     except RecursionError:
         raise JsonError("is nested too deeply") from None
     except JsonError as error:
@@ -88,22 +121,30 @@ def _from_text(shape: Shape, text: str) -> Any:
             raise
         first: JsonError | None = error
     except (ValueError, ArithmeticError) as error:
+        if _has_containers(shape) and "string" in types and text.lstrip().startswith(("{", "[", '"')):
+            raise _Ambiguous(f"is not valid JSON: {error}{advice}") from None
         first = JsonError(f"is not valid JSON: {error}") if is_container else None
     try:
         return _from_json(shape, text)
     except JsonError as error:
-        raise first or error from None
+        raise (first if first and not isinstance(error, _Misspelled) else error) from None
+
+
+def _has_containers(shape: Shape) -> bool:
+    """Return whether a type admits a list, a dict or a record."""
+    if isinstance(shape, (value_codecs.Nullable, value_codecs.Union)):
+        return any(map(_has_containers, shape.parts))
+    return bool(shape.parts) or isinstance(shape, (Record, value_codecs.Dynamic))
 
 
 def _from_json(shape: Shape, data: Any, step: str | int | None = None) -> Any:
-    """Convert parsed JSON to a value of the type ``shape``, or raise ``JsonError``. ``step`` is its name or index."""
+    """Convert parsed JSON to plain data, or raise ``JsonError``. ``step`` is the data's name or index."""
     try:
-        shape.unstructure(value := _converted(shape, data))
+        return _converted(shape, data)
     except (TypeError, ValueError, ArithmeticError) as error:
         located = _located(shape, data, error)
         located.path[:0] = [] if step is None else [step]
         raise located from None
-    return value
 
 
 def _located(shape: Shape, data: Any, error: Exception) -> JsonError:
@@ -116,6 +157,10 @@ def _located(shape: Shape, data: Any, error: Exception) -> JsonError:
     expected = shape.name
     if isinstance(shape, value_codecs.Choice) and not expected.startswith("Literal["):
         expected += f" ({', '.join(one.name for one in shape.values[:10])})"
+    if shape.classes == (int,) and type(data) is Decimal:
+        return JsonError(f"must be int, not {shown(data)}; write all its digits, without a point or an exponent")
+    if shape.classes == (bool,):
+        expected = "bool (true or false)"
     if isinstance(error, (Mismatch, ArithmeticError)):
         return unfit(expected, data)
     return JsonError(
@@ -131,28 +176,57 @@ def _converted(shape: Shape, data: Any) -> Any:
         return None if data is None else _from_json(shape.parts[0], data)
     if isinstance(shape, value_codecs.Union):
         return _member(shape, data)
-    if isinstance(shape, value_codecs.Dynamic):
-        return json.loads(json.dumps(data, default=float))
     if isinstance(shape, Record) and isinstance(data, dict):
-        fields = {field.name: field for field in shape.fields}
-        check_names(data, fields, ())
-        return shape.create(
-            **{fields[name].alias: _from_json(fields[name].shape, item, name) for name, item in data.items()}
-        )
+        return _record(shape, data)
     if isinstance(shape, value_codecs.Pairs) and isinstance(data, dict):
-        return {_key(shape.parts[0], key): _from_json(shape.parts[1], item, key) for key, item in data.items()}
+        return _pairs(shape, data)
     if isinstance(shape, value_codecs.Items) and isinstance(data, list):
-        return cls(_from_json(shape.parts[0], item, index) for index, item in enumerate(data))
+        return [_from_json(shape.parts[0], item, index) for index, item in enumerate(data)]
     if isinstance(shape, value_codecs.Fixed) and isinstance(data, list):
         if len(data) != len(shape.parts):
             raise JsonError(f"must have {len(shape.parts)} items, not {len(data)}")
-        return tuple(_from_json(part, data[index], index) for index, part in enumerate(shape.parts))
-    if isinstance(shape, value_codecs.Bits) and type(data) is int:
-        return cls(data)
-    if isinstance(shape, value_codecs.Choice):
-        members = [one for one in shape.values if isinstance(one, enum.Enum)]
-        return next((one for one in members if data in (one.name, render(one))), data)
-    return _scalar(cls, data) if type(data) in (str, int, Decimal) else data
+        return [_from_json(part, data[index], index) for index, part in enumerate(shape.parts)]
+    if isinstance(shape, value_codecs.Dynamic):
+        data = json.loads(json.dumps(data, default=float))
+    elif isinstance(shape, value_codecs.Bits) and type(data) is int:
+        data = cls(data)
+    elif isinstance(shape, value_codecs.Choice):
+        data = _enum_member(shape, data)
+    elif type(data) in (str, int, Decimal):
+        data = _scalar(cls, data)
+    return shape.unstructure(data)
+
+
+def _record(shape: Record, data: dict[str, Any]) -> Any:
+    fields = {field.name: field for field in shape.fields}
+    check_names(data, fields, ())
+    plain = {name: _from_json(fields[name].shape, item, name) for name, item in data.items()}
+    if shape.validator.uses_pydantic:  # pydantic builds it later, and only once
+        return plain
+    values = {fields[name].alias: fields[name].shape.structure(item) for name, item in plain.items()}
+    return shape.unstructure(shape.create(**values))
+
+
+def _pairs(shape: Shape, data: dict[str, Any]) -> Any:
+    keys, values = shape.parts
+    pairs, spellings = [], dict[Any, str]()
+    for text, item in data.items():
+        pairs.append([key := _key(keys, text), _from_json(values, item, text)])
+        if (first := spellings.setdefault(keys.structure(key), text)) != text:
+            raise _Ambiguous(f"has the same key twice, as {shown(first)} and {shown(text)}")
+    return pairs
+
+
+def _enum_member(shape: value_codecs.Choice, data: Any) -> Any:
+    """Return the member that has ``data`` as its printed form or else as its name, or ``data`` if there is none."""
+    members = [one for one in shape.values if isinstance(one, enum.Enum)]
+    printed = [one for one in members if type(render(one)) is type(data) and render(one) == data]
+    named = [one for one in members if one.name == data]
+    if printed and named and printed[0] is not named[0]:
+        raise _Ambiguous(
+            f"is {shown(data)}, the value of {printed[0].name} and the name of another member; use NAME:=JSON"
+        )
+    return next(iter(printed + named), data)
 
 
 def _member(union: Shape, data: Any) -> Any:
@@ -160,13 +234,19 @@ def _member(union: Shape, data: Any) -> Any:
     causes = []
     for member in sorted(union.parts, key=lambda member: type(data) not in member.classes):
         try:
-            return _from_json(member, data)
-        except JsonError as error:
-            error.subject = member.name
-            causes.append(str(error))
+            plain = _from_json(member, data)
+            if any(isinstance(part, Record) and part.validator.uses_pydantic for part in member.walk()):
+                check_input(member, plain)
+            return [member.name, plain]
+        except _Ambiguous:
+            raise
+        except (JsonError, Mismatch) as error:
+            cause = _located(member, data, error)
+            cause.subject = member.name
+            causes.append(str(cause))
     if isinstance(data, (dict, list)):
         raise JsonError(f"fits no member of {union.name}: {'; '.join(causes):.1000}")
-    return data
+    return union.unstructure(data)
 
 
 def _key(shape: Shape, text: str) -> Any:
@@ -179,6 +259,9 @@ def _key(shape: Shape, text: str) -> Any:
 def _scalar(cls: Any, data: str | int | Decimal) -> Any:
     if cls is timedelta:
         match = _DURATION.fullmatch(str(data))
+        if re.fullmatch(r"([0-9]{1,9} ?(ms|s|m|h|d) ?){2,}", str(data)):
+            seconds = sum(int(count) * _UNITS_S[unit] for count, unit in re.findall("([0-9]+) ?([a-z]+)", str(data)))
+            raise _Misspelled(f"must be a duration with one unit, not {shown(data)}; write {_one_unit(seconds)}")
         return timedelta(seconds=float(match[1]) * _UNITS_S[match[2]]) if match else msgspec.convert(data, timedelta)
     if cls in (float, Decimal):
         return cls(data)
@@ -191,7 +274,15 @@ def _scalar(cls: Any, data: str | int | Decimal) -> Any:
             raise ValueError("the node knows no such time zone") from None
     if isinstance(data, str) and cls is UUID:
         return UUID(data)
+    if isinstance(data, str) and cls in _ISO_FORMS and not re.fullmatch(_ISO_FORMS[cls][0], data):
+        raise _Misspelled(f"must be {cls.__name__} in ISO 8601, such as {_ISO_FORMS[cls][1]}, not {shown(data)}")
     return cls.fromisoformat(data) if isinstance(data, str) and hasattr(cls, "fromisoformat") else data
+
+
+def _one_unit(seconds: float) -> str:
+    """Write a duration as a whole number of the largest unit that allows it, such as ``90m``."""
+    unit = next((unit for unit in "dhms" if not seconds % _UNITS_S[unit]), "ms")
+    return f"{round(seconds / _UNITS_S[unit])}{unit}"
 
 
 def render(value: Any) -> Any:

@@ -55,7 +55,7 @@ def _new_form(shape: Shape) -> Form:
     if isinstance(shape, value_codecs.Bits):
         return json_scalars.Flags(shape.classes[0])
     if isinstance(shape, value_codecs.Choice):
-        return json_scalars.Members(shape)
+        return json_scalars.Choices(shape)
     if isinstance(shape, value_codecs.Parsed):
         return json_scalars.Native(str, "a string", examples=list(shape.examples))
     if isinstance(shape, value_codecs.Pairs):
@@ -221,7 +221,7 @@ class Fields(Form):
 
     def __init__(self, shape: Record) -> None:
         self.shapes = {field.name: field.shape for field in shape.fields}
-        self.required = [field.name for field in shape.fields if field.is_required]
+        self.required = [field.name for field in shape.fields if field.is_required and not field.has_input_default]
         self.defaults = {field.name: unpack(field.default) for field in shape.fields if field.default is not None}
 
     def write(self, plain: Any) -> Any:

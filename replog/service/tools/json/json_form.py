@@ -12,8 +12,9 @@ from __future__ import annotations
 import enum
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from contextvars import Context
 from datetime import tzinfo
 from decimal import Decimal
 from typing import Any, Final, NoReturn
@@ -22,6 +23,8 @@ from replog.service.calls.methods import Method
 from replog.service.calls.rejections import shape_of
 from replog.service.values import constraints
 from replog.service.values.codec_rules import Mode, in_mode
+from replog.service.values.pydantic_validation import Raw
+from replog.service.values.record_codecs import Record
 from replog.service.values.record_kinds import is_record
 from replog.service.values.time_zones import ZONE
 from replog.service.values.value_codecs import ANY, SCALARS, Mismatch, Shape
@@ -48,7 +51,7 @@ def loads(text: str | bytes, subject: str = "the value", *, is_exact: bool = Fal
     try:
         data = json.loads(
             text if isinstance(text, str) else text.decode(),
-            object_pairs_hook=_object,
+            object_pairs_hook=unique_keys,
             parse_constant=_refuse_constant,
             parse_float=Decimal if is_exact else None,
             parse_int=Decimal if is_exact else _integer,
@@ -62,7 +65,8 @@ def loads(text: str | bytes, subject: str = "the value", *, is_exact: bool = Fal
     return data
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Return the pairs of a JSON object as a dict. Raise ``ValueError`` if a key occurs twice."""
     found: dict[str, Any] = {}
     for key, item in pairs:
         if key in found:
@@ -117,7 +121,7 @@ def from_json(shape: Shape, data: Any, subject: str = "the value") -> Any:
 
 
 def _checked(shape: Shape, plain: Any) -> Any:
-    constraints.check(shape, shape.unstructure(value := constraints.structure_input(shape, plain)))
+    constraints.check(shape, shape.unstructure(value := in_mode(Mode.INPUT, shape.structure, plain)))
     return value
 
 
@@ -140,6 +144,56 @@ def _read_and_check(shape: Shape, data: Any, step: str | int | None) -> Any:
     return plain
 
 
+def read_input(shape: Shape, data: Any, subject: str = "the value") -> Any:
+    """Convert JSON data to plain data that pydantic has yet to validate. ``encode_input`` takes the result.
+
+    Raises:
+        JsonError: The data does not fit the type, and no validator of pydantic could parse it.
+    """
+    _check_depth(data, subject)
+    try:
+        return _read_input(shape, data, None)
+    except JsonError as error:
+        error.subject = subject
+        raise
+
+
+def _read_input(shape: Shape, data: Any, step: str | int | None) -> Any:
+    try:
+        return form_of(shape).read(data, _read_input)
+    except Exception as error:  # a dict decodes its keys to compare them, and a constructor may raise anything
+        if not constraints.takes_raw_input(shape):
+            located = error if isinstance(error, JsonError) else _refusal(error)
+            located.path[:0] = [] if step is None else [step]
+            raise located from None
+    if isinstance(shape, Record) and type(data) is dict and shape.validator.takes_raw_input():
+        shapes = {field.name: field.shape for field in shape.fields}
+        return {
+            name: _read_input(shapes[name], one, name) if name in shapes else _raw(one) for name, one in data.items()
+        }
+    return _raw(data)
+
+
+def _raw(data: Any) -> Raw:
+    """Return JSON data as a validator expects it, with an int or a float for each number."""
+    return Raw(json.loads(json.dumps(data, default=lambda one: float(one) if one.as_tuple().exponent else int(one))))
+
+
+def encode_input(method: Method, plain: Mapping[str, Any]) -> dict[str, Any]:
+    """Let pydantic validate the arguments that ``read_input`` has returned, and return them as a request has them.
+
+    Raises:
+        JsonError: The arguments are refused.
+    """
+    assert method.validator is not None
+    try:
+        return Context().run(method.validator.encode_input, plain)  # as in a client, where no query is running
+    except Exception as error:
+        refusal = _refusal(error)
+        refusal.subject = ""
+        raise refusal from None
+
+
 def _refusal(error: Exception) -> JsonError:
     if not isinstance(error, Mismatch):
         return JsonError(_TOO_DEEP if isinstance(error, RecursionError) else f"is invalid: {error!s:.300}")
@@ -148,11 +202,13 @@ def _refusal(error: Exception) -> JsonError:
     return refusal
 
 
-def from_text(shape: Shape, text: str, subject: str = "the value") -> Any:
+def from_text(
+    shape: Shape, text: str, subject: str = "the value", convert: Callable[[Shape, Any, str], Any] = from_json
+) -> Any:
     """Convert text from a command line or a form field to a value.
 
     The text is JSON, but a string needs no quotes, and numbers are exact. If the type has only strings, the text is
-    taken as it is.
+    taken as it is. ``convert`` is ``from_json``, or ``read_input`` to get plain data.
 
     Raises:
         JsonError: The text does not fit the type.
@@ -160,15 +216,15 @@ def from_text(shape: Shape, text: str, subject: str = "the value") -> Any:
     form = form_of(shape)
     types = form.usual_types | form.rare_types
     if types == {"string"}:
-        return from_json(shape, text, subject)
+        return convert(shape, text, subject)
     try:
         data = loads(text, subject, is_exact=True)
     except JsonError:
         if text.lstrip().startswith(("{", "[")) and types & {"array", "object"}:
             raise
-        return from_json(shape, text, subject)
+        return convert(shape, text, subject)
     try:
-        return from_json(shape, data, subject)
+        return convert(shape, data, subject)
     except JsonError:
         if (
             "string" in types
@@ -176,7 +232,7 @@ def from_text(shape: Shape, text: str, subject: str = "the value") -> Any:
             and not (type(data) in (list, dict) and types & {"array", "object"})
         ):
             with suppress(JsonError):
-                return from_json(shape, text, subject)
+                return convert(shape, text, subject)
         raise
 
 
@@ -193,17 +249,30 @@ def to_text(shape: Shape, value: Any) -> str:
     return data
 
 
-def arguments_from_json(method: Method, data: Any) -> dict[str, Any]:
+def encode_arguments(method: Method, data: Any) -> dict[str, Any]:
+    """Validate a call's arguments, given as a JSON object, and return them as a request has them.
+
+    Raises:
+        JsonError: The arguments are refused.
+    """
+    if method.validator is None:
+        return method.unstructure(arguments_from_json(method, data))
+    return encode_input(method, arguments_from_json(method, data, read_input))
+
+
+def arguments_from_json(
+    method: Method, data: Any, convert: Callable[[Shape, Any, str], Any] = from_json
+) -> dict[str, Any]:
     """Convert a JSON object to the arguments of a call, by parameter name. Raise ``JsonError`` if it does not fit."""
     try:
-        check_names(data, method.signature.parameters, sorted(method.required), "parameter")
+        check_names(data, method.signature.parameters, sorted(method.required_from_callers), "parameter")
     except JsonError as error:
         error.subject = ""
         raise
     values = {}
     for name, item in data.items():
         try:
-            values[name] = from_json(method.parameters[name], item, "")
+            values[name] = convert(method.parameters[name], item, "")
         except JsonError as error:
             error.path.insert(0, name)
             raise

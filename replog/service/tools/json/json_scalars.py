@@ -5,25 +5,26 @@ A form that reads text checks it with the same regular expression that its schem
 
 from __future__ import annotations
 
-import contextvars
 import difflib
 import enum
 import json
 import math
 import re
+import struct
 import zoneinfo
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from functools import cache, reduce
+from functools import lru_cache, reduce
 from operator import or_
+from time import monotonic
 from typing import Any, Final
 from uuid import UUID
 
-from replog.service.values.time_zones import ZONE
-from replog.service.values.value_codecs import INT, STR, Choice, Items, Mismatch, Shape
+from replog.service.values.time_zones import ZONE, from_tzif, read_tzif
+from replog.service.values.value_codecs import INT, STR, Choice, Items, Shape
 
 Schema = dict[str, Any]
 ReadPart = Callable[[Shape, Any, str | int | None], Any]
@@ -36,6 +37,9 @@ DIGITS_MAX: Final = 4000
 """A longer integer is written in hexadecimal, because decimal conversion takes quadratic time."""
 _DECIMAL_BOUND: Final[int] = 10**DIGITS_MAX
 LARGE_DIGITS: Final = rf"([1-9][0-9]{{15,{DIGITS_MAX - 1}}}|0x[1-9a-f][0-9a-f]{{15,}})"
+_ZONE_NAME: Final = re.compile(r"(?!posix|right/|localtime$)[A-Za-z0-9_+-]{1,40}(/[A-Za-z0-9_+-]{1,40}){0,3}")
+"""The names that may be looked up as files. It excludes the files that ``zoneinfo`` does not list as zones."""
+_ZONE_NAMES_LIFETIME_S: Final = 2
 
 
 class JsonError(ValueError):
@@ -83,7 +87,13 @@ def closest(name: str, names: Iterable[str]) -> str:
 
 
 def json_type(data: Any) -> str:
-    """Return the JSON Schema type of JSON data. Only a whole number that JavaScript keeps exact is an ``integer``."""
+    """Return the JSON Schema type of JSON data. Only a whole number that JavaScript keeps exact is an ``integer``.
+
+    A ``Decimal`` comes from a command line. With a point or an exponent it is no integer, because 1.000 may mean one
+    thousand, and 1.23457E+17 is how a spreadsheet shows a rounded id.
+    """
+    if type(data) is Decimal and data.as_tuple().exponent:
+        return "number"
     if type(data) in (int, float, Decimal):
         return "integer" if -SAFE_INTEGER_MAX <= data <= SAFE_INTEGER_MAX and data == int(data) else "number"
     return _JSON_TYPES.get(type(data), "")
@@ -198,7 +208,11 @@ class Integer(Form):
             return int(data)
         if found == "string" and re.fullmatch(f"-?{LARGE_DIGITS}", data):
             return INT.unstructure(int(data, 0))
-        if type(data) is Decimal and data.adjusted() < DIGITS_MAX and data == data.to_integral_value():
+        if type(data) is Decimal and data.as_tuple().exponent:
+            raise JsonError(
+                f"must be an integer, not {shown(data)}; write all its digits, without a point or an exponent"
+            )
+        if type(data) is Decimal and data.adjusted() < DIGITS_MAX:
             return INT.unstructure(int(data))
         if found == "number" and not -SAFE_INTEGER_MAX <= data <= SAFE_INTEGER_MAX:
             raise JsonError(f"is {shown(data)}, which may have been rounded; write an integer beyond 2**53 as a string")
@@ -259,7 +273,7 @@ class Duration(Form):
         return any_of([seconds, text_schema(self._LONG)])
 
 
-class Members(Form):
+class Choices(Form):
     """An ``Enum`` or a ``Literal``. If two values would look the same, each is written as its Python source text."""
 
     def __init__(self, shape: Choice) -> None:
@@ -268,7 +282,7 @@ class Members(Form):
             written = [
                 f"{type(one).__name__}.{one.name}" if isinstance(one, enum.Enum) else ascii(one) for one in shape.values
             ]
-        pairs = list(zip(map(shape.unstructure, shape.values), written, strict=True))
+        pairs = list(zip(shape.plains, written, strict=True))
         self._data = {(type(plain), plain): data for plain, data in pairs}
         self._plains = {(json_type(data), data): plain for plain, data in pairs}
         self.usual_types = frozenset(map(json_type, written))
@@ -371,7 +385,7 @@ class Zone(Form):
     def _rules(self, name: str) -> Any:
         if re.fullmatch(self._OFFSET, name):
             return ZONE.unstructure(timezone(datetime.strptime(name, "%z").utcoffset() or timedelta()))
-        return _host_rules(name) if name in _zone_names() else None
+        return _host_rules(name)
 
     def schema(self, schema_of: SchemaOf) -> Schema:
         names: list[Schema] = [{"type": "string", "enum": sorted(_zone_names())}] if _zone_names() else []
@@ -383,16 +397,25 @@ def object_schema(properties: Schema, required: Iterable[str]) -> Schema:
     return {"type": "object", "properties": properties, "required": list(required), "additionalProperties": False}
 
 
-@cache
 def _zone_names() -> frozenset[str]:
+    """Return the names of this host's zones, for schemas and hints. Listing them opens hundreds of files."""
+    return _zone_names_during(int(monotonic() // _ZONE_NAMES_LIFETIME_S))
+
+
+@lru_cache(maxsize=1)
+def _zone_names_during(_period: int) -> frozenset[str]:
     return frozenset(zoneinfo.available_timezones() - {"localtime"})
 
 
-@cache
 def _host_rules(name: str) -> Any:
-    """Read a zone from this host's files, as a caller would: outside the context of the running query."""
-    with suppress(Mismatch, LookupError, OSError, ValueError):
-        return contextvars.Context().run(ZONE.unstructure, zoneinfo.ZoneInfo(name))
+    """Return a zone as plain data, from this host's files as they are now. Return None if they have no such zone."""
+    with suppress(OSError, ImportError, ValueError, IndexError, struct.error):
+        return _parsed_rules(name, read_tzif(name)) if _ZONE_NAME.fullmatch(name) else None
+
+
+@lru_cache(maxsize=1024)
+def _parsed_rules(name: str, tzif: bytes) -> Any:
+    return ZONE.unstructure(from_tzif(name, tzif))
 
 
 def _write_bytes(data: bytes) -> str:

@@ -60,7 +60,9 @@ class Schemas:
         if not is_named or (shape.constraints and is_enum(shape)):
             return self._body(shape, is_input)
         records = [one for one in shape.walk() if isinstance(one, Record)]
-        has_defaults = any(field.default is not None for one in records for field in one.fields)
+        has_defaults = any(
+            field.default is not None or field.has_input_default for one in records for field in one.fields
+        )
         is_input = is_input and (has_defaults or any(map(_limits, shape.walk()[1:])))
         parts = frozenset(map(_identity, shape.walk()))  # each use has its own shapes, and classes may share a name
         key = (shape.name, isinstance(shape, Tagged), is_input, parts)
@@ -73,7 +75,7 @@ class Schemas:
     def of_arguments(self, method: Method) -> Schema:
         """Return the schema of what ``arguments_from_json`` accepts."""
         properties = {name: self.of(method.parameters[name], is_input=True) for name in method.signature.parameters}
-        return object_schema(properties, [name for name in properties if name in method.required])
+        return object_schema(properties, [name for name in properties if name in method.required_from_callers])
 
     def _unused_name(self, shape: Shape, is_input: bool) -> str:
         own_name = None if isinstance(shape, Tagged) else _OWN_NAMES.get(type(form_of(shape)))

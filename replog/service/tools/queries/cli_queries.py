@@ -58,14 +58,14 @@ def encode_call(context: QueryContext, given: dict[str, Any]) -> bytes:
         return pack(str(error))
 
 
-def render_reply(context: QueryContext, given: dict[str, Any]) -> bytes:
-    """Return the ``reply`` to a ``request`` for ``method``, as JSON."""
-    return _rendered(_called_method(context, given), given["reply"])
+def render_reply(context: QueryContext, given: dict[str, Any], *, is_exact: bool = False) -> bytes:
+    """Return the ``reply`` to a ``request`` for ``method``, as JSON. ``is_exact`` selects the form of ``json_form``."""
+    return _rendered(_called_method(context, given), given["reply"], is_exact)
 
 
-def run_query(context: QueryContext, given: dict[str, Any]) -> bytes:
+def run_query(context: QueryContext, given: dict[str, Any], *, is_exact: bool = False) -> bytes:
     """Run a ``request`` for the query ``method``, and return its reply as JSON."""
-    return _rendered(_called_method(context, given), context.run_query(given["request"]))
+    return _rendered(_called_method(context, given), context.run_query(given["request"]), is_exact)
 
 
 def _called_method(context: QueryContext, given: dict[str, Any]) -> Method:
@@ -73,14 +73,15 @@ def _called_method(context: QueryContext, given: dict[str, Any]) -> Method:
     return context.layout.method(given["method"], context.frame.version, caller)
 
 
-def _rendered(method: Method, reply: bytes) -> bytes:
+def _rendered(method: Method, reply: bytes, is_exact: bool) -> bytes:
     try:
         result = method.decode_reply(reply, is_trusted=False)
     except Rejected as rejection:
-        shown = {"rejected": rejection.rejection_name, "args": render(rejection.args)}
+        to_json = json_form.untyped_to_json if is_exact else render
+        shown = {"rejected": rejection.rejection_name, "args": to_json(rejection.args)}
         attributes = {name: value for name, value in attributes_of(rejection).items() if name != "rejection_name"}
-        return json.dumps(shown | ({"attributes": render(attributes)} if attributes else {})).encode()
-    return json.dumps({"result": render(result)}).encode()
+        return json.dumps(shown | ({"attributes": to_json(attributes)} if attributes else {})).encode()
+    return json.dumps({"result": json_form.to_json(method.result, result) if is_exact else render(result)}).encode()
 
 
 def find_method(layout: Layout, name: str, version: int) -> Method:
@@ -107,7 +108,7 @@ def _logged_arguments(layout: Layout, version: int, data: bytes) -> dict[str, An
 
 def _listing(method: Method) -> dict[str, Any]:
     parameters = [
-        {"name": name, "type": method.parameters[name].name, "required": name in method.required}
+        {"name": name, "type": method.parameters[name].name, "required": name in method.required_from_callers}
         for name in method.signature.parameters
     ]
     return {

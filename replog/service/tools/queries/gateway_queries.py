@@ -241,7 +241,7 @@ def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str]) -
     if (kind := "command" if method.is_command else "query") not in kinds:
         return Refusal("forbidden", kind)
     try:
-        arguments = method.unstructure(json_form.arguments_from_json(method, json_form.loads(body, "the body")))
+        arguments = json_form.encode_arguments(method, json_form.loads(body, "the body"))
     except json_form.JsonError as error:
         return Refusal("invalid", str(error), error.pointer)
     if not method.is_command:

@@ -7,6 +7,7 @@ for any state machine are in ``replog.apply.inspection``.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from replog.service.calls.methods import Request
@@ -22,6 +23,9 @@ ROUTES: Final[Mapping[str, _Handler]] = {
     "?encode": cli_queries.encode_call,
     "?render": cli_queries.render_reply,
     "?query": cli_queries.run_query,
+    "?exact.methods": cli_queries.list_methods,  # tells ``replog call --exact`` that the node has the next two
+    "?exact.render": partial(cli_queries.render_reply, is_exact=True),
+    "?exact.query": partial(cli_queries.run_query, is_exact=True),
     "?calls": cli_queries.decode_logged_calls,
     "?tables": cli_queries.list_tables,
     "?rows": cli_queries.decode_changes,

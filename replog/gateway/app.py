@@ -26,7 +26,7 @@ from .connection import ClusterConnection
 from .console import Console
 from .openapi import openapi_document
 from .problems import MEDIA_TYPE, Kind, Problem, problem_of
-from .request_parsing import read_arguments, read_key
+from .request_parsing import read_arguments, read_key, read_version
 from .site_policy import PREFLIGHT_HEADERS, SitePolicy
 from .streams import Streams
 from .tokens import TokenFile
@@ -155,8 +155,8 @@ class Gateway:
             await self._connection.close()
 
     async def _call(self, request: Request) -> Response:
-        key, body = read_key(request), await read_arguments(request)
-        result = await self._calls.call(caller_of(request), request.path_params["method"], body, key)
+        key, version, body = read_key(request), read_version(request), await read_arguments(request)
+        result = await self._calls.call(caller_of(request), request.path_params["method"], body, key, version)
         return Response(result, media_type="application/json")
 
     async def _openapi(self, request: Request) -> Response:

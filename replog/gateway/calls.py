@@ -32,24 +32,26 @@ class Calls:
         self._commands: set[str] = set()
         """The methods that were commands when they were last called. Any node may encode those, which saves time."""
 
-    async def call(self, caller: Caller, method: str, body: bytes, key: str | None = None) -> str:
+    async def call(self, caller: Caller, method: str, body: bytes, key: str | None = None, version: int = 0) -> str:
         """Run a method with the JSON object ``body`` as its arguments, and return its result as JSON.
+
+        The JSON has the types of ``version`` of the service, or with 0 those of the active version.
 
         Raises:
             Problem: The call was refused or rejected, or its result cannot be rendered.
             ReplogError: The client raised it.
         """
-        answer = await self._encode_or_query(caller, method, body)
+        answer = await self._encode_or_query(caller, method, body, version)
         while isinstance(answer, Encoded):
             try:
                 receipt = await self._submit(caller, answer.request, key)
             except CommandFailed:
-                if await self._connection.version() == answer.version:
+                if version or await self._connection.version() == answer.version:
                     raise
                 # A new version was activated after the request was encoded, which may be why it failed. A failed
                 # command has no effect, so encode it for the new version and submit it again.
                 self._commands.discard(method)
-                answer = await self._encode_or_query(caller, method, body)
+                answer = await self._encode_or_query(caller, method, body, version)
             else:
                 answer = await self._render(method, answer, receipt)
         match answer:
@@ -64,15 +66,17 @@ class Calls:
         assert isinstance(answer, Refusal), answer
         raise Problem(Kind.NOT_FOUND, answer.message)
 
-    async def _encode_or_query(self, caller: Caller, method: str, body: bytes) -> Answer:
+    async def _encode_or_query(self, caller: Caller, method: str, body: bytes, version: int) -> Answer:
+        name = "call_as" if version else "call"
+        fields = {"method": method, "body": body, "version": version}
         kinds = [kind for kind, role in _ROLES.items() if role in caller.roles]
         if method in self._commands and "command" in kinds:
             # A node that is behind can safely encode a command, because the request names the version of its types. Its
             # refusal could be out of date, so any other answer is checked with a linearizable query.
-            answer = await self._connection.ask("call", {"method": method, "body": body, "kinds": ["command"]}, "stale")
+            answer = await self._connection.ask(name, {**fields, "kinds": ["command"]}, "stale")
             if isinstance(answer, Encoded):
                 return answer
-        answer = await self._connection.ask("call", {"method": method, "body": body, "kinds": kinds})
+        answer = await self._connection.ask(name, {**fields, "kinds": kinds})
         if isinstance(answer, Encoded):
             self._commands.add(method)
         elif not isinstance(answer, Refusal):

@@ -48,7 +48,7 @@ _WATCH_STATUSES: Final = (*_COMMON_STATUSES, 429)
 def openapi_document(service: Description, root_path: str, *, has_tokens: bool) -> dict[str, Any]:
     """Return the document for a gateway that is mounted at ``root_path``."""
     schemas = {**service.schemas, _PROBLEM_NAME: _PROBLEM}
-    calls = {f"/call/{method.name}": {"post": _call(method, schemas)} for method in service.methods}
+    calls = {f"/call/{method.name}": {"post": _call(method, schemas, service.version)} for method in service.methods}
     watches = {f"/watch/{table.name}": {"get": _watch(table)} for table in service.tables}
     components: dict[str, Any] = {
         "schemas": schemas,
@@ -66,15 +66,21 @@ def openapi_document(service: Description, root_path: str, *, has_tokens: bool) 
     }
 
 
-def _call(method: MethodDescription, schemas: dict[str, Any]) -> dict[str, Any]:
+def _call(method: MethodDescription, schemas: dict[str, Any], version: int) -> dict[str, Any]:
     schema = _result_schema(method, schemas)
     result = {"description": "The result.", "content": {"application/json": {"schema": schema}}}
+    version_parameter = {
+        "name": "Replog-Version",
+        "in": "header",
+        "description": "Keeps the types of this document when a later version of the service is activated.",
+        "schema": {**_TEXT, "enum": [str(version)], "default": str(version)},
+    }
     return {
         "operationId": method.name,
         "tags": ["commands" if method.is_command else "queries"],
         "summary": method.doc.partition("\n\n")[0].replace("\n", " ") or method.name,
         "description": method.doc,
-        "parameters": [_KEY_PARAMETER] if method.is_command else [],
+        "parameters": [_KEY_PARAMETER, version_parameter] if method.is_command else [version_parameter],
         "requestBody": {"required": True, "content": {"application/json": {"schema": method.arguments}}},
         "responses": {"200": result, **_problems(_COMMAND_STATUSES if method.is_command else _QUERY_STATUSES)},
     }

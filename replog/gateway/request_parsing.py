@@ -1,4 +1,4 @@
-"""Reads the body and the ``Idempotency-Key`` of a call, within limits that protect the gateway and the nodes."""
+"""Reads the body and the headers of a call, within limits that protect the gateway and the nodes."""
 
 from __future__ import annotations
 
@@ -90,3 +90,12 @@ def read_key(request: Request) -> str | None:
             "quotes, such as a UUID",
         )
     return re.sub(r"\\(.)", r"\1", text[1:-1]) if text.startswith('"') else text
+
+
+def read_version(request: Request) -> int:
+    """Return the version of the service whose types the caller uses, or 0 if the request names none."""
+    if not (values := request.headers.getlist("replog-version")):
+        return 0
+    if not re.fullmatch("[1-9][0-9]{0,8}", text := ", ".join(values).strip()):
+        raise Problem(Kind.MALFORMED_REQUEST, "Replog-Version must be one version of the service, such as 1")
+    return int(text)

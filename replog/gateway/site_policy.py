@@ -23,7 +23,7 @@ _ORIGIN: Final = re.compile(rf"[a-z][a-z0-9+.-]*://{_HOST}(:[0-9]{{1,5}})?")
 _DEFAULT_PORT: Final = re.compile(r"(http://.*):80|(https://.*):443")
 PREFLIGHT_HEADERS: Final = {
     "access-control-allow-methods": "GET, POST",
-    "access-control-allow-headers": "authorization, content-type, idempotency-key, last-event-id",
+    "access-control-allow-headers": "authorization, content-type, idempotency-key, last-event-id, replog-version",
     "access-control-max-age": "600",
 }
 

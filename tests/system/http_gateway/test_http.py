@@ -49,6 +49,10 @@ def exchange(http: HttpCaller, *pieces: bytes) -> bytes:
 # --- calls ---
 
 
+def test_a_caller_can_name_its_version(http: HttpCaller) -> None:
+    assert [http.post("account", b"", {"replog-version": text}).status for text in ("1", "9", "x")] == [200, 400, 400]
+
+
 def test_commands_and_queries_answer_with_their_result(http: HttpCaller) -> None:
     account = {"owner": "Zoë", "cents": 2**53 - 1, "tier": "basic"}
     assert http.call("open", account={"owner": "Zoë", "cents": 2**53 - 1}).json == account
@@ -163,6 +167,7 @@ def test_allowed_hosts_and_origins_get_cors_headers(start_gateway: Start) -> Non
     preflight, refusal = http.request("OPTIONS", "/call/count"), http.call("count")
     assert (preflight.status, refusal.status) == (204, 401)
     assert "idempotency-key" in preflight.headers["access-control-allow-headers"]
+    assert "replog-version" in preflight.headers["access-control-allow-headers"]
     assert {reply.headers["access-control-allow-origin"] for reply in (preflight, refusal)} == {"https://app.example"}
     assert http.request("OPTIONS", "/call/count", None, {"origin": "https://app.example.evil"}).status == 403
 

@@ -13,14 +13,19 @@ from typing import Any
 import attrs
 import msgspec
 import pytest
+from starlette.requests import Request
 
 import replog
 from replog.gateway import Caller
 from replog.gateway.calls import Calls
 from replog.gateway.connection import ClusterConnection
 from replog.gateway.problems import Kind, Problem, problem_of
+from replog.gateway.request_parsing import read_version
 from replog.recipes import Queue
+from replog.service.schema.description import schema_at
 from replog.service.tools.queries import gateway_queries
+from replog.service.tools.schema_report.report import compare
+from replog.service.tools.schema_report.schema_file import Deployed
 from replog.testing import Sandbox
 
 from .bank import Bank, RiskyBank
@@ -54,11 +59,13 @@ class Cluster:
         self._step("submit")
         return self.sandbox.submit(request)
 
-    def call(self, method: str, key: str | None = None, caller: str = "ann", /, **arguments: Any) -> Any:
+    def call(
+        self, method: str, key: str | None = None, caller: str = "ann", version: int = 0, /, **arguments: Any
+    ) -> Any:
         """Return the result, or the problem."""
         try:
             return json.loads(
-                asyncio.run(self._calls.call(Caller(caller), method, json.dumps(arguments).encode(), key))
+                asyncio.run(self._calls.call(Caller(caller), method, json.dumps(arguments).encode(), key, version))
             )
         except Problem as problem:
             return problem
@@ -264,3 +271,120 @@ def test_the_schema_of_a_time_zone_argument_admits_only_valid_zones() -> None:
     (schedule,) = (method for method in description.methods if method.name == "mails.schedule")
     (name,) = re.findall(r"schemas/([\w.]+)", json.dumps(schedule.arguments["properties"]["zone"]))
     assert {form["type"] for form in description.schemas[name]["anyOf"]} == {"string"}
+
+
+@attrs.frozen
+class CentPrice:
+    cents: int
+
+
+@attrs.frozen
+class EuroPrice:
+    euros: float
+
+
+class Cents(replog.Service):
+    prices = replog.Table[None, int]()
+
+    @replog.command
+    def set(self, price: int) -> CentPrice:
+        self.prices[None] = price
+        return CentPrice(price)
+
+    @replog.query
+    def get(self) -> int:
+        return self.prices[None]
+
+    @replog.query
+    def names(self) -> list[str]:
+        return ["tea"]
+
+    @replog.command
+    def clear(self) -> list[str]:
+        return []
+
+
+class Euros(replog.Service, version=2, previous=Cents):
+    prices = replog.Table[None, int]()
+
+    @replog.command
+    def set(self, price: float) -> EuroPrice:
+        self.prices[None] = round(100 * price)
+        return EuroPrice(price)
+
+    @replog.command(name="set", until=2)
+    def set_v1(self, price: int) -> CentPrice:
+        return CentPrice(round(100 * self.set(price / 100).euros))
+
+    @replog.query
+    def get(self) -> float:
+        return self.prices[None] / 100
+
+    @replog.query
+    def names(self) -> list[str]:
+        return ["tea"]
+
+    @replog.command
+    def clear(self) -> list[str]:
+        return []
+
+
+@pytest.mark.parametrize("step", ["call_as", "submit", "render"])
+def test_a_caller_that_names_its_version_keeps_its_types_across_an_activation(step: str) -> None:
+    cluster = Cluster(Cents())
+    cluster.before[step] = lambda: cluster.sandbox.upgrade(Euros())
+    assert cluster.call("set", None, "ann", 1, price=250) == {"cents": 250}
+    assert cluster.call("get") == cluster.call("get", None, "ann", 2) == 2.5
+    assert cluster.call("names", None, "ann", 1) == ["tea"]
+    assert cluster.call("get", None, "ann", 1).kind is Kind.INVALID_ARGUMENTS  # it has no old form
+
+
+def test_a_caller_of_a_later_version_can_call_only_unchanged_methods() -> None:
+    cluster = Cluster(Cents())
+    cluster.sandbox.restart(Euros())
+    assert cluster.call("names", None, "ann", 2) == ["tea"]
+    assert cluster.call("clear", None, "ann", 2) == []
+    for version in (2, 3):
+        assert cluster.call("set", None, "ann", version, price=2.5).kind is Kind.INVALID_ARGUMENTS
+    assert cluster.sandbox.rows(Euros.prices) == {}
+
+
+def test_a_caller_that_names_its_version_gets_the_rows_of_that_version() -> None:
+    class Before(replog.Service):
+        prices = replog.Table[None, CentPrice]()
+
+        @replog.command
+        def set(self, price: CentPrice) -> CentPrice:
+            self.prices[None] = price
+            return price
+
+    class After(replog.Service, version=2):
+        prices = replog.Table[None, EuroPrice]()
+        prices.migrate(
+            to=2,
+            old=CentPrice,
+            up=lambda old: EuroPrice(old.cents / 100),
+            down=lambda new: CentPrice(round(100 * new.euros)),
+        )
+
+        @replog.command
+        def set(self, price: EuroPrice) -> EuroPrice:
+            self.prices[None] = price
+            return price
+
+    cluster = Cluster(Before())
+    cluster.sandbox.upgrade(After())
+    assert cluster.call("set", None, "ann", 1, price={"cents": 250}) == {"cents": 250}
+    assert cluster.sandbox.rows(After.prices) == {None: EuroPrice(2.5)}
+
+
+@pytest.mark.parametrize("values", [["0"], ["v1"], ["1", "2"], [""], ["9" * 30]])
+def test_a_malformed_version_is_refused(values: list[str]) -> None:
+    with pytest.raises(Problem):
+        read_version(Request({"type": "http", "headers": [(b"replog-version", one.encode()) for one in values]}))
+
+
+def test_the_schema_check_warns_of_the_methods_that_http_callers_would_misread() -> None:
+    changes = compare(Euros._replog_layout, Deployed("Euros", 1, schema_at(Cents._replog_layout, 1))).changes
+    (warning,) = (one for one in changes if one.subject == "HTTP callers")
+    assert (warning.verdict, warning.difference) == ("warning", "get the new form of get, set")

@@ -6,6 +6,7 @@ queries, so invalid arguments never enter the log.
     ?http.version                             the active version
     ?http.describe                            a ``Description``
     ?http.call    {method, body, kinds}       runs a query, or returns a command as ``Encoded``
+    ?http.call_as {..., version}              the same, with the types of the caller's version
     ?http.render  {method, version, reply}    a command's reply as ``Result`` or ``Rejection``
     ?http.rows    {table, changes}            stored [key, row] pairs as ``Rows``
     ?http.keep    {piece}                     keeps a piece of a request that exceeds ``command_bytes_max``
@@ -24,8 +25,9 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from replog.apply.deploys.versions import describe_range
 from replog.errors import Rejected
-from replog.service.calls.methods import Method, decode_request, is_rejection
+from replog.service.calls.methods import Method, Request, decode_request, is_rejection
 from replog.service.calls.rejections import attributes_of
 from replog.service.class_members import Layout
 from replog.service.context import ITEMS_PER_CHECKPOINT, running, with_checkpoints
@@ -34,7 +36,7 @@ from replog.service.tools.json import json_form
 from replog.service.tools.json.json_scalars import closest
 from replog.service.values.time_zones import ZONE
 from replog.service.values.value_codecs import ANY, INT, SCALARS, STR, Items, Nullable, Pairs, Shape, pack, unpack
-from replog.service.versions.caller_version_check import compatible_since
+from replog.service.versions.caller_version_check import check_caller, compatible_since
 
 from .query_context import QueryContext
 
@@ -143,6 +145,8 @@ ANSWERS: Final[Mapping[str, Callable[[QueryContext, dict[str, Any]], Answer]]] =
     "version": lambda context, given: Version(context.frame.version),
     "describe": lambda context, given: _describe(context.layout, context.frame.version),
     "call": lambda context, given: _call(context, given["method"], given["body"], given["kinds"]),
+    # This has its own name, because a node of an earlier release would ignore a further field of ``call``.
+    "call_as": lambda context, given: _call(context, given["method"], given["body"], given["kinds"], given["version"]),
     "render": lambda context, given: _render(
         _replying_method(context.layout, given["method"], given["version"], context.frame.version), given["reply"]
     ),
@@ -231,8 +235,11 @@ def _describe(layout: Layout, version: int) -> Description:
 # --- calls ---
 
 
-def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str]) -> Answer:
-    layout, version = context.layout, context.frame.version
+def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str], caller: int = 0) -> Answer:
+    """Encode a command or run a query, with the types of the version ``caller``, or else of the active version."""
+    layout, version = context.layout, caller or context.frame.version
+    if caller and (problem := _version_problem(layout, name, caller, context.frame.version)):
+        return Refusal("invalid", problem)
     method = _reachable_method(layout, name, version)
     if method is None:
         hint = closest(name, [one.name for one in _reachable_methods(layout, version)])
@@ -244,11 +251,26 @@ def _call(context: QueryContext, name: str, body: bytes, kinds: Sequence[str]) -
         arguments = json_form.encode_arguments(method, json_form.loads(body, "the body"))
     except json_form.JsonError as error:
         return Refusal("invalid", str(error), error.pointer)
-    if not method.is_command:
-        return _render(method, context.run_query(pack((method.name, arguments))))
     request = pack((method.name, arguments, version, compatible_since(layout, method.name, version)))
+    if not method.is_command:
+        return _render(method, context.run_query(request if caller else pack((method.name, arguments))))
     result = method.result.parts[0] if isinstance(method.result, Nullable) else method.result
     return Encoded(request, version, is_scalar=result in (STR, INT, SCALARS[bool]))
+
+
+def _version_problem(layout: Layout, name: str, caller: int, active: int) -> str:
+    """Return why a caller of the version ``caller`` cannot call a method while ``active`` is active, or ""."""
+    if not layout.oldest <= caller <= layout.version:
+        has = describe_range(layout.oldest, layout.version)
+        return f"the caller has version {caller} of {layout.cls.__name__}, and the cluster has {has}"
+    if _reachable_method(layout, name, caller) is None:
+        return ""  # it is reported as unknown
+    request = Request(name, {}, caller, compatible_since(layout, name, caller))
+    try:
+        check_caller(layout.at(active), layout.method(name, active, caller), request, active)
+    except (LookupError, TypeError) as error:
+        return str(error)
+    return ""
 
 
 def _replying_method(layout: Layout, name: str, encoded_in: int, active: int) -> Method:
@@ -259,7 +281,7 @@ def _replying_method(layout: Layout, name: str, encoded_in: int, active: int) ->
     newest version with such types can therefore decode the reply in every case.
     """
     is_known = encoded_in >= layout.oldest
-    for version in range(active, encoded_in - 1, -1) if is_known else ():
+    for version in range(max(active, encoded_in), encoded_in - 1, -1) if is_known else ():
         method = _reachable_method(layout, name, version)
         if method is not None and compatible_since(layout, method.name, version) <= encoded_in:
             return method

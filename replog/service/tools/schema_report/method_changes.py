@@ -9,7 +9,7 @@ import textwrap
 from collections.abc import Mapping
 from typing import Any
 
-from replog.service.schema.description import INTERNAL, UNTIL, form_for, serves
+from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
 from replog.service.schema.rejection_finder import rejection_classes
 
@@ -34,6 +34,23 @@ def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
     for name in added:
         if name not in successors.values():
             _report_added(comparison, name, is_gated=name not in now)
+
+
+def report_http_callers(comparison: Comparison) -> None:
+    """Warn of the changed methods that an HTTP caller would reach with the new types, unless it names its version."""
+    old, new, active = comparison.old.methods or {}, comparison.new.methods or {}, comparison.active
+    changed = [
+        name
+        for name in sorted(old.keys() & new.keys())
+        if UNTIL not in name and INTERNAL not in new[name] and "._" not in f".{name}"
+        if key_for(new, name, active) != name or not serves(new[name], old[name])
+    ]
+    if changed:
+        advice = (
+            f"After the activation, an unchanged request may be refused or misread. If you use the gateway, make its "
+            f"callers send the header `Replog-Version: {active}` first."
+        )
+        comparison.report("warning", "HTTP callers", f"get the new form of {', '.join(changed)}", advice)
 
 
 def _outside_parts(comparison: Comparison, methods: dict[str, Facts] | None) -> dict[str, Facts]:

@@ -17,7 +17,7 @@ from replog.service.schema.timer_check import broken_by_activation
 
 from .code_writer import TODO
 from .comparison import Comparison, Edit, SchemaChange
-from .method_changes import report_methods, report_rejections
+from .method_changes import report_http_callers, report_methods, report_rejections
 from .schema_file import Deployed
 from .table_changes import report_parts, report_tables
 from .unfinished_code import report_early_timers, report_undefined_names
@@ -56,6 +56,7 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     report_parts(comparison, dict(timers))
     report_tables(comparison, tables)
     report_methods(comparison, dict(timers))
+    report_http_callers(comparison)
     report_rejections(comparison)
     report_undefined_names(comparison)
     report_early_timers(comparison)

@@ -22,9 +22,11 @@ import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_10
 from replog.apply.offline_replay import repeat_interrupts
+from replog.apply.timers.timer_table import scan_timers
 from replog.errors import ConfigError, Lacking
 from replog.node.driver.wiped_disk_detector import UNRESPONSIVE_WAIT_S
 from replog.paxos.ballot import NodeId, Slot
+from replog.service.calls.methods import decode_request
 from replog.service.service import Service
 from replog.state_machine import version_range
 
@@ -121,7 +123,7 @@ class Simulation:
         self.scheduler = Scheduler(seed, trace, epoch_ms=EPOCH_MS)
         self.workload = workload
         self._state_machine = state_machine
-        self._steps = steps
+        self._steps, self._has_deploy = steps, deployed is not None
         self.is_service = isinstance(machine := workload.machine(), Service)
         self._has_repairs = machine._replog_survives_repairs
         self._timers_suspicious = TIMERS_SUSPICIOUS
@@ -339,6 +341,12 @@ class Simulation:
         is_one = is_one and self._has_fired_timers(leaders[0]) and self._are_copies_equal(leaders[0])
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
 
+    def _pending_timers(self) -> Findings:
+        """Name the timers that a deploy leaves untested. A run lasts seconds, so it does not reach a distant timer."""
+        hosts = [host for host in self.hosts.values() if self._has_deploy and host.is_up]
+        payloads = {timer.payload for host in hosts for timer in scan_timers(host.store, b"")}
+        return Findings(pending_timers={decode_request(one).method if self.is_service else "apply" for one in payloads})
+
     def _has_fired_timers(self, leader: Host) -> bool:
         """Return whether the timers that were pending when the faults ended have fired, or a full disk excuses them."""
         due_ms = leader.driver.applier.next_timer_ms
@@ -414,7 +422,9 @@ class Simulation:
             reads_stale=sum(client.reads_stale for client in self.clients),
             operations=sum(client.answered for client in self.clients),
             violation=violation,
-            findings=joined([*(host.findings for host in self.hosts.values()), self.sandbox_findings]),
+            findings=joined(
+                [*(host.findings for host in self.hosts.values()), self.sandbox_findings, self._pending_timers()]
+            ),
         )
 
 

@@ -187,7 +187,7 @@ NONDETERMINISM_HINT: Final = (
 
 
 class Findings(msgspec.Struct):
-    """Exceptions raised by the state machine. They are not violations, but are reported to its author."""
+    """What a run has to tell the state machine's author, such as its exceptions. These are not violations."""
 
     failure: str = ""
     """The exception type and message of the first failed command."""
@@ -196,6 +196,8 @@ class Findings(msgspec.Struct):
     """The exception type and message of the first failed query."""
     timer_failures: dict[str, str] = {}
     """The first exception type and message of each method of a service that has failed as a timer."""
+    pending_timers: set[str] = set()
+    """The methods whose timers were still pending at the end of a run with a deploy, and so were not compared."""
 
 
 def joined(all_found: Iterable[Findings]) -> Findings:
@@ -206,6 +208,7 @@ def joined(all_found: Iterable[Findings]) -> Findings:
         together.queries_failed += found.queries_failed
         together.query_failure = together.query_failure or found.query_failure
         together.timer_failures = found.timer_failures | together.timer_failures
+        together.pending_timers |= found.pending_timers
     return together
 
 

@@ -170,6 +170,11 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
     else:
         print_text(f"{deploy} computed the same results in every comparison")
         print_text("--deploy activates no version. Test new commands and migrations with Sandbox.upgrade().")
+    if pending := report.findings.pending_timers:
+        print_text(
+            (f"not compared: the timers of {', '.join(sorted(pending))}", "bold yellow"),
+            " that were still pending when a run ended. Test them with Sandbox.advance().",
+        )
     if refused := report.faults.get("rollback_refused", 0):
         print_text(
             (f"refused rollbacks: {refused:,}", "bold yellow"),

@@ -75,6 +75,13 @@ def test_a_deploy_from_one_class_to_another_is_simulated(replog: Replog, new: st
     done = replog("sim", *machines, "--seeds", "1:5", "--replicas", 3, "--membership", "fixed", "--jobs", 1)
     assert done.code == 0, done.out
     assert verdict in done.out
+    assert "not compared" not in done.out
+
+
+def test_a_deploy_names_the_timers_that_it_did_not_compare(replog: Replog) -> None:
+    machines = ("--state-machine", "module_of_mine:Reminders", "--deploy", "module_of_mine:Reminders")
+    done = replog("sim", *machines, "--seeds", "1:3", "--steps", 500, "--jobs", 1)
+    assert "not compared: the timers of remind " in done.out
 
 
 def test_a_distant_timer_that_fails_is_reported(replog):

@@ -416,6 +416,11 @@ class Replica:
         """Set whether this node leads only if no other voter can."""
         self._health.is_outvoted = is_avoided
 
+    @property
+    def has_fit_peer(self) -> bool:
+        """Whether another voter is able to lead, according to its last heartbeat reply."""
+        return self._health.has_fit_peer
+
     def on_state_replaced(self) -> None:
         """Record that a snapshot has replaced the state. The log below the snapshot is not compacted yet."""
         self._divergence.on_state_replaced()

@@ -6,7 +6,7 @@ wire format.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -334,6 +334,13 @@ class ChangeMembersAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False
 
 class Pong(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=51):
     nonce: int
+
+
+HALTED: Final = Pong(-1)
+"""Follows a ``Pong`` or a ``NotLeader`` while the node finds the cluster halted after a deploy.
+
+It is a ``Pong`` that answers no ``Ping``, so that a client of an earlier release ignores it.
+"""
 
 
 class MembersChanged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=53):

@@ -18,7 +18,7 @@ from replog.paxos.replication.log_time import SLEW
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import RestoredFrom, format_span
 
-from .deploy_advice import code_advice, deploy_halt, outvoted
+from .deploy_advice import absence_warning, code_advice, deploy_halt, outvoted
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
 from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, connected_peers_of
@@ -160,7 +160,7 @@ def judge(
         leader=analysis.leader.node if analysis.leader else None,
         members=tuple(members),
         gaps=tuple(analysis.reach.gaps),
-        next_steps=tuple(_reformatted_steps(analysis) or _next_steps(analysis)),
+        next_steps=tuple(_reformatted_steps(analysis) or _next_steps(analysis, membership.witnesses)),
         membership=membership,
     )
 
@@ -454,7 +454,7 @@ def _unresponsive(analysis: QuorumAnalysis) -> list[MemberReport]:
     ]
 
 
-def _next_steps(analysis: QuorumAnalysis) -> list[str]:
+def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]:
     members = analysis.members
     silent = _unresponsive(analysis)
     hanging = [_label(member) for member in silent if member.problem == HANGS]
@@ -517,6 +517,7 @@ def _next_steps(analysis: QuorumAnalysis) -> list[str]:
             "check the network between the nodes."
         )
     steps += _disk_steps(analysis, silent)
+    steps += absence_warning(members, [member.node for member in silent if member.node not in (UNNAMED, *witnesses)])
     steps += [f"{member.node}: {lack}" for member in members for lack in member.lacks]
     for warning in dict.fromkeys(warning for member in members for warning in member.warnings):
         steps.append(f"{', '.join(member.node for member in members if warning in member.warnings)}: {warning}")

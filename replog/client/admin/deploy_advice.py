@@ -43,12 +43,18 @@ def _with_state(members: Sequence[MemberReport]) -> list[tuple[MemberReport, Nod
 def _waiting(leader: MemberReport, versions: NodeVersions, members: Sequence[MemberReport]) -> DeployHalt:
     absent = " and ".join(versions.awaited_members)
     flags = " ".join(f"--without {node}" for node in versions.awaited_members)
-    may_return = {member.node for member in members if member.belongs and not member.is_reformatted}
-    start = f"start {absent} with any code, or " if may_return.issuperset(versions.awaited_members) else ""
+    may_return = [member for member in members if member.belongs and not member.is_reformatted]
+    previous = f"the previous code, which has the fingerprint {versions.code_in_force}"
+    # With the new code, a member that returns can contradict the leader, which halts the cluster again.
+    first = f"restart {leader.node} with {previous}."
+    if {member.node for member in may_return if member.is_voter}.issuperset(versions.awaited_members):
+        first = f"start {absent} with {previous}, or restart {leader.node} with that code."
+    if {member.node for member in may_return}.issuperset(versions.awaited_members):
+        first += f" Starting {absent} with the new code ends the halt only if that code reproduces the last replies."
     return DeployHalt(
         f"{leader.node} leads and waits for {absent}, which may have revealed results of the previous code",
         [
-            f"{start}restart {leader.node} with the previous code, which has the fingerprint {versions.code_in_force}.",
+            first,
             f"if that is impossible, run `replog upgrade proceed {flags}`. The last replies before the deploy may "
             f"then be taken back; {_HALT_PAGE}",
         ],
@@ -77,6 +83,16 @@ def _contradicted(member: MemberReport, versions: NodeVersions, *, is_alone: boo
         f"SIGTERM without a handler kills it; {_HALT_PAGE}"
     )
     return DeployHalt(reason, steps)
+
+
+def absence_warning(members: Sequence[MemberReport], absent: Sequence[str]) -> list[str]:
+    """Return a warning that the members ``absent`` can halt a later deploy. Return none during a halt."""
+    if not absent or deploy_halt(members) or not any(versions.code_in_force for _, versions in _with_state(members)):
+        return []
+    return [
+        f"start or remove {', '.join(absent)} before a deploy that stops all nodes at once. The cluster may otherwise "
+        f"halt, even if the new code behaves like the old; {_HALT_PAGE}"
+    ]
 
 
 def outvoted(members: Sequence[MemberReport]) -> list[MemberReport]:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import enum
 import random as random_module
+from typing import Final
 
 from replog.client.options import ClientOptions
 from replog.paxos.effects import Refusal
-from replog.wire.client_messages import NO_STATE, NodeMessage, NotLeader, QueryRefused, RequestRefused
+from replog.wire.client_messages import HALTED, NO_STATE, NodeMessage, NotLeader, Pong, QueryRefused, RequestRefused
 from replog.wire.connection_byte_counters import HANGS, ConnectionByteCounters
 
 from .endpoints import Endpoints
@@ -69,6 +70,10 @@ TRANSITIONS: dict[Phase, dict[Event, Phase]] = {
 ``CLOSED`` accepts late events, because operations in flight may finish after the client is closed.
 """
 
+_HALT_ADVICE: Final = (
+    "A node has reported that the cluster is halted after a deploy; `replog status` says how to end that."
+)
+
 
 class Connection:
     """Decides which node the client connects to, and when it gives up on that node.
@@ -90,6 +95,8 @@ class Connection:
         self._redirects = 0
         self._node = 0
         self._was_useful = False
+        self._is_halted = False
+        """Whether the latest node to answer has reported that the cluster is halted after a deploy."""
         self._greeted_at_s = self._leaderless_since_s = 0.0
         self._awaited = ""
         """The leader's address from the last redirect. If it failed recently, it is retried later: the node may be
@@ -137,11 +144,15 @@ class Connection:
 
         A refusal because the node is not the leader, or stores no state, does not count.
         """
-        if not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:
-            self._was_useful = True
+        if type(message) is Pong and message == HALTED:
+            self._is_halted = True
+        elif not isinstance(message, (QueryRefused, RequestRefused)) or message.code not in _USELESS:
+            self._was_useful, self._is_halted = True, False
 
     def on_not_leader(self, message: NotLeader, now_s: float) -> bool:
         """Handle a "not leader" reply. Return True to reconnect to the leader, or False to stay with this node."""
+        if not message.leader:  # ``HALTED`` follows if the halt goes on
+            self._is_halted = False
         if message.leader and message.leader == self._node:
             self._move(Event.LEADS)
             return False
@@ -206,8 +217,10 @@ class Connection:
 
     def situation(self) -> str:
         """Describe the state of the connection, for a timeout error message."""
+        if not self.is_linked:
+            return self._endpoints.situation() + f" {_HALT_ADVICE}" * self._is_halted
+        if self._is_halted:
+            return f"Connected to {self.address}. {_HALT_ADVICE}"
         if self.state is Phase.SERVED:
             return f"Connected to {self.address}, which has not answered yet."
-        if self.state is Phase.LEADERLESS:
-            return f"Connected to {self.address}, which waits for a leader to be elected."
-        return self._endpoints.situation()
+        return f"Connected to {self.address}, which waits for a leader to be elected."

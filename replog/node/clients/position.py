@@ -24,6 +24,8 @@ class NodePosition:
         self._make_applier = make_applier
         self.applier = make_applier()
         """The applier of the current state. ``reopen_state`` replaces it, so no other object may keep it."""
+        self.is_leading_a_halt = False
+        """Whether this node leads and can certify no result (V8). The ``ReplyVerifier`` sets it."""
         self._counted_before: dict[str, int] = {}
 
     def reopen_state(self) -> None:
@@ -45,6 +47,15 @@ class NodePosition:
         """The last slot whose results may be sent to clients; ``BEFORE_LOG`` if the state is known to be wrong."""
         applier = self.applier
         return applier.verified_through if applier.refutation is None else BEFORE_LOG
+
+    @property
+    def is_halted(self) -> bool:
+        """Whether the cluster answers nothing after a deploy, as far as this node can tell.
+
+        Either this node leads and can certify nothing, or its state is refuted and no other voter is able to lead.
+        """
+        replica, is_refuted = self._replica, self.applier.refutation is not None
+        return self.is_leading_a_halt or (is_refuted and replica.leader is None and not replica.has_fit_peer)
 
     @property
     def genesis(self) -> bytes:

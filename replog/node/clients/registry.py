@@ -21,7 +21,7 @@ from replog.node.event_log import EventLog
 from replog.node.interface.client_link import ClientLink
 from replog.paxos.effects import Refusal
 from replog.paxos.shared.outbox import Size
-from replog.wire.client_messages import NodeMessage, NotLeader, SlotTiming, Submit
+from replog.wire.client_messages import HALTED, NodeMessage, NotLeader, Pong, SlotTiming, Submit
 from replog.wire.codec import Kind, encode_frame
 
 from .audit import Audit
@@ -269,12 +269,22 @@ class Clients:
 
     # --- leadership ---
 
+    def pong(self, link: ClientLink, nonce: int) -> None:
+        """Answer a client's ping. A client pings while it waits, so this tells it if it waits for a halted cluster."""
+        self.enqueue(link, Pong(nonce))
+        self._report_halt(link)
+
+    def _report_halt(self, link: ClientLink) -> None:
+        if self._position.is_halted:
+            self.enqueue(link, HALTED)
+
     def redirect_to_leader(self, link: ClientLink) -> None:
         """Send the leader's address to a client, at most once per driver iteration."""
         self._redirected[link] = None  # a dict preserves request order
         outbox = self._outboxes.get(link)
         if outbox is not None and not any(type(message) is NotLeader for message in outbox.messages):
             self.enqueue(link, NotLeader(*self._position.leader_address()))
+            self._report_halt(link)
 
     def request_resend(self) -> None:
         """Tell every client with a session to resend its pending commands to the leader.

@@ -311,6 +311,7 @@ class ReplyVerifier:
         self._pause_submissions(self.is_paused)
         self._replica.freeze_log_time(is_frozen=certifier is not None and certifier.is_outnumbered)
         halt = self.halt = None if certifier is None else certifier.halt
+        self._position.is_leading_a_halt = halt is not None
         if halt is not None and halt != self._logged_halt and self._state is not None:
             self._logged_halt = halt
             slots = {"first_slot": halt.first_slot, "last_slot": halt.last_slot, "code_in_force": self._state.in_force}

@@ -211,7 +211,7 @@ class ClientDispatcher:
             case QueryCancel():
                 clients.reads.long.cancel(link, message.read_ids)
             case Ping():
-                clients.enqueue(link, Pong(message.nonce))
+                clients.pong(link, message.nonce)
             case WatchNext():
                 self._watchers.next(link, message.watch)
             case WatchStart():

@@ -703,6 +703,11 @@ class ScenarioInterpreter:
         """``halted``: the leader's code does not reproduce a result that some node has revealed."""
         return any(halt.contradicted for halt in self._halts())
 
+    def is_reporting_halt(self, words: list[str]) -> bool:
+        """``reporting_halt n1,n3``: exactly these nodes tell their waiting clients that the cluster is halted."""
+        up = [host for host in self.hosts.values() if host.is_up]
+        return {host.node for host in up if host.driver.position.is_halted} == set(self._nodes(words[0]))
+
     def is_fetched_at_most(self, words: list[str]) -> bool:
         """``fetched_at_most n2 3``: n2 has begun at most 3 snapshot transfers."""
         return self._host(words[0]).count["state_transfer"] <= int(words[1])

@@ -6,7 +6,7 @@ import attrs
 
 from replog.cli.cluster.status import exit_code
 from replog.cli_kit.exit_codes import ExitCode
-from replog.client.admin.cluster_report import judge
+from replog.client.admin.cluster_report import MembersReport, judge
 from replog.wire.status import NodeVersions
 from tests.unit.cli.clusters import down, up
 
@@ -62,8 +62,17 @@ def test_a_wait_names_the_member_and_both_ways_to_end_it():
     report = report_of(up(1, versions=waiting), up(2, versions=NEW), down(3))
     assert (report.verdict, report.can_write) == ("halted", False)
     assert "waits for n3" in report.summary
-    assert report.next_steps[0].startswith("start n3 with any code")
+    assert report.next_steps[0].startswith("start n3 with the previous code, which has the fingerprint aaa")
     assert "`replog upgrade proceed --without n3`" in report.next_steps[1]
+    assert not any("before a deploy" in step for step in report.next_steps)
+
+
+def test_an_absent_member_is_reported_before_it_can_halt_a_deploy():
+    running = up(1, versions=OLD), up(2, versions=OLD)
+    assert "start or remove n3 before a deploy" in report_of(*running, down(3)).next_steps[-1]
+    assert report_of(*running, up(3, versions=OLD)).next_steps == ()
+    with_witness = judge((*running, down(3)), voter_count=3, membership=MembersReport(witnesses=("n3",)))
+    assert not any("before a deploy" in step for step in with_witness.next_steps)  # a witness reveals no results
 
 
 def test_a_wait_for_a_removed_or_wiped_member_does_not_advise_starting_it():

@@ -45,7 +45,7 @@ def report_http_callers(comparison: Comparison) -> None:
         if UNTIL not in name and INTERNAL not in new[name] and "._" not in f".{name}"
         if key_for(new, name, active) != name or not serves(new[name], old[name])
     ]
-    if changed:
+    if changed and all(one.verdict != "missing" for one in comparison.changes):  # only code that can be deployed
         advice = (
             f"After the activation, an unchanged request may be refused or misread. If you use the gateway, make its "
             f"callers send the header `Replog-Version: {active}` first."

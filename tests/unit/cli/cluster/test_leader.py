@@ -3,11 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
+
+import pytest
+import trio
 
 from replog.paxos.ballot import NodeId
 from replog.wire.client_messages import NotLeader, TransferAnswer, TransferRequest
+from tests.loop_clock import LoopClock
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import FakeNode, fake_cluster
+
+LONG_TIMEOUT_S = 250
+
+
+@pytest.fixture
+def long_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make each pause between two attempts take 100 s on the command's clock, and no real time.
+
+    The command then reaches ``LONG_TIMEOUT_S`` after three attempts. With a short real timeout, a busy machine could
+    use it up before the first attempt.
+    """
+    clock = LoopClock()
+
+    async def pause(_seconds: float) -> None:
+        clock.jump(100)
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=clock, instruments=[clock]))
+    monkeypatch.setattr(trio, "sleep", pause)
 
 
 def hand_over_to(nodes: Sequence[FakeNode], new: int) -> None:
@@ -81,12 +105,13 @@ def test_a_temporary_refusal_is_retried(replog: Replog) -> None:
     assert (done.code, done.out) == (0, "n2 leads at ballot 18.n2 (before: n1 at 17.n1)\n")
 
 
+@pytest.mark.usefixtures("long_pauses")
 def test_a_temporary_refusal_that_outlasts_the_timeout_exits_with_4(replog: Replog) -> None:
     """A temporary refusal that lasts until the timeout exits with 4 and prints the last reason."""
     with fake_cluster(3) as nodes:
         refuse(nodes, "n2 has not answered lately", may_pass=True)
-        done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")
-        assert len(transfer_requests(nodes[0])) > 1
+        done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", LONG_TIMEOUT_S)
+        assert len(transfer_requests(nodes[0])) == 3
     assert done.code == 4
     assert "n1 refused to transfer leadership: n2 has not answered lately." in done.err
 
@@ -132,11 +157,12 @@ def test_no_second_transfer_is_requested_if_leadership_already_moved(replog: Rep
     assert (done.code, done.out) == (0, "n2 leads at ballot 18.n2 (before: n1 at 17.n1)\n")
 
 
+@pytest.mark.usefixtures("long_pauses")
 def test_a_transfer_that_no_leader_accepts_in_time_exits_with_3(replog: Replog) -> None:
     """If no leader accepts the request before the timeout, the command exits with 3 and advises a retry."""
     with fake_cluster(3) as nodes:
         nodes[0].on_transfer = lambda _request: NotLeader(NodeId(0), "")
-        done = replog("leader", "transfer", "n3", "--endpoints", nodes[0].address, "--timeout", "0.3")
+        done = replog("leader", "transfer", "n3", "--endpoints", nodes[0].address, "--timeout", LONG_TIMEOUT_S)
     assert done.code == 3
     assert "the leader changed during the request, and n1 is not the leader; try again." in done.err
 
@@ -158,11 +184,12 @@ def test_a_transfer_without_a_leader_exits_with_3(replog: Replog) -> None:
     assert "cannot transfer leadership, because there is no leader: 1 of 3 voters up, 2 needed" in done.err
 
 
+@pytest.mark.usefixtures("long_pauses")
 def test_an_unconfirmed_transfer_exits_with_outcome_unknown(replog: Replog) -> None:
     """If the leader agrees but still leads at the timeout, the outcome is unknown and the exit code is 6."""
     with fake_cluster(3) as nodes:
         nodes[0].on_transfer = lambda request: TransferAnswer(request.request, True, "")
-        done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", "0.3")
+        done = replog("leader", "transfer", "n2", "--endpoints", nodes[0].address, "--timeout", LONG_TIMEOUT_S)
     assert done.code == 6
     assert "n2 was not seen leading" in done.err
     assert "next:  it is safe to repeat the request" in done.err

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
@@ -18,17 +19,24 @@ MACHINE = "tests.system.processes.ledger_machine:Ledger"
 DEADLINE_S = 60.0
 CALLERS = 16
 ASKED_AT_ONCE = 1_000
+FULL_SPEED_S = 0.5
+PAUSE_S = 0.05
 STABLE_LEADER = {"paxos": {"election_rounds": 30}}
 """Settings for tests that count elections: a leader may be silent for 3 s. The first election takes as long."""
 
 
 class Load:
-    """Concurrent callers that submit unique ids until they are cancelled."""
+    """Concurrent callers that submit unique ids until they are cancelled.
+
+    They run at full speed during ``goes_on`` and for ``FULL_SPEED_S`` after it, so that the test's next fault meets
+    commands in flight. At other times each pauses between its commands, which leaves the cores to a starting node.
+    """
 
     def __init__(self, client: Client) -> None:
         self.client = client
         self.acknowledged: list[bytes] = []
         self.errors: list[ReplogError] = []
+        self._full_speed_until_s = math.inf
 
     async def run_caller(self, name: str) -> None:
         for number in count():
@@ -40,13 +48,16 @@ class Load:
                 continue
             assert receipt.reply == b"1", (payload, receipt)
             self.acknowledged.append(payload)
+            if trio.current_time() > self._full_speed_until_s:
+                await trio.sleep(PAUSE_S)
 
     async def goes_on(self, commands: int = 100) -> None:
         """Wait until that many more commands are acknowledged."""
-        goal = len(self.acknowledged) + commands
+        goal, self._full_speed_until_s = len(self.acknowledged) + commands, math.inf
         with trio.move_on_after(DEADLINE_S):
             while len(self.acknowledged) < goal:  # noqa: ASYNC110 - other processes: there is no event to wait for
                 await trio.sleep(0.01)
+            self._full_speed_until_s = trio.current_time() + FULL_SPEED_S
             return
         raise AssertionError(f"no {commands} commands more within {DEADLINE_S:.0f} s; errors: {self.errors[-3:]}")
 

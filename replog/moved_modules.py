@@ -7,6 +7,7 @@ names ``replog.service.pages``. Importing an earlier path gives the same module 
 from __future__ import annotations
 
 import sys
+from collections.abc import MutableSequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -42,7 +43,7 @@ class _Importer:
     """Finds and loads a module by its earlier path."""
 
     @classmethod
-    def find_spec(cls, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+    def find_spec(cls, name: str, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, cls) if name in CURRENT_PATHS else None  # type: ignore[arg-type]
 
     @staticmethod
@@ -54,7 +55,11 @@ class _Importer:
         sys.modules[module.__name__] = import_module(CURRENT_PATHS[module.__name__])
 
 
-def install() -> None:
-    """Make the earlier paths importable. Python asks this importer only for modules that it finds nowhere else."""
-    if _Importer not in sys.meta_path:
-        sys.meta_path.append(_Importer)
+def install(package_path: MutableSequence[str]) -> None:
+    """Make the earlier paths in a package importable, given its ``__path__``.
+
+    The importer becomes the last entry of that path. So it sees only imports from this package, and only those that
+    match no file. An entry in ``sys.meta_path`` would see every failing import of the host program.
+    """
+    sys.path_importer_cache[__file__] = _Importer  # type: ignore[assignment]
+    package_path.append(__file__)

@@ -4,6 +4,7 @@ A service includes a part as a class attribute, such as ``mail = Queue[str]()``.
 and the service's own tables atomically.
 """
 
+from replog import moved_modules
 from replog.service.service import Service
 
 from .clients.locks_client import Lease
@@ -29,6 +30,8 @@ __all__ = [
     "Schedule",
     "Store",
 ]
+
+moved_modules.install(__path__)
 
 
 class Store(Service):

@@ -20,4 +20,4 @@ may change only under a new cluster version. From the lowest layer up:
 
 from replog import moved_modules
 
-moved_modules.install()
+moved_modules.install(__path__)

@@ -22,7 +22,7 @@ from replog.apply.machine_wrapper import MachineWrapper
 
 from .apply.applier import Applier
 from .apply.outcomes import Replies, SessionOpened
-from .apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
+from .apply.submission_format import AbortActivation, ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
 from .client.arguments import size_checked
 from .client.core.reads import Answer
 from .client.pending_submits import Receipt
@@ -257,11 +257,14 @@ class Sandbox(BlockingCalls):
     def upgrade(self, machine: StateMachine | None = None) -> None:
         """Activate the newest version of the state machine, and run its migration to the end.
 
+        A service first tries the new version on every row and timer. If that fails, the activation is aborted: the old
+        version stays active, and ``restart`` accepts the old code.
+
         Args:
             machine: New code to restart with first.
 
         Raises:
-            CommandFailed: A migration step raised an exception.
+            CommandFailed: The new version cannot use a row, or a migration step raised an exception.
             SchemaChanged: The new version would break pending timers.
         """
         if machine is not None:
@@ -273,9 +276,16 @@ class Sandbox(BlockingCalls):
         while (progress := self._applier.versions.migration) is not None:
             if progress.error:
                 failed = CommandFailed(f"the migration failed: {progress.error}", text=progress.error)
-                raise failed from self._failure(-1, 0)
+                cause = self._failure(-1, 0)
+                self._abort_activation(version)
+                raise failed from (cause.__cause__ or cause if isinstance(cause, SchemaChanged) else cause)
             self._apply(MigrateStep(version, progress.steps))
         self._check_invariants()
+
+    def _abort_activation(self, version: int) -> None:
+        self._apply(AbortActivation(version, self._applier.versions.aborts))
+        while (progress := self._applier.versions.migration) and progress.is_aborting and not progress.error:
+            self._apply(MigrateStep(version, progress.steps))
 
     def _check_activation(self, version: int) -> None:
         if problem := self._applier.activation_problem(version):

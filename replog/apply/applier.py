@@ -580,6 +580,11 @@ class Applier:
         )
         return estimate
 
+    @property
+    def is_service(self) -> bool:
+        """Whether the state machine is a typed service."""
+        return self._hooks.is_service
+
     def activation_problem(self, version: int) -> str:
         """Return why activating this machine version would break the state's pending timers, or ""."""
         return self._gate.activation_problem(version)

@@ -25,13 +25,16 @@ class MachineHooks:
     """What one state machine can do for the applier. Each default suits a plain state machine."""
 
     is_service: bool = False
-    """Whether ``query`` answers the built-in queries of a ``Service``."""
+    """Whether this is a ``Service``. It answers the built-in queries, and its preparations can be aborted."""
     has_long_queries: bool = False
     """Whether a node may interrupt ``query`` at a read and run it again on a snapshot (``long_queries``)."""
     repair: Callable[[StagedState, Command], bytes] = _PLAIN_REPAIR
     """Runs an operator's repair in place of ``apply``, and returns its reply."""
     needs_preparation: Callable[[int, int], bool] = lambda old, new: False
-    """Returns whether ``migrate_step`` has work to do before version ``new`` replaces ``old``, as well as after."""
+    """Returns whether ``migrate_step`` has work to do before version ``new`` replaces ``old``, at cluster version 11.
+
+    From cluster version 12 on, every activation of a service has a preparation.
+    """
     activation_problem: Callable[[Reader, int, int], str] = lambda view, old, new: ""
     """Returns why version ``new`` must not replace ``old`` on this state, or "". It must be deterministic."""
     method_name: Callable[[bytes], str] = lambda payload: "apply"

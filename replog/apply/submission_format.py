@@ -153,6 +153,27 @@ class MigrateStep(ControlEntry, frozen=True, tag=8):
     step: Number
 
 
+class BeginActivation(ControlEntry, frozen=True, tag=9):
+    """Does what ``ActivateMachine`` does, unless an activation was aborted since. It needs cluster version 12.
+
+    Attributes:
+        aborts: ``Versions.aborts`` when the leader proposed the entry. A late copy therefore cannot undo an abort.
+        is_dry_run: Stop at the end of the preparation, and leave the old version in force.
+    """
+
+    version: Version
+    membership_version: Number
+    aborts: Number
+    is_dry_run: bool
+
+
+class AbortActivation(ControlEntry, frozen=True, tag=10):
+    """Gives up the preparation of ``version``, unless ``Versions.aborts`` has changed. It needs cluster version 12."""
+
+    version: Version
+    aborts: Number
+
+
 Code = Annotated[str, Meta(max_length=80)]
 Digest = Annotated[bytes, Meta(max_length=64)]
 
@@ -192,7 +213,9 @@ class Tick(ControlEntry, frozen=True, tag=20):
 
 
 VerificationEntry = Guard | CodeInForce | Certificate
-VersionEntry = FoundCluster | PrepareCluster | ActivateCluster | ActivateMachine | MigrateStep
+VersionEntry = (
+    FoundCluster | PrepareCluster | ActivateCluster | ActivateMachine | MigrateStep | BeginActivation | AbortActivation
+)
 Control = VersionEntry | VerificationEntry | Tick
 """Every kind of ``ControlEntry``."""
 

@@ -96,6 +96,12 @@ class _Migration:
         if problem := applier.activation_problem(version):
             return f"the cluster would refuse the activation: {problem}"
         self._apply(ActivateMachine(version, applier.membership.version if applier.membership else 1))
+        failure = self.run_steps(version)
+        return failure or ("" if applier.versions.machine == version else f"version {version} did not take effect")
+
+    def run_steps(self, version: int) -> str:
+        """Run the unfinished migration to ``version``, or its abort, to the end. Return why it failed, or ""."""
+        applier = self._replay.applier
         while (progress := applier.versions.migration) is not None:
             if progress.error:
                 return f"step {progress.steps + 1:,} of the migration to version {version} failed: {progress.error}"
@@ -106,7 +112,7 @@ class _Migration:
             unmoved = replace(before, migration=replace(progress, steps=progress.steps + 1))
             if applier.versions == unmoved and not self._has_written:
                 return f"the migration never ends: a step writes nothing and returns its cursor {progress.cursor!r}"
-        return "" if applier.versions.machine == version else f"version {version} did not take effect"
+        return ""
 
     def _apply(self, entry: msgspec.Struct) -> None:
         applier = self._replay.applier
@@ -138,8 +144,9 @@ def rehearse_activation(
     versions, earlier_violations = replay.applier.versions, _violations(replay)
     migration = _Migration(replay, store, StoredValues(machine), on_step)
     began_s = time.monotonic()
-    failure = migration.activate(versions.newest_machine) if versions.migration is not None else ""
-    if not failure and versions.newest_machine < version:
+    finish = migration.run_steps if versions.is_aborting else migration.activate
+    failure = finish(versions.newest_machine) if versions.migration is not None else ""
+    if not failure and replay.applier.versions.machine < version:
         failure = migration.activate(version)
     seconds = time.monotonic() - began_s
     with closing(Reader(store)) as view:

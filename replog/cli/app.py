@@ -87,7 +87,8 @@ _RECOVER_COMMANDS = (
 _UPGRADE_COMMANDS = (
     ("status", "cluster.upgrade:status", "Show the versions in force and those of each member."),
     ("finalize", "cluster.upgrade:finalize", "Finish an upgrade of replog, which ends rollback."),
-    ("activate", "cluster.upgrade:activate", "Put a version of the state machine in force."),
+    ("activate", "cluster.activation:activate", "Put a version of the state machine in force."),
+    ("abort", "cluster.activation:abort", "Give up an activation that has not taken effect."),
     ("proceed", "cluster.upgrade:proceed", "Go on after a deploy without a member that cannot return."),
     ("rehearse", "data.rehearse:rehearse", "Replay real history with new code and compare the results."),
 )

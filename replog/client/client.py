@@ -483,16 +483,19 @@ class Client(AsyncCalls):
     async def activate_version(self, version: int, *, timeout: float = 30.0) -> UpgradeResult:  # noqa: ASYNC109
         """Put a version of the state machine in force, and wait for its migration. This cannot be undone.
 
+        A service first tries the version on every row, index entry and pending timer. If that finds a problem, the old
+        version stays in force. Repair the rows and call this again, or run ``replog upgrade abort``.
+
         If the version is already in force, the call does nothing, except that it resumes a paused migration.
 
         Args:
             version: A version that the state machine's class declares on every member except witnesses.
             timeout: Seconds for the whole call. A migration that takes longer continues, as the result reports. A
-                service builds its indexes before the version takes effect, and each step of that restarts the timeout.
+                service prepares the version before it takes effect, and each step of that restarts the timeout.
 
         Raises:
-            Refused: A member lacks the version or is not connected to the leader, a newer version is in force, or a
-                step of the migration failed. The message says which.
+            Refused: A member lacks the version or is not connected to the leader, a newer version is in force, the
+                version cannot use a row or timer, or a step of the migration failed. The message says which.
             OutcomeUnknown: The change was requested, but was not in force in time. Repeating the call is safe.
             Unavailable: No leader was reached in time. Nothing was changed.
         """

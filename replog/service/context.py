@@ -24,7 +24,7 @@ class Frame(msgspec.Struct, gc=False):
         state: The state. In a command or migration step it is a ``StagedState``, which ``staged`` returns.
         version: The active version of the service.
         time_ms: Log time, or None in a query.
-        upcoming: The ``UpcomingIndexes`` that writes must also maintain, while the next version is being prepared.
+        upcoming: The preparation of the next version, which must see each write (``running_preparation``), or None.
         caller: The version of the calling client's class, or 0 if it has none.
         is_timer: Whether a timer runs the command, whose arguments are then stored data.
         loans: The mutable rows that the command has read or assigned, by stored key. See ``row_loans``.

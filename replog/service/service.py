@@ -36,7 +36,7 @@ from .versions import caller_version_check
 from .versions import migration as row_migration
 from .versions.converted_methods import add_converted_methods
 from .versions.lost_field_check import check_lost_fields
-from .versions.upcoming_indexes import upcoming_indexes
+from .versions.preparation import Preparation, abort_step, running_preparation
 
 _P = ParamSpec("_P")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -242,8 +242,12 @@ class Service(Scheduling, HookedMachine):
     def migrate_step(self, state: StagedState, migration: Migration) -> bytes | None:  # type: ignore[override]
         """Rewrite some rows and index entries for a new version. replog calls this; do not override it."""
         layout = self._replog_layout
-        upcoming = upcoming_indexes(layout, state.versions)
+        upcoming = running_preparation(layout, state.versions)
         with entered(Frame(layout.at(migration.version), state, migration.version, migration.time_ms)) as frame:
+            if state.versions.is_aborting:
+                return abort_step(frame, layout, migration.from_version, migration.cursor)
+            if isinstance(upcoming, Preparation):
+                return upcoming.step(frame, migration.cursor)
             if upcoming is not None:
                 cursor = row_migration.preparation_step(frame, upcoming, migration.cursor)
                 old, new = migration.from_version, migration.version
@@ -333,7 +337,7 @@ def _dispatch(
         if caller <= layout.version or caller in last_calls_ms or len(last_calls_ms) < CLIENT_VERSIONS_MAX:
             last_calls_ms[caller] = time_ms or time_ns() // 1_000_000  # log time, so a replayed command is not recent
     if version != layout.version or (method := layout.simple_methods.get(request.method)) is None:
-        upcoming = upcoming_indexes(layout, state.versions)
+        upcoming = running_preparation(layout, state.versions)
         method, layout = _method_for(layout, request, state, version, is_timer), layout.at(version)
         service = _instance(service, layout)
     state.method = method.name
@@ -351,6 +355,8 @@ def _dispatch(
             check_loans(frame)
         if (request.fields != method.optional_fields or method.until) and not is_timer:
             check_lost_fields(frame, method, request)
+        if upcoming is not None and time_ms is not None and isinstance(upcoming, Preparation):
+            upcoming.follow_timers(frame)
         return reply
     except Rejected as rejection:
         if is_timer and state.versions.cluster >= CLUSTER_VERSION_11:
@@ -366,7 +372,7 @@ def _dispatch(
 
 def _repair(layout: Layout, state: StagedState, command: Command) -> bytes:
     version, state.method = command.version, REPAIR_METHOD
-    upcoming = upcoming_indexes(layout, state.versions)
+    upcoming = running_preparation(layout, state.versions)
     with entered(Frame(layout.at(version), state, version, command.time_ms, upcoming)) as frame:
         return apply_repair(ServiceRepairer(frame), state, command)
 

@@ -176,7 +176,9 @@ class NodeVersions:
         is_refuted: Whether the node answers nothing until a snapshot has replaced its state.
         needed_code: The fingerprint of the code whose revealed results this node's code does not reproduce, if known.
         awaited_members: The absent members that this leader waits for, because they may have revealed results.
-        activating_version: The version that takes effect once the migration has built its indexes, or None.
+        activating_version: The version that takes effect once its preparation has ended, or None.
+        activation_phase: What the cluster does for that version: ``preparing``, ``dry_run``, ``passed`` (a dry run has
+            found no problem) or ``aborting``. Empty if no version is being activated.
         client_versions: For each version of a service's class that has called since the node started, the seconds since
             its last call. A node sees every command, and the queries that it answers.
     """
@@ -205,6 +207,7 @@ class NodeVersions:
     awaited_members: tuple[str, ...] = ()
     activating_version: int | None = None
     client_versions: dict[int, float] = attrs.field(factory=dict, eq=False)
+    activation_phase: str = ""
 
 
 @attrs.frozen(kw_only=True)

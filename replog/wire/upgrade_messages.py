@@ -16,17 +16,34 @@ from replog.paxos.ballot import NodeId
 from .version_negotiation import Version
 
 
+class UpgradeAction(enum.StrEnum):
+    """What an ``UpgradeRequest`` asks for.
+
+    A node below wire version 5 ignores the action and would activate the version, so it must get only ``ACTIVATE``.
+    """
+
+    ACTIVATE = "activate"
+    DRY_RUN = "dry_run"
+    """Run the preparation of the version, and stop before the version takes effect."""
+    ABORT = "abort"
+    """Undo the preparation that is running or has stopped, whichever version it is for."""
+
+
 class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=70):
     """Asks the leader to put a version in force. Other nodes reply with ``NotLeader``.
 
     Attributes:
         machine_version: The state machine version to activate, or 0 for the leader's newest cluster version.
         resume_after: Resume a paused migration if exactly this many of its steps have failed.
+        aborts: The ``aborts`` of the reply that accepted this request first. The leader refuses the request if another
+            operator has aborted the activation since. Otherwise the next repetition would start it again.
     """
 
     request: int
     machine_version: Version = 0
     resume_after: Version = 0
+    action: UpgradeAction = UpgradeAction.ACTIVATE
+    aborts: Version | None = None
 
 
 class ProceedRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=73):
@@ -47,6 +64,8 @@ class UpgradeState(enum.StrEnum):
     """The version is in force, and its rows are being migrated."""
     PAUSED = "paused"
     """A step of the version's migration has failed."""
+    PASSED = "passed"
+    """A dry run has found no problem. Only a request for a dry run gets this reply."""
     DONE = "done"
     UNREACHED = "unreached"
     """The request is refused because a member is not connected to the leader."""
@@ -60,6 +79,7 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
         reason: Why the request is not done, and what to do.
         cluster_version, machine_version: The versions in force.
         failures: How many steps of the unfinished migration have failed.
+        aborts: How many activations have been aborted in this cluster.
     """
 
     request: int
@@ -68,3 +88,4 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     cluster_version: Version = 0
     machine_version: Version = 0
     failures: Version = 0
+    aborts: Version = 0

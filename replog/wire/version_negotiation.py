@@ -25,7 +25,9 @@ WIRE_VERSION_3: Final = 3
 """Adds the message kinds of release 0.2."""
 WIRE_VERSION_4: Final = 4
 """Adds the message kinds of release 0.3."""
-NEWEST_WIRE_VERSION: Final = WIRE_VERSION_4
+WIRE_VERSION_5: Final = 5
+"""Adds ``UpgradeRequest.action``, in release 0.4."""
+NEWEST_WIRE_VERSION: Final = WIRE_VERSION_5
 
 TEXT_CHARACTERS_MAX: Final = 200
 Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
@@ -48,6 +50,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
         machine: The state machine's class as ``module:Class``. Empty if it is unknown or the node is a witness.
         machine_min, machine_max: The range of versions that the state machine declares.
         oldest_machine: The oldest machine version that the node's state still needs (``Versions.oldest_machine``).
+        durable_aborts: The number of aborted activations that the node's state on disk has passed.
     """
 
     release: Text = "0.1.0"
@@ -63,6 +66,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
     machine_min: Version = 1
     machine_max: Version = 1
     oldest_machine: Version = 1
+    durable_aborts: Version = 0
 
     @property
     def required_version(self) -> int:

@@ -5,9 +5,12 @@
     PrepareCluster     marks this node's state so that older releases refuse to open it      no
     ActivateCluster    raises the cluster version                                            yes
     ActivateMachine    raises the machine version and starts a migration, or resumes one     yes
+    BeginActivation    the same from cluster version 12 on, optionally as a dry run          yes
+    AbortActivation    makes the following steps undo a preparation                          yes
     MigrateStep        runs the next step of the migration                                   yes
 
-If the migration begins with a preparation, the last step of that raises the machine version.
+If the migration begins with a preparation, the last step of that raises the machine version. That step is the point of
+no return. A dry run stops instead, and the last step of an abort ends the migration with the old version in force.
 
 ``PrepareCluster`` may reach a node of an older release, which skips it. It therefore changes no replicated state. A
 leader proposes ``ActivateCluster`` only after every member has reported a durable mark (``node.deploys.upgrades``).
@@ -28,8 +31,10 @@ from replog.apply.execution.command_loop import CommandLoop, SlotRun
 from replog.apply.execution.state_access import Reader
 from replog.apply.machine_hooks import hooks_of
 from replog.apply.submission_format import (
+    AbortActivation,
     ActivateCluster,
     ActivateMachine,
+    BeginActivation,
     FoundCluster,
     MalformedSubmission,
     MigrateStep,
@@ -47,6 +52,7 @@ from .versions import (
     BASE_CLUSTER_VERSION,
     CLUSTER_VERSION_10,
     CLUSTER_VERSION_11,
+    CLUSTER_VERSION_12,
     NEWEST_CLUSTER_VERSION,
     VERSIONS_KEY,
     LocalVersions,
@@ -80,9 +86,10 @@ class VersionGate:
         self._machine, self._store, self._loop = machine, store, loop
         self._hooks = hooks_of(machine)
         name = f"{machine.__class__.__module__}:{machine.__class__.__qualname__}"
-        self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, stored_version)
         self.versions = read_versions(store)
-        self._flushing_version = stored_version
+        self._flushing = stored_version, self.versions.aborts
+        """What ``local.durable`` and ``local.durable_aborts`` become when the running flush ends."""
+        self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, *self._flushing)
         loop.state.follow(self.versions)
 
     def check(self, slot: Slot, versions: Versions) -> None:
@@ -132,9 +139,20 @@ class VersionGate:
             case ActivateMachine():
                 # The leader checked the members of that membership only.
                 after = self._activated(entry.version) if entry.membership_version == membership_version else before
+            case BeginActivation() | AbortActivation() if (
+                before.cluster < CLUSTER_VERSION_12 or entry.aborts != before.aborts
+            ):
+                return
+            case BeginActivation():
+                is_checked = entry.membership_version == membership_version
+                after = self._activated(entry.version, is_dry_run=entry.is_dry_run) if is_checked else before
+            case AbortActivation(version):
+                after = _aborted(before, version)
             case MigrateStep(version, step):
                 progress = before.migration
-                if progress is None or progress.error or (version, step) != (before.newest_machine, progress.steps):
+                if progress is None or progress.is_stopped:
+                    return
+                if (version, step) != (before.newest_machine, progress.steps):
                     return
                 reply, has_failed = yield from self._loop.run_without_session(self._run_step, b"", run, time_ms)
                 after = _after_step(before, progress, reply, has_failed=has_failed)
@@ -147,6 +165,8 @@ class VersionGate:
             position: tuple[int | bytes, ...]
             position = () if progress is None else (progress.steps, progress.cursor, bool(progress.error))
             position += (after.newest_machine,) if after.is_preparing else ()
+            if after.activation_phase not in ("", "preparing") or after.aborts:
+                position += (after.activation_phase.encode(), after.aborts)
             run.digest.note(FoundCluster.__struct_config__.tag, after.cluster, after.machine, *position)
 
     def apply_as_witness(self, slot: Slot, submissions: list[bytes]) -> None:
@@ -168,23 +188,30 @@ class VersionGate:
         if self.local.prepared < version <= NEWEST_CLUSTER_VERSION:
             self.local = replace(self.local, prepared=version)
 
-    def _activated(self, version: int) -> Versions:
+    def _activated(self, version: int, *, is_dry_run: bool = False) -> Versions:
         """Return the versions that are in force after a request to switch the state machine to ``version``.
 
         A newer version starts a data migration. During a migration, a request for the same version resumes it after a
-        failure. Any other request changes nothing.
+        failure, or turns a dry run into an activation. Any other request changes nothing.
         """
         versions, progress = self.versions, self.versions.migration
+        if is_dry_run and (version <= versions.machine or not self._hooks.is_service):
+            return versions
         if progress is not None:
-            if version != versions.newest_machine or not progress.error:
+            is_due = progress.is_stopped or (progress.is_dry_run and not is_dry_run)
+            if version != versions.newest_machine or progress.is_aborting or not is_due:
                 return versions
             # Corrected code may prepare other data, so a preparation starts again.
             cursor = b"" if versions.is_preparing else progress.cursor
-            return replace(versions, migration=replace(progress, error="", cursor=cursor))
+            resumed = replace(progress, error="", cursor=cursor, is_dry_run=is_dry_run, has_passed=False)
+            return replace(versions, migration=resumed)
         if versions.cluster < CLUSTER_VERSION_10 or version <= versions.machine:
             return versions
         if versions.cluster >= CLUSTER_VERSION_11 and self.activation_problem(version):
             return versions  # the state has changed since the leader checked it
+        if versions.cluster >= CLUSTER_VERSION_12 and self._hooks.is_service:
+            prepared = MigrationProgress(versions.machine, prepared_for=version, is_dry_run=is_dry_run)
+            return replace(versions, migration=prepared)
         if versions.cluster >= CLUSTER_VERSION_11 and self._hooks.needs_preparation(versions.machine, version):
             return replace(versions, migration=MigrationProgress(versions.machine, prepared_for=version))
         return replace(versions, machine=version, migration=MigrationProgress(versions.machine))
@@ -214,11 +241,22 @@ class VersionGate:
     # --- flush ---
 
     def on_flush_begun(self) -> None:
-        self._flushing_version = self.local.prepared
+        self._flushing = self.local.prepared, self.versions.aborts
 
     def on_flush_ended(self) -> None:
-        if self._flushing_version != self.local.durable:
-            self.local = replace(self.local, durable=self._flushing_version)
+        version, aborts = self._flushing
+        if (version, aborts) != (self.local.durable, self.local.durable_aborts):
+            self.local = replace(self.local, durable=version, durable_aborts=aborts)
+
+
+def _aborted(versions: Versions, version: int) -> Versions:
+    """Return the versions after a request to abort the activation of ``version``. It also resumes a paused abort."""
+    progress = versions.migration
+    if progress is None or not versions.is_preparing or version != versions.newest_machine:
+        return versions
+    if progress.is_aborting:
+        return replace(versions, migration=replace(progress, error=""))
+    return replace(versions, migration=replace(progress, cursor=b"", error="", has_passed=False, is_aborting=True))
 
 
 def _after_step(versions: Versions, progress: MigrationProgress, reply: bytes, *, has_failed: bool) -> Versions:
@@ -227,6 +265,10 @@ def _after_step(versions: Versions, progress: MigrationProgress, reply: bytes, *
         return replace(versions, migration=replace(progress, error=error, failures=progress.failures + 1))
     if reply != _DONE:
         return replace(versions, migration=replace(progress, steps=progress.steps + 1, cursor=reply[len(_MORE) :]))
+    if progress.is_aborting:
+        return replace(versions, migration=None, aborts=versions.aborts + 1)
+    if progress.is_dry_run:
+        return replace(versions, migration=replace(progress, has_passed=True, failures=progress.failures + 1))
     rest = replace(progress, steps=progress.steps + 1, cursor=b"") if versions.is_preparing else None
     return replace(versions, machine=versions.newest_machine, migration=rest)
 

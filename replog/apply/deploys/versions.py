@@ -23,7 +23,7 @@ CLUSTER_VERSION_11: Final = 11
 """Adds the changed results of release 0.3. After a deploy, a leader also waits for each member that may have sent
 replies which the new code has not reproduced yet."""
 CLUSTER_VERSION_12: Final = 12
-"""Adds the changed results of release 0.4."""
+"""Adds the changed results of release 0.4. A preparation covers all data of a service, and can be aborted."""
 NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_12
 """Add a version whenever a change could make the same slot produce a different state or reply."""
 
@@ -41,14 +41,18 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
 
     The new version normally takes effect at once, and the steps follow. From cluster version 11, a state machine can
     ask for a *preparation*: steps that run while the old version is still in force. A service builds its indexes then.
+    From cluster version 12, it also tries the new version on all its data, and an operator can abort the preparation.
 
     Attributes:
         from_version: The machine version before the activation.
         steps: The number of steps that have succeeded.
         cursor: What the last step returned. Empty before the first step.
         error: Why the last step failed, which pauses the migration. The text may differ between replicas.
-        failures: The number of steps that have failed.
+        failures: How often the migration has stopped: after a step that failed, or at the end of a dry run.
         prepared_for: The new version if the migration begins with a preparation, otherwise 0.
+        is_dry_run: Whether the old version stays in force at the end of the preparation.
+        has_passed: Whether a dry run has ended without a problem. It then waits to be aborted or started again.
+        is_aborting: Whether the steps now delete what the preparation has written.
     """
 
     from_version: int
@@ -57,6 +61,14 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
     error: str = ""
     failures: int = 0
     prepared_for: int = 0
+    is_dry_run: bool = False
+    has_passed: bool = False
+    is_aborting: bool = False
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether no step runs until an operator resumes or aborts the migration."""
+        return bool(self.error) or self.has_passed
 
 
 class Versions(msgspec.Struct, array_like=True, frozen=True):
@@ -65,6 +77,8 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     cluster: int = BASE_CLUSTER_VERSION
     machine: int = 1
     migration: MigrationProgress | None = None
+    aborts: int = 0
+    """The number of activations whose abort has finished."""
 
     @property
     def oldest_machine(self) -> int:
@@ -81,6 +95,20 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
         """Whether a version was activated, and takes effect when its preparation ends."""
         return self.newest_machine > self.machine
 
+    @property
+    def is_aborting(self) -> bool:
+        """Whether a preparation is being undone. ``is_preparing`` stays true until that has finished."""
+        return self.migration is not None and self.migration.is_aborting
+
+    @property
+    def activation_phase(self) -> str:
+        """What the cluster does for a version that is not in force yet, as ``replog upgrade status`` shows it."""
+        if self.migration is None or not self.is_preparing:
+            return ""
+        if self.migration.is_aborting:
+            return "aborting"
+        return "passed" if self.migration.has_passed else "dry_run" if self.migration.is_dry_run else "preparing"
+
 
 class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
     """What one node's code and data directory support. It is not replicated.
@@ -91,6 +119,7 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
         founding: The cluster version at which this node founds a cluster whose log is empty.
         prepared: The cluster version that the next flush stores. Releases that lack it refuse to open the state.
         durable: The value of ``prepared`` in the last completed flush.
+        durable_aborts: The value of ``Versions.aborts`` in the last completed flush.
     """
 
     machine: str = ""
@@ -99,6 +128,7 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
     founding: int = BASE_CLUSTER_VERSION
     prepared: int = BASE_CLUSTER_VERSION
     durable: int = BASE_CLUSTER_VERSION
+    durable_aborts: int = 0
 
 
 def read_versions(store: Records) -> Versions:
@@ -118,9 +148,10 @@ def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> 
     stop = "The node stops before that slot and loses nothing."
     if (newest := versions.newest_machine) > local.machine_max:
         phase = "being activated" if versions.is_preparing else "in force"
+        after_abort = " If the activation is aborted, the node can go back to this code once it has passed the abort."
         return UnsupportedVersion(
             f"this node's code is too old: {has}, but version {newest} is {phase} at slot {slot:,}. {stop} "
-            f"Start it with code that has version {newest}."
+            f"Start it with code that has version {newest}.{after_abort if versions.is_preparing else ''}"
         )
     needed = versions.oldest_machine
     fact = f"version {needed} is in force"

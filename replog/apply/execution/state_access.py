@@ -149,8 +149,12 @@ class Reader:
 
     def timer_payloads(self, prefix: bytes) -> Iterator[bytes]:
         """Iterate over the payloads of the pending timers whose names start with ``prefix``. For library code only."""
+        return (payload for _, payload in self.scan_timers(prefix, b""))
+
+    def scan_timers(self, prefix: bytes, start: bytes) -> Rows:
+        """Iterate over the names and payloads of those timers, from the name ``start`` on. For library code only."""
         try:
-            yield from (timer.payload for timer in scan_timers(self._store, prefix))
+            yield from ((timer.name, timer.payload) for timer in scan_timers(self._store, prefix, start))
         except StorageError as error:
             self._remember(error)
             raise

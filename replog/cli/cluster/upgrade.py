@@ -1,19 +1,24 @@
-"""``replog upgrade status``, ``finalize``, ``activate`` and ``proceed``: show and change what is in force."""
+"""``replog upgrade status``, ``finalize`` and ``proceed``: show and change what is in force."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 from cyclopts import Parameter
 
 from replog.cli_kit.console import shown
-from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import done, new_table, note, print_json, print_table, print_text
-from replog.errors import ConfigError
 
 if TYPE_CHECKING:
-    from replog.client.admin.upgrade import MemberVersions, UpgradeResult, UpgradeStatus
+    from replog.client.admin.upgrade import MemberVersions, UpgradeStatus
+
+_PHASES: Final = {
+    "dry_run": "is being tried in a dry run",
+    "passed": "has passed a dry run",
+    "aborting": "is being aborted",
+}
 
 
 def status(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 2.0, json: AsJson = False) -> None:
@@ -40,10 +45,11 @@ def _print_status(found: UpgradeStatus) -> None:
 
     print_text(f"in force: cluster version {found.cluster_version}, state machine version {found.machine_version}")
     if found.activating_version:
-        print_text(f"activating: version {found.activating_version} takes effect when its indexes are built")
+        phase = _PHASES.get(found.activation_phase, "takes effect when its preparation has ended")
+        print_text(f"activating: version {found.activating_version} {phase}")
     if found.migration_error:
         print_text(f"migration: paused after {found.migration_steps:,} steps: {shown(found.migration_error)}")
-    elif found.is_migrating:
+    elif found.is_migrating and found.activation_phase != "passed":
         print_text(f"migration: running, {found.migration_steps:,} steps done")
     if found.code_in_force:
         guard = "; replies are guarded" if found.is_guarded else ""
@@ -88,47 +94,17 @@ def finalize(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 30.0, j
 
     Example: `replog upgrade finalize --endpoints 10.0.0.1:7101`
     """
-    result = _request(endpoints, 0, timeout)
+    import trio
+
+    from replog.client.admin.upgrade import request_upgrade
+
+    result = trio.run(partial(request_upgrade, endpoints, 0, timeout_s=timeout))
     with done():
         if json:
             print_json(result)
         else:
-            print_text(_in_force(f"cluster version {result.cluster_version}", result))
-
-
-def activate(
-    version: Annotated[WholeNumber, Parameter(metavar="VERSION")],
-    /,
-    *,
-    endpoints: Endpoints = DEV_ENDPOINTS,
-    timeout: Timeout = 30.0,
-    json: AsJson = False,
-) -> None:
-    """Put a version of the state machine in force, and wait for its migration. This cannot be undone.
-
-    Every member except witnesses must be running code that has the version. If the version is already in force, nothing
-    happens, except that a paused migration is resumed. A migration that outlasts the timeout continues by itself.
-    A service builds its indexes before the version takes effect, and the command waits as long as that makes progress.
-
-    Example: `replog upgrade activate 2 --endpoints 10.0.0.1:7101`
-
-    Args:
-        version: A version in the range that the state machine's class declares.
-    """
-    from replog.client.admin.upgrade import version_checked
-
-    try:
-        version_checked(version)
-    except ValueError as error:
-        raise ConfigError(f"{error}.") from None
-    result = _request(endpoints, version, timeout)
-    with done():
-        if json:
-            print_json(result)
-            return
-        print_text(_in_force(f"state machine version {result.machine_version}", result))
-        if result.is_migrating:
-            note(("next:", "bold"), "  rows are still being migrated; `replog upgrade status` shows the progress")
+            state = "is now in force" if result.has_changed else "is already in force; nothing was changed"
+            print_text(f"cluster version {result.cluster_version} {state}")
 
 
 def proceed(
@@ -164,15 +140,3 @@ def proceed(
         else:
             print_text(f"the cluster has gone on without {', '.join(names)}")
             note(("next:", "bold"), "  the log event `slots_unverified` names the slots whose replies may be false")
-
-
-def _request(endpoints: tuple[str, ...], machine_version: int, timeout_s: float) -> UpgradeResult:
-    import trio
-
-    from replog.client.admin.upgrade import request_upgrade
-
-    return trio.run(partial(request_upgrade, endpoints, machine_version, timeout_s=timeout_s))
-
-
-def _in_force(what: str, result: UpgradeResult) -> str:
-    return f"{what} is now in force" if result.has_changed else f"{what} is already in force; nothing was changed"

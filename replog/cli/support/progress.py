@@ -33,6 +33,12 @@ def count_progress(what: str) -> Callable[[int], None]:
     return lambda count: note(f"{what}: {count:,}") if is_due() else None
 
 
+def text_progress() -> Callable[[str], None]:
+    """Return a progress callback that takes a line of text, and prints one such line now and then."""
+    is_due = _every(_LINE_EVERY_S)
+    return lambda text: note(text) if is_due() else None
+
+
 def _lines(what: str) -> Callable[[int, int], None]:
     is_due = _every(_LINE_EVERY_S)
     return lambda done, total: note(f"{what}: {done / _MIB:,.0f} of {total / _MIB:,.0f} MiB") if is_due() else None

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
 import anyio
 import attrs
+from msgspec.structs import replace
 
-from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, describe_range
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, NEWEST_CLUSTER_VERSION, describe_range
 from replog.errors import NotAllowed, OutcomeUnknown, Refused, Unavailable
 from replog.net.rpc import RpcResult, ask
 from replog.net.tls.credentials import Credentials, TlsChoice, read_once
@@ -18,8 +19,8 @@ from replog.paxos.ballot import NodeId, node_name
 from replog.state_machine import VERSION_MAX
 from replog.wire.client_messages import NOT_ALLOWED, NotLeader
 from replog.wire.status import NodeVersions
-from replog.wire.upgrade_messages import ProceedRequest, UpgradeAnswer, UpgradeRequest, UpgradeState
-from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSION_4
+from replog.wire.upgrade_messages import ProceedRequest, UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSION_4, WIRE_VERSION_5
 
 from .cluster_report import ClusterReport
 from .deploy_advice import code_advice
@@ -66,7 +67,9 @@ class UpgradeStatus:
         code_in_force: The code fingerprint in force.
         is_guarded: Whether replies wait until a quorum has computed the same result.
         next_steps: Advice for the operator; empty if no action is needed.
-        activating_version: The version that takes effect once the migration has built its indexes, or None.
+        activating_version: The version that takes effect once its preparation has ended, or None.
+        activation_phase: What the cluster does for that version: ``preparing``, ``dry_run``, ``passed`` (a dry run has
+            found no problem) or ``aborting``. Empty if no version is being activated.
         client_versions: For each version of a service's class that clients have called with, the seconds since its last
             call. It covers the members that answered, since each of them started. Watches do not count.
     """
@@ -84,6 +87,7 @@ class UpgradeStatus:
     is_guarded: bool = False
     activating_version: int | None = None
     client_versions: dict[int, float] = attrs.field(factory=dict, eq=False)
+    activation_phase: str = ""
 
 
 @attrs.frozen(kw_only=True)
@@ -141,6 +145,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         code_in_force=newest.code_in_force,
         is_guarded=newest.is_guarded,
         activating_version=newest.activating_version,
+        activation_phase=newest.activation_phase,
         client_versions=_last_calls([versions for _, versions in answered]),
     )
     return attrs.evolve(status, next_steps=tuple(code_advice(rows) or _next_steps(status, full)))
@@ -168,7 +173,15 @@ def _next_steps(status: UpgradeStatus, full: Sequence[MemberVersions]) -> Iterat
             yield "finalizing was interrupted, and nodes cannot be rolled back; run `replog upgrade finalize` again."
         else:
             yield "when you no longer need to roll replog back, run `replog upgrade finalize`."
-    if status.migration_error:
+    can_abort = status.activating_version and status.cluster_version >= CLUSTER_VERSION_12
+    if status.activation_phase == "aborting":
+        yield "run `replog upgrade abort`, which returns when the old code can run again."
+    elif status.activation_phase == "passed":
+        yield f"run `replog upgrade activate {status.activating_version}`, or end the dry run: `replog upgrade abort`."
+    elif status.migration_error and can_abort:
+        again = f"run `replog upgrade activate {status.activating_version}` again"
+        yield f"repair the data or deploy corrected code, and {again}; or run `replog upgrade abort`."
+    elif status.migration_error:
         version = status.activating_version or status.machine_version
         yield f"deploy a corrected migrate_step, then run `replog upgrade activate {version}` again."
     elif newest_machine > status.machine_version and not status.is_migrating:
@@ -225,6 +238,22 @@ def version_checked(version: int) -> int:
     return version
 
 
+def version_to_activate(status: UpgradeStatus) -> int:
+    """Return the newest state machine version that every member has.
+
+    If that version is in force and some members have a newer one, return the newer one. The leader's refusal then names
+    a member that lacks it, so that an unfinished rollout does not look like a success.
+    """
+    available = status.machine_version_available or status.machine_version
+    if available > status.machine_version or (status.is_migrating and not status.activating_version):
+        return available
+    with_code = [one.versions for one in status.members if one.versions and one.versions.machine]
+    if status.machine_version_available is None and all(one.machine_max <= available for one in with_code):
+        absent = ", ".join(one.node for one in status.members if one.versions is None)
+        raise Refused(f"cannot tell which versions {absent} has; start every member, or name the version.")
+    return max([available, *(one.machine_max for one in with_code)])
+
+
 async def request_upgrade(
     endpoints: Sequence[str],
     machine_version: int,
@@ -232,15 +261,17 @@ async def request_upgrade(
     timeout_s: float,
     tls: TlsChoice | Credentials = None,
     cluster: bytes = b"",
+    on_progress: Callable[[str], None] | None = None,
 ) -> UpgradeResult:
     """Repeat an ``UpgradeRequest`` at the current leader until the version is in force and its rows are migrated.
 
-    A service builds its indexes before the version takes effect. Each step of that starts the timeout again, so that a
-    caller who waits for the version does not need to know the size of the tables.
+    A service prepares the version before it takes effect. Each step of that starts the timeout again, so that a caller
+    who waits for the version does not need to know the size of the tables.
 
     Args:
         machine_version: The state machine version to activate, or 0 to finalize the cluster version.
         cluster: The expected cluster id. Empty accepts the cluster of the first node that answers.
+        on_progress: Receives the leader's description of the work, about ten times a second.
 
     Raises:
         Refused: A member lacks the version or is not connected, or a step of the migration failed.
@@ -250,23 +281,75 @@ async def request_upgrade(
     """
     what = f"activate state machine version {machine_version}" if machine_version else "finalize the upgrade"
     leader = _LeaderFinder(endpoints, read_once(tls), cluster)
-    deadline_s = anyio.current_time() + timeout_s
+    answer, has_changed = await _repeat(leader, UpgradeRequest(1, machine_version), what, timeout_s, on_progress)
+    if answer.state is UpgradeState.PAUSED:
+        raise Refused(answer.reason)
+    if not (machine_version or has_changed) and answer.cluster_version < NEWEST_CLUSTER_VERSION:
+        _refuse_mixed_releases(await ask_upgrade_status(endpoints, timeout_s=_ANSWER_TIMEOUT_S, tls=tls))
+    return _result(answer, has_changed=has_changed)
+
+
+async def request_dry_run(
+    endpoints: Sequence[str], version: int, *, timeout_s: float, on_progress: Callable[[str], None] | None = None
+) -> tuple[str, UpgradeResult]:
+    """Run the preparation of a service's version, and abort it. Raises as ``request_upgrade`` does.
+
+    Returns:
+        The problem that the preparation has found, or "", and the result of the abort.
+    """
+    leader = _LeaderFinder(endpoints, read_once(None), b"", WIRE_VERSION_5)
+    request = UpgradeRequest(1, version, action=UpgradeAction.DRY_RUN)
+    tried, _ = await _repeat(leader, request, f"try state machine version {version}", timeout_s, on_progress)
+    request = UpgradeRequest(1, action=UpgradeAction.ABORT, aborts=tried.aborts)
+    aborted, _ = await _repeat(leader, request, "finish the abort of the dry run", timeout_s, on_progress)
+    return tried.reason, _result(aborted, has_changed=True)
+
+
+async def request_abort(
+    endpoints: Sequence[str], *, timeout_s: float, on_progress: Callable[[str], None] | None = None
+) -> UpgradeResult:
+    """Abort the unfinished preparation, and wait until every member has flushed that. Raises as ``request_upgrade``."""
+    leader = _LeaderFinder(endpoints, read_once(None), b"", WIRE_VERSION_5)
+    request = UpgradeRequest(1, action=UpgradeAction.ABORT)
+    answer, has_changed = await _repeat(leader, request, "finish the abort of the activation", timeout_s, on_progress)
+    return _result(answer, has_changed=has_changed)
+
+
+async def _repeat(
+    leader: _LeaderFinder,
+    request: UpgradeRequest,
+    what: str,
+    timeout_s: float,
+    on_progress: Callable[[str], None] | None,
+) -> tuple[UpgradeAnswer, bool]:
+    """Repeat a request until its answer is final. Return that answer, and whether the leader had work to do for it.
+
+    A migration that had stopped before the first request is resumed once. ``what`` completes "cannot ..." in an error.
+    """
+    deadline_s, is_abort = anyio.current_time() + timeout_s, request.action is UpgradeAction.ABORT
+    first: UpgradeAnswer | None = None  # the first answer that said PROPOSED
     last: UpgradeAnswer | None = None
-    has_changed, resume_after, unreached_since_s = False, 0, None
+    unreached_since_s = None
     while True:
-        answer = await leader.ask(UpgradeRequest(1, machine_version, resume_after), deadline_s)
+        answer = await leader.ask(request, deadline_s)
         state, now_s = answer and answer.state, anyio.current_time()
-        if machine_version and answer and last and state is last.state is UpgradeState.PROPOSED and answer != last:
+        is_advancing = answer and last and state is last.state is UpgradeState.PROPOSED and answer != last
+        if is_advancing and (request.machine_version or is_abort):
             deadline_s = now_s + timeout_s
-        last, has_changed = answer or last, has_changed or state is UpgradeState.PROPOSED
+        last = answer or last
+        if answer is not None and state is UpgradeState.PROPOSED and first is None:
+            first, request = (
+                answer,
+                replace(request, aborts=answer.aborts if request.aborts is None else request.aborts),
+            )
         if answer is not None and state is UpgradeState.DONE:
-            if not (machine_version or has_changed) and answer.cluster_version < NEWEST_CLUSTER_VERSION:
-                _refuse_mixed_releases(await ask_upgrade_status(endpoints, timeout_s=_ANSWER_TIMEOUT_S, tls=tls))
-            return _result(answer, has_changed=has_changed)
-        if answer is not None and state is UpgradeState.PAUSED:
-            if has_changed or resume_after:
-                raise Refused(answer.reason)
-            resume_after = answer.failures
+            if is_abort and first is not None and answer.machine_version != first.machine_version:
+                raise Refused(f"cannot {what}: version {answer.machine_version} has taken effect meanwhile.")
+            return answer, first is not None
+        if answer is not None and state in (UpgradeState.PAUSED, UpgradeState.PASSED):
+            if first is not None or request.resume_after:
+                return answer, True
+            request = replace(request, resume_after=answer.failures)
             continue
         is_unreached = state is UpgradeState.UNREACHED or (answer is None and bool(leader.old_release))
         unreached_since_s = (now_s if unreached_since_s is None else unreached_since_s) if is_unreached else None
@@ -275,11 +358,13 @@ async def request_upgrade(
             raise Refused(f"cannot {what}: {answer.reason if answer else leader.old_release}.")
         if now_s >= deadline_s:
             break
+        if answer is not None and on_progress is not None:
+            on_progress(answer.reason)
         await anyio.sleep(min(_POLL_INTERVAL_S, deadline_s - now_s))
     if last is not None and last.state is UpgradeState.MIGRATING:
-        return _result(last, has_changed=has_changed)
+        return last, first is not None
     reason = answer.reason if answer is not None else leader.problem
-    if has_changed or leader.is_doubtful:
+    if first is not None or leader.is_doubtful:
         raise OutcomeUnknown.of_request(
             f"the request to {what} was sent, but had not taken effect after {timeout_s:g} s: {reason}. Repeating it "
             "is safe."

@@ -11,6 +11,9 @@ even one that joins or is rolled back meanwhile.
 
 Activating a machine version takes one phase, because code that lacks the version stops before its slot. The entry names
 the membership that was checked, and has no effect if another membership precedes it in the log.
+
+An abort is done only when every member has flushed its last step. A member that restarts replays its log from the last
+flush, and the old code would stop at the slots of the preparation.
 """
 
 from __future__ import annotations
@@ -25,14 +28,18 @@ import msgspec
 from replog.apply.deploys.versions import (
     BASE_CLUSTER_VERSION,
     CLUSTER_VERSION_10,
+    CLUSTER_VERSION_12,
     NEWEST_CLUSTER_VERSION,
+    MigrationProgress,
     Versions,
     describe_range,
     unsupported_machine,
 )
 from replog.apply.submission_format import (
+    AbortActivation,
     ActivateCluster,
     ActivateMachine,
+    BeginActivation,
     FoundCluster,
     MigrateStep,
     PrepareCluster,
@@ -44,7 +51,7 @@ from replog.node.event_log import EventLog
 from replog.node.interface.applier_port import ApplierPort
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.replica import Replica
-from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
 
 REPEAT_S: Final = 1.0
@@ -72,7 +79,17 @@ def own_profile(applier: ApplierPort) -> Profile:
         machine_min=local.machine_min,
         machine_max=local.machine_max,
         oldest_machine=applier.versions.oldest_machine,
+        durable_aborts=local.durable_aborts,
     )
+
+
+def audited_name(request: UpgradeRequest) -> str:
+    """Return the name of an operator's request in the audit log."""
+    if request.action is UpgradeAction.ABORT:
+        return "abort_activation"
+    if request.action is UpgradeAction.DRY_RUN:
+        return "try_version"
+    return "activate_version" if request.machine_version else "finalize_upgrade"
 
 
 def _is_empty(applier: ApplierPort) -> bool:
@@ -85,8 +102,8 @@ def _is_outdated(applier: ApplierPort) -> bool:
     return applier.refutation is not None and applier.refutation.is_outdated
 
 
-def _machine_versions(versions: Versions) -> tuple[int, int, int]:
-    return versions.oldest_machine, versions.machine, versions.newest_machine
+def _machine_versions(versions: Versions) -> tuple[int, ...]:
+    return versions.oldest_machine, versions.machine, versions.newest_machine, versions.aborts
 
 
 def _too_new(applier: ApplierPort) -> UnsupportedVersion:
@@ -165,7 +182,7 @@ class Upgrades:
             return False
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
-        if progress is not None and not (progress.error or self._is_paused()):
+        if progress is not None and not (progress.is_stopped or self._is_paused()):
             return self._propose(MigrateStep(applier.versions.newest_machine, progress.steps), now_s)
         return False
 
@@ -205,6 +222,8 @@ class Upgrades:
             self._log.info("versions_activated", cluster_version=after.cluster, machine_version=after.machine)
         if after.migration is not None and after.migration.error:
             self._log.warning("migration_paused", machine_version=after.newest_machine, reason=after.migration.error)
+        elif after.aborts > before.aborts:
+            self._log.info("activation_aborted", machine_version=after.machine)
         elif after.migration is None and before.migration is not None:
             self._log.info("migration_finished", machine_version=after.machine)
 
@@ -225,7 +244,9 @@ class Upgrades:
         versions = self._position.applier.versions
         if not self._is_current() or self.is_founding():
             state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
-        elif request.machine_version:
+        elif request.action is UpgradeAction.ABORT:
+            state, reason, entry = self._plan_abort(request, versions)
+        elif request.machine_version or request.action is UpgradeAction.DRY_RUN:
             state, reason, entry = self._plan_activation(request, versions)
         else:
             state, reason, entry = self._plan_finalization(versions)
@@ -235,7 +256,9 @@ class Upgrades:
                 self._log.info("audit_proposed", **facts)
             self._unaudited = facts
         failures = versions.migration.failures if versions.migration else 0
-        return UpgradeAnswer(request.request, state, reason, versions.cluster, versions.machine, failures)
+        return UpgradeAnswer(
+            request.request, state, reason, versions.cluster, versions.machine, failures, versions.aborts
+        )
 
     def _plan_finalization(self, versions: Versions) -> _Plan:
         target = NEWEST_CLUSTER_VERSION
@@ -256,20 +279,24 @@ class Upgrades:
 
     def _plan_activation(self, request: UpgradeRequest, versions: Versions) -> _Plan:
         target, progress = request.machine_version, versions.migration
+        is_dry_run = request.action is UpgradeAction.DRY_RUN
+        if versions.is_aborting or request.aborts not in (None, versions.aborts):
+            return UpgradeState.REFUSED, "the activation was aborted; see `replog upgrade status`", None
+        if is_dry_run and (reason := self._why_no_dry_run(target, versions)):
+            return UpgradeState.REFUSED, reason, None
         if target == versions.newest_machine:
             if progress is None:
                 return UpgradeState.DONE, "", None
-            if not progress.error:
+            if progress.is_dry_run and not is_dry_run:
+                pass  # the activation replaces the dry run
+            elif not progress.is_stopped:
                 state = UpgradeState.PROPOSED if versions.is_preparing else UpgradeState.MIGRATING
-                return state, f"{progress.steps:,} steps of the migration are done", None
-            if request.resume_after != progress.failures:
-                phase = "is not in force yet, and" if versions.is_preparing else "is in force, but"
-                reason = (
-                    f"state machine version {target} {phase} its migration is paused because step "
-                    f"{progress.steps + 1:,} failed: {progress.error}. The step's writes were undone. Deploy a "
-                    "corrected migrate_step, then activate the version again."
-                )
-                return UpgradeState.PAUSED, reason, None
+                phase = "preparation" if versions.is_preparing else "migration"
+                return state, f"the {phase} is running, and {progress.steps:,} steps are done", None
+            elif request.resume_after != progress.failures:
+                if progress.has_passed:
+                    return UpgradeState.PASSED, "", None
+                return UpgradeState.PAUSED, _why_paused(versions, progress), None
         elif reason := _why_impossible(target, versions):
             return UpgradeState.REFUSED, reason, None
         membership = self._replica.membership
@@ -283,7 +310,49 @@ class Upgrades:
             return UpgradeState.UNREACHED, reason, None
         if reason := self._position.applier.activation_problem(target):
             return UpgradeState.REFUSED, reason, None
-        return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
+        if versions.cluster < CLUSTER_VERSION_12:
+            return UpgradeState.PROPOSED, _NOT_APPLIED, ActivateMachine(target, membership.version)
+        entry = BeginActivation(target, membership.version, versions.aborts, is_dry_run)
+        return UpgradeState.PROPOSED, _NOT_APPLIED, entry
+
+    def _why_no_dry_run(self, target: int, versions: Versions) -> str:
+        progress = versions.migration
+        if target <= versions.machine:
+            return f"version {versions.machine} is already in force"
+        if versions.cluster < CLUSTER_VERSION_12:
+            return f"cluster version {versions.cluster} has no dry runs; run `replog upgrade finalize` first"
+        if not self._position.applier.is_service:
+            return "only a replog.Service has a preparation; use `replog upgrade rehearse --activate` on a backup"
+        if progress is not None and versions.is_preparing and not (progress.is_dry_run or progress.is_stopped):
+            return f"version {versions.newest_machine} is being activated; see `replog upgrade status`"
+        return ""
+
+    def _plan_abort(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+        progress = versions.migration
+        if progress is None or request.aborts not in (None, versions.aborts):  # a later activation is someone else's
+            return self._await_flushed_abort(versions)
+        if not versions.is_preparing:
+            reason = f"version {versions.machine} has taken effect, and a version cannot be taken back"
+            return UpgradeState.REFUSED, reason, None
+        if versions.cluster < CLUSTER_VERSION_12:
+            reason = f"cluster version {versions.cluster} has no aborts; run `replog upgrade finalize` first"
+            return UpgradeState.REFUSED, reason, None
+        if progress.is_aborting and not progress.error:
+            return UpgradeState.PROPOSED, f"the abort is running, and {progress.steps:,} steps are done", None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, AbortActivation(versions.newest_machine, versions.aborts)
+
+    def _await_flushed_abort(self, versions: Versions) -> _Plan:
+        membership = self._replica.membership
+        profiles = self._profiles_of(node for node in membership.members if node not in membership.witnesses)
+        if behind := [name for name, one in profiles.items() if one and one.durable_aborts < versions.aborts]:
+            return UpgradeState.PROPOSED, f"the abort is not on the disk of {', '.join(behind)} yet", None
+        if versions.aborts and (absent := ", ".join(name for name, one in profiles.items() if one is None)):
+            reason = (
+                f"the cluster has aborted it, but the leader is not connected to {absent}, which may still need the "
+                "new code to replay its log. Start every member with the new code, and run this command again"
+            )
+            return UpgradeState.UNREACHED, reason, None
+        return UpgradeState.DONE, "", None
 
     def _profiles_of(self, members: Iterable[NodeId]) -> dict[str, Profile | None]:
         """Return the profile of each member by name, or None for a member that is not connected."""
@@ -292,9 +361,15 @@ class Upgrades:
 
     def _audit_done(self, versions: Versions) -> None:
         facts = self._unaudited
-        if facts and facts["version"] <= (
-            versions.cluster if facts["what"] == "finalize_upgrade" else versions.machine
-        ):
+        if facts is None:
+            return
+        is_done = {
+            "finalize_upgrade": facts["version"] <= versions.cluster,
+            "activate_version": facts["version"] <= versions.machine,
+            "try_version": versions.activation_phase == "passed",
+            "abort_activation": facts["version"] > versions.newest_machine,
+        }
+        if is_done[facts["what"]]:
             self._log.info("audit_done", **facts)
             self._unaudited = None
 
@@ -309,10 +384,29 @@ class Upgrades:
         """Propose ``entry``, unless it was proposed a moment ago. Return whether it was proposed."""
         if not self._is_current() or (entry == self._proposed and now_s < self._repeat_at_s):
             return False
-        if self._replica.submit(msgspec.msgpack.encode(entry), frees_space=not isinstance(entry, MigrateStep)):
+        frees_space = not isinstance(entry, MigrateStep) or self._position.applier.versions.is_aborting
+        if self._replica.submit(msgspec.msgpack.encode(entry), frees_space=frees_space):
             return False
         self._proposed, self._repeat_at_s = entry, now_s + REPEAT_S
         return True
+
+
+def _why_paused(versions: Versions, progress: MigrationProgress) -> str:
+    """Return why a migration has paused, and what the operator can do."""
+    target = versions.newest_machine
+    if versions.is_preparing and versions.cluster >= CLUSTER_VERSION_12:
+        problem = f"{progress.error.removeprefix('SchemaChanged: ')}. Version {versions.machine} stays in force."
+        advice = (
+            f" Repair the data or deploy corrected code, then run `replog upgrade activate {target}` again. To go back "
+            "to the old code, run `replog upgrade abort` first."
+        )
+        return problem if progress.is_dry_run else problem + advice
+    phase = "is not in force yet, and" if versions.is_preparing else "is in force, but"
+    return (
+        f"state machine version {target} {phase} its migration is paused because step {progress.steps + 1:,} failed: "
+        f"{progress.error}. The step's writes were undone. Deploy a corrected migrate_step, then activate the version "
+        "again."
+    )
 
 
 def _why_impossible(target: int, versions: Versions) -> str:

@@ -20,7 +20,7 @@ from replog.node.clients.refusals import REASONS, lacking, refusal_of
 from replog.node.clients.registry import Clients
 from replog.node.clients.submission_queue import SubmissionQueue
 from replog.node.clients.watchers import Watchers
-from replog.node.deploys.upgrades import Upgrades
+from replog.node.deploys.upgrades import Upgrades, audited_name
 from replog.node.event_log import EventLog
 from replog.node.interface.authorization import ConnectedClient, Role, role_for
 from replog.node.interface.client_link import ClientLink
@@ -426,7 +426,7 @@ class ClientDispatcher:
     def _upgrade(self, caller: ConnectedClient, message: UpgradeRequest, now_s: float) -> None:
         if not self._require_leader(caller, message):
             return
-        what = "activate_version" if message.machine_version else "finalize_upgrade"
+        what = audited_name(message)
         audited = {"who": caller.who, "what": what, "other": caller.link.peer_address}
         answer = self._upgrades.on_request(message, now_s, audited)
         if answer.state in (UpgradeState.REFUSED, UpgradeState.UNREACHED):

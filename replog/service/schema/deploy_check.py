@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Final, NamedTuple, cast
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
 from replog.errors import SchemaChanged
 from replog.service.class_members import Layout
 from replog.service.context import Frame
+from replog.service.values.value_codecs import pack
 
+from . import timer_check
 from .checked_state import CheckedState
 from .description import INTERNAL, UNTIL, Schema, methods_at, serves
 from .facts import Facts, differences
@@ -76,9 +81,64 @@ def _check_earlier_forms(layout: Layout, version: int, stored: dict[str, Facts])
                 )
 
 
+class _SomeTimers(NamedTuple):
+    """A selection of the pending timers, in place of the whole state. ``broken_timers`` reads nothing else."""
+
+    versions: Versions
+    timer_payloads: Callable[[bytes], Iterable[bytes]]
+
+
+class ChangedCommands:
+    """The commands whose parameters or forms differ between two versions. Only their timers can break.
+
+    Attributes:
+        timer_prefixes: For each of these commands, the bytes with which the names of its timers start.
+    """
+
+    def __init__(self, layout: Layout, old: int, new: int) -> None:
+        before, after = _forms_by_command(methods_at(layout, old)), _forms_by_command(methods_at(layout, new))
+        self._forms = {
+            pack((name, None))[:-1]: (forms, after.get(name, {}))
+            for name, forms in sorted(before.items())
+            if forms != after.get(name)
+        }
+        self.timer_prefixes = list(self._forms)
+
+    def timer_problem(self, versions: Versions, name: bytes, payload: bytes) -> str:
+        """Return why the newer version would break one timer, or ""."""
+        for prefix, (before, after) in self._forms.items():
+            if name.startswith(prefix):
+                view = cast(CheckedState, _SomeTimers(versions, lambda _: [payload]))
+                return "".join(f"it calls {one.command}, {one.problem}" for one in broken_timers(view, before, after))
+        return ""
+
+
+def _forms_by_command(methods: dict[str, Facts]) -> dict[str, dict[str, Facts]]:
+    """Group the forms of the methods by name, and leave out their results, which no timer reads."""
+    grouped: dict[str, dict[str, Facts]] = {}
+    for key, facts in methods.items():
+        inputs = {path: fact for path, fact in facts.items() if not path.startswith("result")}
+        grouped.setdefault(key.partition(UNTIL)[0], {})[key] = inputs
+    return grouped
+
+
+def timers_broken_by(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
+    """Yield each command whose pending timers would keep version ``new`` from replacing version ``old``."""
+    if view.versions.cluster < CLUSTER_VERSION_12:
+        return broken_by_activation(view, layout, old, new)
+    return broken_timers(view, methods_at(layout, old), methods_at(layout, new))
+
+
 def activation_problem(view: CheckedState, layout: Layout, old: int, new: int) -> str:
-    """Return why version ``new`` must not replace version ``old`` now, or "" if it may."""
-    timers = "; ".join(map(str, broken_by_activation(view, layout, old, new)))
+    """Return why the activation of version ``new`` must not begin, or "" if it may.
+
+    This blocks a running node, so it reads only the first timers of each command. From cluster version 12 on, the
+    preparation checks all of them later. Below that version, a command with more timers counts as broken.
+    """
+    state, count_max = view, timer_check.ACTIVATION_TIMERS_MAX
+    if view.versions.cluster >= CLUSTER_VERSION_12:
+        view = cast(CheckedState, _SomeTimers(view.versions, lambda at: islice(state.timer_payloads(at), count_max)))
+    timers = "; ".join(map(str, timers_broken_by(view, layout, old, new)))
     return timers and (
         f"version {new} would break timers: {timers}. Let them fire, cancel them, or deploy code that runs them; "
         "`replog schema check` prints the declarations to add"

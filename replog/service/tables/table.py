@@ -13,7 +13,8 @@ from functools import cached_property
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
-from replog.service.context import Frame, current_frame, running
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.service.context import Frame, current_frame, has_cluster_version, running
 from replog.service.values import keys
 from replog.service.values.annotations import Resolver
 from replog.service.values.record_codecs import Keyed, Record
@@ -83,6 +84,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         if name and not name.isidentifier():
             raise ValueError(f"a table's name must be a Python identifier, not {name!r}")
         self.name, self._row_version = name, row_version_checked(row_version)
+        self._oldest_row_version = row_version
+        """The oldest row version that this table can read. It is lower if the previous class has older rows."""
         self._prefix = b""
         self._migrations: list[RowMigration] = []
 
@@ -139,6 +142,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Take over the migrations of the previous class's table, for rows that are several versions old."""
         inherited = [one._replace(resolver=one.resolver or previous._resolver) for one in previous._migrations]
         self._row_version = max(self._row_version, previous._row_version)
+        self._oldest_row_version = min(self._oldest_row_version, previous._oldest_row_version)
         merged = {migration.to: migration for migration in (*inherited, *self._migrations)}
         self._migrations = sorted(merged.values(), key=itemgetter(0))
 
@@ -201,11 +205,23 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _decode_row(self, data: bytes) -> V:
         version, plain = unpack(data)
+        if version != self._row_version:
+            self._check_row_version(version)
         row = (self._row_shape(version) if self._migrations else self._codec.row).structure(plain)
         for migration in self._migrations:
             if migration.to > version:
                 row = migration.up(row)
         return row  # type: ignore[no-any-return]
+
+    def _check_row_version(self, version: int) -> None:
+        """Raise ``TypeError`` for a row whose type this table does not declare. Its fields may have another meaning."""
+        newest = max(self._row_version, self._migrations[-1].to if self._migrations else 1)
+        oldest = 1 if self._migrations and self._migrations[0].to <= self._row_version else self._oldest_row_version
+        if not oldest <= version <= newest and has_cluster_version(CLUSTER_VERSION_12):
+            raise TypeError(
+                f"a row of the table {self.name} has the row type of version {version}, which this code cannot read; "
+                f"deploy code that has the table's migrate(to={oldest if version < oldest else version}, ...) line"
+            )
 
     def _lend(self, frame: Frame, stored_key: bytes, data: bytes) -> V:
         """Decode a stored row and return it to the application.
@@ -220,10 +236,13 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         """Decode stored keys and rows lazily, as ``_key_of`` and ``_lend`` do."""
-        decode_key, structure = self._codec.decode_key, self._codec.row.structure
+        decode_key, structure, current = self._codec.decode_key, self._codec.row.structure, self._row_version
         if self._migrations or (self._codec.is_mutable and frame.time_ms is not None):
             return ((decode_key(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
-        return ((decode_key(stored_key), structure(unpack(data)[1])) for stored_key, data in rows)
+        return (
+            (decode_key(key), structure(row[1]) if (row := unpack(data))[0] == current else self._decode_row(data))
+            for key, data in rows
+        )
 
     # --- the mapping ---
 

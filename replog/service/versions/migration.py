@@ -3,42 +3,66 @@
 The work is a list of key ranges that depends only on the code and the two versions. Commands run between the steps and
 maintain the indexes as usual, so a row behind the cursor stays correct.
 
-If an index is affected, a preparation comes first (``upcoming_indexes``). Once the version has taken effect, the steps
-delete the dropped tables and outdated indexes, and then rewrite and index each affected table's rows. A migration that
-began below cluster version 11 has no preparation, and rebuilds every affected index.
+A ``preparation`` comes first. Once the version has taken effect, the steps delete the dropped tables and outdated
+indexes, and then rewrite and index each affected table's rows.
+
+At cluster version 11, only a migration that affects an index has a preparation (``upcoming_indexes``). A migration that
+began below that version has none, and rebuilds every affected index.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import zlib
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import CHANGED, COPY, Index
 from replog.service.tables.table import Table
+from replog.service.values.value_codecs import pack
 
 from .upcoming_indexes import REFUSED, UpcomingIndexes
 
 STEP_KEYS_MAX: Final = 256
 STEP_BYTES_MAX: Final = 4 * 2**20
+_CHECKED: Final = b"\xff"
+"""The first byte of a cursor of ``checked_step``."""
 
-_Range = tuple[bytes, Callable[[bytes, bytes], None]] | None
-"""A key prefix, and a function to call with every key and value under it. None keeps the place of a range without work,
-because a cursor identifies its range by number."""
+
+class KeyRange(NamedTuple):
+    """The keys that have ``prefix`` and lie from ``start`` to below ``stop``, and what a step does with each.
+
+    Attributes:
+        process: Receives each key and its value. If it is None, the range has no work. It still keeps its place in the
+            list, because a cursor identifies its range by number.
+        has_timers: Whether the keys are the names of pending timers, and the values their payloads.
+    """
+
+    prefix: bytes
+    process: Callable[[bytes, bytes], object] | None
+    start: bytes = b""
+    stop: bytes | None = None
+    has_timers: bool = False
+
+    def scan(self, frame: Frame, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        if self.has_timers:
+            return frame.state.scan_timers(self.prefix, start)
+        return frame.state.scan(self.prefix, start=max(start, self.start), stop=self.stop)
 
 
 def preparation_step(frame: Frame, upcoming: UpcomingIndexes, cursor: bytes) -> bytes | None:
-    """Run one step of the preparation. Return the cursor for the next step, or None after the last step.
+    """Run one step of a preparation at cluster version 11. Return the next cursor, or None after the last step.
 
     The cursor begins with the checksum of the indexes, so the preparation starts again if a deploy adds or removes one.
     """
-    ranges = _deletions(frame, [COPY, *sorted(upcoming.added)])  # an earlier attempt may have left entries
+    ranges = deletions(frame, [COPY, *sorted(upcoming.added)])  # an earlier attempt may have left entries
     for name in sorted(upcoming.by_table):
-        ranges.append((frame.layout.tables[name]._prefix, partial(upcoming.visit, frame, name)))
-    ranges.append((REFUSED, partial(upcoming.report, frame)))
+        ranges.append(KeyRange(frame.layout.tables[name]._prefix, partial(upcoming.visit, frame, name)))
+    ranges.append(KeyRange(REFUSED, partial(upcoming.report, frame)))
     checksum = upcoming.checksum
     position = _step(frame, ranges, cursor[len(checksum) :] if cursor.startswith(checksum) else b"")
     if upcoming.take_restart(frame):
@@ -50,57 +74,76 @@ def migrate_step(frame: Frame, old: int, cursor: bytes) -> bytes | None:
     """Run one step of the migration from service version ``old``. Return the next cursor, or None after the last."""
     progress = frame.state.versions.migration
     is_prepared = progress is not None and progress.prepared_for
-    return _step(frame, _prepared_ranges(frame, old) if is_prepared else _unprepared_ranges(frame, old), cursor)
+    step = checked_step if frame.state.versions.cluster >= CLUSTER_VERSION_12 else _step
+    return step(frame, _prepared_ranges(frame, old) if is_prepared else _unprepared_ranges(frame, old), cursor)
 
 
-def _step(frame: Frame, ranges: list[_Range], cursor: bytes) -> bytes | None:
+def checked_step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
+    """Process the next keys of ``ranges``. Return the next cursor, or None after the last range.
+
+    A deploy between two steps can change the list of ranges, and a position in the old list would then skip keys. So
+    the cursor starts with a checksum of the list, and the work starts again if that differs. Repeating work is safe.
+    """
+    checksum = _CHECKED + zlib.crc32(pack([(one.prefix, one.start, one.stop) for one in ranges])).to_bytes(4)
+    position = cursor[len(checksum) :] if cursor.startswith(checksum) else b""
+    number, start = int.from_bytes(position[:2]), position[2:]
+    while number < len(ranges) and (ranges[number].process is None or not any(ranges[number].scan(frame, start))):
+        number, start = number + 1, b""  # an empty range does not cost a slot
+    following = _step(frame, ranges, number.to_bytes(2) + start)
+    return None if following is None else checksum + following
+
+
+def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:
     """Process the next keys. A cursor is the number of a range in two bytes, followed by the key to continue at."""
     number, size = int.from_bytes(cursor[:2]), 0
-    if number < len(ranges) and (current := ranges[number]) is not None:
-        prefix, process = current
-        for count, (key, value) in enumerate(islice(frame.state.scan(prefix, start=cursor[2:]), STEP_KEYS_MAX + 1)):
-            if count == STEP_KEYS_MAX or size >= STEP_BYTES_MAX:
+    counts_writes = frame.state.versions.cluster >= CLUSTER_VERSION_12  # ``up`` can make a row much larger
+    if number < len(ranges) and (process := ranges[number].process) is not None:
+        for count, (key, value) in enumerate(islice(ranges[number].scan(frame, cursor[2:]), STEP_KEYS_MAX + 1)):
+            if count == STEP_KEYS_MAX or max(size, frame.staged.large_bytes * counts_writes) >= STEP_BYTES_MAX:
                 return number.to_bytes(2) + bytes(key)
             process(key, value)
             size += len(value)
     return (number + 1).to_bytes(2) if number + 1 < len(ranges) else None
 
 
-def _deletions(frame: Frame, prefixes: Iterable[bytes | None]) -> list[_Range]:
-    return [None if prefix is None else (prefix, lambda key, _: frame.state.delete(key)) for prefix in prefixes]
+def deletions(frame: Frame, prefixes: Iterable[bytes]) -> list[KeyRange]:
+    """Return the ranges that delete all keys with these prefixes."""
+    return [KeyRange(prefix, lambda key, _: frame.state.delete(key)) for prefix in prefixes]
 
 
 def _dropped_tables(layout: Layout, old: int) -> set[bytes]:
     return {table._prefix for name, table in layout.at(old).tables.items() if name not in layout.tables}
 
 
-def _prepared_ranges(frame: Frame, old: int) -> list[_Range]:
+def _prepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
     """List the work that is left after a preparation: of the indexes, only the changed ones are rebuilt."""
     layout: Layout = frame.layout
     new = frame.version
     affected = layout.rebuilt_indexes(old, new)
     changed = [index for index in affected if index._is_changed(frame)]
     dropped = _dropped_tables(layout, old) | (layout.index_prefixes(old) - layout.index_prefixes(new))
-    ranges = _deletions(frame, [*sorted(dropped), *(one._prefix if one in changed else None for one in affected)])
+    ranges = deletions(frame, sorted(dropped))
+    for index in affected:
+        ranges += deletions(frame, [index._prefix]) if index in changed else [KeyRange(index._prefix, None)]
     for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
         is_converted = layout.is_converted(table, old, new)
         if is_converted or any(index._table.name == name for index in affected):
             built = [index for index in changed if index._table.name == name]
             rewrite = partial(_rewrite, frame, table, built, is_converted, layout.indexes_of(table, new))
-            ranges.append((table._prefix, rewrite) if built or is_converted else None)
-    return ranges + _deletions(frame, [CHANGED, COPY])  # lookups leave the second copies before those are deleted
+            ranges.append(KeyRange(table._prefix, rewrite if built or is_converted else None))
+    return ranges + deletions(frame, [CHANGED, COPY])  # lookups leave the second copies before those are deleted
 
 
-def _unprepared_ranges(frame: Frame, old: int) -> list[_Range]:
+def _unprepared_ranges(frame: Frame, old: int) -> list[KeyRange]:
     layout: Layout = frame.layout
     rebuilt = layout.rebuilt_indexes(old, frame.version)
     outdated = [*rebuilt, *(index for index in layout.at(old).indexes if index not in layout.indexes)]
-    ranges = _deletions(frame, sorted({index._prefix for index in outdated} | _dropped_tables(layout, old)))
+    ranges = deletions(frame, sorted({index._prefix for index in outdated} | _dropped_tables(layout, old)))
     for name, table in sorted(layout.tables.items(), key=lambda item: item[0]):
         built = [index for index in rebuilt if index._table.name == name]
         is_converted = layout.is_converted(table, old, frame.version)
         if built or is_converted:
-            ranges.append((table._prefix, partial(_rewrite, frame, table, built, is_converted, [])))
+            ranges.append(KeyRange(table._prefix, partial(_rewrite, frame, table, built, is_converted, [])))
     return ranges
 
 

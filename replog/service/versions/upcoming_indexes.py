@@ -13,15 +13,16 @@ missing. It is then marked as changed, and the preparation starts again.
 
 The next version's code must not fail a command of the old version. A written row that it cannot convert or index is
 therefore listed under ``REFUSED``. The last step fails if such a row is still there.
+
+``visit``, ``follow`` and ``report`` are the whole preparation of cluster version 11. From version 12 on,
+``preparation`` checks the rows itself and calls ``update``.
 """
 
 from __future__ import annotations
 
 import zlib
-from functools import lru_cache
 from typing import Any, Final
 
-from replog.apply.deploys.versions import Versions
 from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
@@ -52,14 +53,14 @@ class UpcomingIndexes:
 
     def visit(self, frame: Frame, table: str, stored_key: bytes, data: bytes) -> None:
         """Build or check the entries of a stored row."""
-        self._update(frame, table, stored_key, None, self._entries(table, stored_key, data))
+        self.update(frame, table, stored_key, None, self._entries(table, stored_key, data))
 
     def follow(self, frame: Frame, table: str, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Update or check the entries after a command has replaced the row ``old`` with ``new``. None is no row."""
         if table not in self.by_table:
             return
         before, after = self._entries_or_none(table, stored_key, old), self._entries_or_none(table, stored_key, new)
-        self._update(frame, table, stored_key, before, after)
+        self.update(frame, table, stored_key, before, after)
         if new is not None and after is None:
             frame.state.put(REFUSED + shortened(stored_key), stored_key)
         elif old is not None and before is None:
@@ -94,25 +95,30 @@ class UpcomingIndexes:
         except Exception:
             return None
 
-    def _update(
+    def is_kept(self, frame: Frame, index: Index[Any, Any, Any]) -> bool:
+        """Return whether an index is stored already, and no row has shown so far that its entries change."""
+        return index._prefix not in self.added and not index._is_changed(frame)
+
+    def copy_of(self, frame: Frame, index: Index[Any, Any, Any]) -> bytes:
+        """Return the key prefix of the copy that has the next version's entries: ``COPY`` or ``b""``."""
+        return COPY if index._prefix not in self.added and index._is_changed(frame) else b""
+
+    def mark_changed(self, frame: Frame, index: Index[Any, Any, Any]) -> None:
+        """Give an index a second copy. The preparation starts again to fill it."""
+        frame.state.put(CHANGED + index._prefix, b"")
+        frame.state.put(_START_AGAIN, b"")
+
+    def update(
         self, frame: Frame, table: str, stored_key: bytes, before: list[bytes] | None, after: list[bytes] | None
     ) -> None:
+        """Replace a row's entries ``before`` with ``after``. Each has one entry for each index in ``by_table``."""
         state, key = frame.state, stored_key[len(self._layout.tables[table]._prefix) :]
         for number, index in enumerate(self.by_table[table]):
-            if index._prefix in self.added or index._is_changed(frame):
+            if not self.is_kept(frame, index):
                 place = b"" if index._prefix in self.added else COPY
                 if before is not None:
                     state.delete(place + before[number])
                 if after is not None:
                     state.put(place + after[number], key)
             elif after is not None and state.get(after[number]) is None:
-                state.put(CHANGED + index._prefix, b"")
-                state.put(_START_AGAIN, b"")
-
-
-_cached = lru_cache(maxsize=16)(UpcomingIndexes)
-
-
-def upcoming_indexes(layout: Layout, versions: Versions) -> UpcomingIndexes | None:
-    """Return the indexes that are being prepared, or None if no preparation is running."""
-    return _cached(layout, versions.machine, versions.newest_machine) if versions.is_preparing else None
+                self.mark_changed(frame, index)

@@ -1,4 +1,4 @@
-"""A simulated operator who finalizes upgrades and activates state machine versions at random times.
+"""A simulated operator who finalizes upgrades, and activates, tries and aborts state machine versions at random times.
 
 The requests go through a client connection to a node that believes it leads. They ignore what the members run, because
 the leader must check that. ``host.version_selection`` makes the nodes restart with older and newer code meanwhile.
@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from replog.apply.deploys.versions import BASE_CLUSTER_VERSION
+from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, Versions
 from replog.paxos.ballot import NodeId
 from replog.service.service import Service
 from replog.sim.host.client_connections import SimLink
 from replog.wire.client_messages import NodeMessage
-from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 
 from .targets import FaultTargets
 
@@ -22,6 +22,11 @@ _ROLLING_RESTART_RATE = 0.8
 """The probability that a request is accompanied by the restart of a node that runs outdated code."""
 _SERVICE_SLOTS_MIN = 4
 """A service is upgraded only after this many slots, so that its first version has stored rows to migrate."""
+_ABORT_RATE = 0.3
+"""The probability that a request during a preparation aborts it."""
+_DRY_RUN_RATE = 0.3
+_ABORTS_MAX = 2
+"""After this many aborts the operator only activates, so that the migration also gets its turn."""
 
 
 class UpgradeOperator:
@@ -36,6 +41,7 @@ class UpgradeOperator:
         self._links: dict[NodeId, SimLink] = {}
         self._failures = 0
         machine = next(iter(targets.hosts.values())).workload.machine()
+        self._tries = targets.scheduler.stream("dry runs") if isinstance(machine, Service) else None
         self._slots_min = _SERVICE_SLOTS_MIN if isinstance(machine, Service) else 0
 
     def start(self) -> None:
@@ -61,7 +67,17 @@ class UpgradeOperator:
         link = self._links.get(leader.node)
         if link is None or link.is_closed:
             link = self._links[leader.node] = leader.open_client(self)
-        link.receive([UpgradeRequest(1, machine_version, self._failures)])
+        action = self._action(versions, machine_version)
+        link.receive([UpgradeRequest(1, machine_version, self._failures, action)])
+
+    def _action(self, versions: Versions, machine_version: int) -> UpgradeAction:
+        """Choose what to ask for. Only a service has dry runs and aborts."""
+        if self._tries is None or versions.aborts >= _ABORTS_MAX:
+            return UpgradeAction.ACTIVATE
+        if versions.is_preparing and self._tries.random() < _ABORT_RATE:
+            return UpgradeAction.ABORT
+        is_dry_run = machine_version and self._tries.random() < _DRY_RUN_RATE
+        return UpgradeAction.DRY_RUN if is_dry_run else UpgradeAction.ACTIVATE
 
     def watch(self, healed: Collection[NodeId]) -> None:
         """After the faults end, restart with the newest code each healed node whose version is incompatible."""
@@ -81,7 +97,7 @@ class UpgradeOperator:
         for message in messages:
             if isinstance(message, UpgradeAnswer):
                 self._targets.count[f"upgrade_{message.state}"] += 1
-                if message.state is UpgradeState.PAUSED:
+                if message.state in (UpgradeState.PAUSED, UpgradeState.PASSED):
                     self._failures = message.failures
 
     def on_closed(self) -> None:

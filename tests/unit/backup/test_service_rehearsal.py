@@ -113,7 +113,7 @@ def test_the_activation_runs_the_migration_and_shows_rows(replog: Replog, log: L
 @pytest.mark.parametrize(
     ("machine", "problem"),
     [
-        (Unique, "the unique index by_customer has the value 'ann' twice, for invoices[1] and invoices[3]"),
+        (Unique, "invoices[1]: the unique index by_customer has the same value for invoices[3]"),
         (Crashing, 'version 2 cannot use invoices[2] = {"customer": "bob", "amount": "7"}: KeyError'),
         (Negating, "the invariant positive is false"),
     ],

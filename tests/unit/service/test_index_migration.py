@@ -20,6 +20,13 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
 
 
+@pytest.fixture(params=[11, 12])
+def step_in_the_table(request, monkeypatch):
+    """Run a test at both cluster versions that have a preparation. Return a step that follows the first three rows."""
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", request.param)
+    return 3 if request.param == 11 else 1
+
+
 def started(monkeypatch, machine, cluster_version=11):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", cluster_version)
     return Sandbox(machine)
@@ -49,7 +56,9 @@ def write_at_random(sandbox, people, draw):
         people[number] = name, age
 
 
-@pytest.mark.parametrize(("cluster_version", "seed"), [(10, 0), (10, 1), *((11, seed) for seed in range(8))])
+@pytest.mark.parametrize(
+    ("cluster_version", "seed"), [(10, 0), (10, 1), *((11 + seed % 2, seed) for seed in range(12))]
+)
 def test_writes_between_the_steps_leave_every_index_right(monkeypatch, cluster_version, seed):
     sandbox, people, draw = started(monkeypatch, First(), cluster_version), {}, random.Random(seed)
     for _ in range(12):
@@ -158,11 +167,11 @@ def with_numbers(*numbers):
     return sandbox
 
 
-def test_a_row_that_the_new_index_refuses_is_written_and_pauses_the_preparation():
+def test_a_row_that_the_new_index_refuses_is_written_and_pauses_the_preparation(step_in_the_table):
     sandbox, new = with_numbers(1, 2, 3, 4, 5), indexed(lambda number: 60 // number)
     sandbox.restart(new())
     for versions in steps(sandbox):
-        if versions.migration.steps == 3:  # behind the cursor, in a table that has no index yet
+        if versions.migration.steps == step_in_the_table:  # behind the cursor, in a table that has no index yet
             sandbox.call(Numbers.put, 0, 0)
     versions = sandbox._applier.versions
     assert (versions.machine, "ZeroDivisionError" in versions.migration.error) == (1, True)
@@ -171,6 +180,7 @@ def test_a_row_that_the_new_index_refuses_is_written_and_pauses_the_preparation(
     assert sandbox.call(new.ordered) == [0, 4, 3, 2, 1]
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_corrected_code_builds_the_index_anew():
     sandbox = with_numbers(1, 2, 3, 4, 0)
     with pytest.raises(replog.CommandFailed):
@@ -180,6 +190,7 @@ def test_corrected_code_builds_the_index_anew():
     assert sandbox.call(corrected.ordered) == [4, 0, 1, 2, 3]
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_an_entry_moves_if_a_converted_row_reads_back_with_another_value():
     class Floats(replog.Service, version=2, previous=Numbers):
         numbers = replog.Table[int, float]()
@@ -195,6 +206,7 @@ def test_an_entry_moves_if_a_converted_row_reads_back_with_another_value():
     assert (sandbox.call(Floats.find, "1.0"), sandbox.call(Floats.find, "1")) == ([0], [])
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_rows_that_the_new_index_refuses_only_briefly_do_not_delay_the_preparation():
     sandbox, new = with_numbers(1, 2, 3, 4, 5), indexed(lambda number: 60 // number)
     sandbox.restart(new())
@@ -207,7 +219,7 @@ def test_rows_that_the_new_index_refuses_only_briefly_do_not_delay_the_preparati
     assert sandbox.call(new.ordered) == [0, 4, 3, 2, 1]
 
 
-def test_an_index_that_a_deploy_replaces_during_the_preparation_is_complete():
+def test_an_index_that_a_deploy_replaces_during_the_preparation_is_complete(step_in_the_table):
     class Other(Numbers, version=2):
         descending = Numbers.numbers.index(lambda number: -number, since=2)
 
@@ -218,11 +230,12 @@ def test_an_index_that_a_deploy_replaces_during_the_preparation_is_complete():
     sandbox = with_numbers(*range(8))
     sandbox.restart(indexed(lambda number: number)())
     for versions in steps(sandbox):
-        if versions.migration.steps == 4:
+        if versions.migration.steps == step_in_the_table + 1:
             sandbox.restart(Other())
     assert sandbox.call(Other.ordered) == [7, 6, 5, 4, 3, 2, 1, 0]
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_a_wrong_conversion_pauses_the_preparation_so_that_no_index_keeps_its_values():
     def converted(up):
         class Texts(replog.Service, version=2, previous=Numbers):
@@ -243,6 +256,7 @@ def test_a_wrong_conversion_pauses_the_preparation_so_that_no_index_keeps_its_va
     assert sandbox.call(corrected.find, "7") == [0]
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_a_scan_keeps_its_bounds_in_the_second_copy_of_an_index():
     old = indexed(lambda number: number)
 
@@ -260,6 +274,7 @@ def test_a_scan_keeps_its_bounds_in_the_second_copy_of_an_index():
     assert found == [[3, 2]] * len(found) != []
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_corrected_code_builds_the_second_copy_anew():
     old = indexed(lambda number: number)
 
@@ -282,6 +297,7 @@ def test_corrected_code_builds_the_second_copy_anew():
     assert found == [[3, 2, 1, 0, 4]] * len(found) != []
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_a_migration_with_a_preparation_deletes_a_dropped_table():
     class Words(replog.Service, version=2, previous=Numbers, drops=["numbers"]):
         words = replog.Table[int, str]()
@@ -292,6 +308,7 @@ def test_a_migration_with_a_preparation_deletes_a_dropped_table():
     assert stored(sandbox) == {}
 
 
+@pytest.mark.usefixtures("step_in_the_table")
 def test_a_write_to_a_table_without_an_index_reaches_the_upcoming_one():
     class Indexed(replog.Service, version=2, previous=Numbers):
         numbers = replog.Table[int, int]()

@@ -1,5 +1,6 @@
 """The simulator migrates a typed service with indexes during its faults."""
 
+from replog.apply.deploys.version_gate import VersionGate
 from replog.service.versions import migration
 from replog.sim import shrinking
 from replog.sim.runner import run_seed
@@ -17,3 +18,21 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
         if migrated == 3:
             break
     assert migrated == 3
+
+
+def test_preparations_pause_and_are_aborted_during_faults(monkeypatch):
+    monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)
+    seen, set_versions = set(), VersionGate._set
+
+    def record(gate, versions):
+        seen.add("paused" if versions.migration and versions.migration.error else versions.activation_phase)
+        seen.update(["activated after an abort"] * (versions.aborts > 0 and versions.machine == 2))
+        set_versions(gate, versions)
+
+    monkeypatch.setattr(VersionGate, "_set", record)
+    wanted = {"paused", "passed", "aborting", "activated after an abort"}
+    for seed in range(100):
+        assert run_seed(seed, state_machine="tests.unit.service.awkward_rows:Second", steps=10_000).violation is None
+        if seen >= wanted:
+            break
+    assert seen >= wanted

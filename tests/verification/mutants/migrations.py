@@ -12,6 +12,9 @@ INDEX, UPCOMING, STEPS = (
     "service/versions/migration.py",
 )
 GATE = "apply/deploys/version_gate.py"
+PREPARATION = "service/versions/preparation.py"
+TRIED = ("tests/unit/service/test_preparation.py",)
+LEADER = ("tests/unit/node/deploys/test_upgrades.py",)
 
 
 def _mutant(name: str, path: str, old: str, new: str, tests: tuple[str, ...] = UNIT) -> Mutant:
@@ -64,8 +67,8 @@ MUTANTS = (
     _mutant(
         "the preparation goes on after it has found a changed index",
         UPCOMING,
-        '                state.put(_START_AGAIN, b"")\n\n\n',
-        "\n\n",
+        'index._prefix, b"")\n        frame.state.put(_START_AGAIN, b"")',
+        'index._prefix, b"")',
     ),
     _mutant(
         "a row that the next version cannot index is left out",
@@ -94,12 +97,57 @@ MUTANTS = (
         "start and source + start, stop and source + stop",
         "start, stop",
     ),
-    _mutant("a preparation continues with other indexes", STEPS, ' if cursor.startswith(checksum) else b""', ""),
+    _mutant("a preparation continues with other indexes", STEPS, ' if cursor.startswith(checksum) else b"")', ")"),
     _mutant(
         "a version counts as in force during its preparation",
         "node/deploys/upgrades.py",
         "UpgradeState.PROPOSED if versions.is_preparing else ",
         "",
-        ("tests/unit/node/deploys/test_upgrades.py",),
+        LEADER,
+    ),
+    _mutant("a table without an index is not tried", PREPARATION, "self._converted | redeclared | ", "", TRIED),
+    _mutant(
+        "a preparation admits duplicates", PREPARATION, "if index._is_unique and (other", "if False and (other", TRIED
+    ),
+    _mutant(
+        "a row that is written during the preparation is not tried",
+        PREPARATION,
+        "if new is not None:",
+        "if False:",
+        TRIED,
+    ),
+    _mutant(
+        "a timer that is set during the preparation is not tried",
+        "service/service.py",
+        "upcoming.follow_timers(frame)",
+        "pass",
+        TRIED,
+    ),
+    _mutant(
+        "a version takes effect while suspects are left",
+        PREPARATION,
+        "None if are_all_checked else cursor",
+        "None",
+        TRIED,
+    ),
+    _mutant(
+        "a kept index keeps an entry without a row",
+        PREPARATION,
+        "self._indexes.mark_changed(frame, index)",
+        "pass",
+        TRIED,
+    ),
+    _mutant("writes add index entries during an abort", PREPARATION, " or versions.is_aborting:", ":", TRIED),
+    _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),
+    _mutant("a dry run puts its version in force", GATE, "    if progress.is_dry_run:\n", "    if False:\n", TRIED),
+    _mutant(
+        "a migration resumes in another list of ranges",
+        STEPS,
+        "(one.prefix, one.start, one.stop) for",
+        "0 for _ in () for",
+        TRIED,
+    ),
+    _mutant(
+        "an abort is done before it is flushed", GATE, "durable_aborts=aborts)", "durable_aborts=aborts + 1)", LEADER
     ),
 )

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from replog.service.calls.methods import Request
 
-from . import cli_queries, data_queries, gateway_queries
+from . import cli_queries, data_queries, gateway_queries, migration_samples
 from .query_context import QueryContext
 
 _Handler = Callable[[QueryContext, dict[str, Any]], bytes]
@@ -31,6 +31,8 @@ ROUTES: Final[Mapping[str, _Handler]] = {
     "?rows": cli_queries.decode_changes,
     # ``replog table``, ``replog timer`` and the console
     data_queries.METHOD: data_queries.answer,
+    # ``replog upgrade activate --dry-run``
+    "?migration_samples": migration_samples.sample_rows,
     # ``replog gateway``
     **{gateway_queries.QUERY_PREFIX + name: gateway_queries.handler(name) for name in gateway_queries.ANSWERS},
 }

@@ -11,9 +11,8 @@ from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION, describe_range
 from replog.service.class_members import Layout
 from replog.service.context import Frame, running
 from replog.service.schema.checked_state import CheckedState
-from replog.service.schema.deploy_check import deploy_problems
+from replog.service.schema.deploy_check import deploy_problems, timers_broken_by
 from replog.service.schema.description import UNTIL
-from replog.service.schema.timer_check import broken_by_activation
 
 from .code_writer import TODO
 from .comparison import Comparison, Edit, SchemaChange
@@ -52,7 +51,7 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
         context.run(running.set, frame)  # rows are decoded as in a query
     tables, timers = context.run(deploy_problems, frame, layout, deployed.schema)
     if state is not None and layout.version > active:
-        timers = [*broken_by_activation(state, layout, active, layout.version), *timers]
+        timers = [*timers_broken_by(state, layout, active, layout.version), *timers]
     report_parts(comparison, dict(timers))
     report_tables(comparison, tables)
     report_methods(comparison, dict(timers))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 import pytest
 from structlog.testing import capture_logs
@@ -15,7 +17,7 @@ from replog.node.interface.events import ClientMessages, PeerClosed, PeerOpened,
 from replog.paxos.ballot import Slot
 from replog.paxos.values import Batch, decode_value
 from replog.wire.client_messages import NOT_ALLOWED, RequestRefused, Submit
-from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeRequest, UpgradeState
+from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import BASE_PROFILE, Profile
 from tests.unit.apply.accounts import AccountsV2
 from tests.unit.node.drivers import SECRET, DrivenNode, Drivers
@@ -39,8 +41,8 @@ def exchange_profiles(cluster: Drivers) -> None:
                 one.driver.put(PeerProfileChanged(other.number, other.driver.upgrades.profile))
 
 
-def ask(cluster: Drivers, node: DrivenNode, machine_version: int = 0) -> UpgradeAnswer:
-    node.request(UpgradeRequest(1, machine_version))
+def ask(cluster: Drivers, node: DrivenNode, machine_version: int = 0, **fields: Any) -> UpgradeAnswer:
+    node.request(UpgradeRequest(1, machine_version, **fields))
     cluster.settle()
     answer: UpgradeAnswer = node.received(UpgradeAnswer)[-1]
     return answer
@@ -218,3 +220,46 @@ def test_the_leader_refuses_an_activation_that_would_break_pending_timers() -> N
     assert (answer.state, answer.machine_version) == (UpgradeState.REFUSED, 1)
     assert "_expire" in answer.reason
     assert leader.driver.applied_through == applied_through
+
+
+def after_a_dry_run() -> tuple[Drivers, DrivenNode]:
+    cluster = Drivers(machine=lambda _clock: Second(), founding_version=OLD)
+    leader = cluster.leader()
+    assert "finalize" in ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN).reason
+    while ask(cluster, leader).state is not UpgradeState.DONE:
+        cluster.until(lambda: all(node.driver.upgrades.profile.prepared_version == NEW for node in cluster.nodes))
+        exchange_profiles(cluster)
+    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    cluster.until(lambda: leader.driver.applier.versions.activation_phase == "passed")
+    assert ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN).state is UpgradeState.PASSED
+    return cluster, leader
+
+
+def test_an_abort_is_done_only_when_every_member_has_flushed_it() -> None:
+    cluster, leader = after_a_dry_run()
+    slow = follower_of(cluster)
+    slow.held_jobs = []
+    ask(cluster, leader, action=UpgradeAction.ABORT)
+    cluster.until(lambda: all(node.driver.applier.versions.aborts for node in cluster.nodes))
+    cluster.until(lambda: all(node.driver.upgrades.profile.durable_aborts for node in cluster.nodes if node != slow))
+    exchange_profiles(cluster)
+    answer = ask(cluster, leader, action=UpgradeAction.ABORT)
+    assert (answer.state, f"n{slow.number}" in answer.reason) == (UpgradeState.PROPOSED, True)
+    leader.driver.put(PeerClosed(slow.number))
+    assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.UNREACHED
+
+    held, slow.held_jobs = slow.held_jobs, None
+    for job in held:
+        slow.perform(job)
+    cluster.until(lambda: slow.driver.upgrades.profile.durable_aborts)
+    exchange_profiles(cluster)
+    assert ask(cluster, leader, action=UpgradeAction.ABORT).state is UpgradeState.DONE
+
+
+def test_a_request_that_was_waiting_does_not_start_an_aborted_activation_again() -> None:
+    cluster, leader = after_a_dry_run()
+    ask(cluster, leader, action=UpgradeAction.ABORT)
+    cluster.until(lambda: leader.driver.applier.versions.aborts)
+    assert ask(cluster, leader, 2, aborts=0).state is UpgradeState.REFUSED
+    assert ask(cluster, leader, 2).state is UpgradeState.PROPOSED
+    cluster.until(lambda: leader.driver.applier.versions == Versions(NEW, 2, aborts=1))

@@ -282,7 +282,10 @@ def test_a_start_reads_only_the_timers_that_it_must(new: str, count: int, monkey
     assert len(read) == count
 
 
-def test_an_activation_refuses_more_timers_of_a_changed_command_than_it_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_activation_at_cluster_version_11_refuses_more_timers_than_it_checks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", 11)
     sandbox = started(before := service("_expire(user: int, days: int = 1)", "(1,), (2,), (3,)"))
     sandbox.restart(service("_expire(user: int)", version=2, previous=before)())
     monkeypatch.setattr(timer_check, "ACTIVATION_TIMERS_MAX", 2)

@@ -1,0 +1,171 @@
+"""``replog upgrade activate`` and ``abort``: try a state machine version on the cluster's data, and put it in force."""
+
+from __future__ import annotations
+
+from functools import partial
+from json import dumps, loads
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+from cyclopts import Parameter
+
+from replog.cli.support.progress import bytes_progress, text_progress
+from replog.cli_kit.console import shown
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
+from replog.cli_kit.printing import done, note, print_json, print_line, print_text
+from replog.cli_kit.signals import cleaning_up_on_termination
+from replog.errors import CommandFailed, ConfigError, NotAllowed, Refused
+from replog.process.operating_system import require_supported
+
+if TYPE_CHECKING:
+    from replog.client.admin.upgrade import UpgradeResult, UpgradeStatus
+
+_STATUS_TIMEOUT_S: Final = 5.0
+_SHOWN_CHARACTERS_MAX: Final = 300
+_AFTER_ABORT: Final = (
+    "  the log now has slots that only the new code can replay. If you go back to the old code, take a new backup: an "
+    "earlier backup with its archive needs the new code"
+)
+
+
+def activate(
+    version: Annotated[WholeNumber | None, Parameter(metavar="VERSION")] = None,
+    /,
+    *,
+    dry_run: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
+    backup: Annotated[Path | None, Parameter(metavar="FILE")] = None,
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 30.0,
+    json: AsJson = False,
+) -> None:
+    """Put a version of the state machine in force, and wait for its migration. This cannot be undone.
+
+    A service first tries the version on every row, index entry and pending timer, while the old version keeps serving.
+    If that finds a problem, the command names the rows and the old version stays in force. Repair them and run the
+    command again, or run `replog upgrade abort`.
+
+    Every member except witnesses must be running code that has the version. The command is safe to interrupt and to
+    repeat, because the cluster does the work. It waits as long as the preparation makes progress. A migration that
+    outlasts the timeout continues by itself.
+
+    Example: `replog upgrade activate --backup before.backup --endpoints 10.0.0.1:7101`
+
+    Args:
+        version: A version in the range that the state machine's class declares. Defaults to the newest that every
+            member has.
+        dry_run: Try the version, show some rows before and after their conversion, and abort the activation.
+        backup: Take a backup first, to a file that ends in .backup or into a directory. A repeated command keeps the
+            backup from before the activation.
+    """
+    import attrs
+    import trio
+
+    from replog.client.admin.upgrade import ask_upgrade_status, request_upgrade, version_checked, version_to_activate
+
+    try:
+        version_checked(1 if version is None else version)
+    except ValueError as error:
+        raise ConfigError(f"{error}.") from None
+    backup_path = None
+    if version is None or backup is not None:
+        status = trio.run(partial(ask_upgrade_status, endpoints, timeout_s=min(timeout, _STATUS_TIMEOUT_S)))
+        version = version or version_to_activate(status)
+        backup_path = backup and _back_up(endpoints, backup, status, version)
+    if dry_run:
+        _dry_run(endpoints, version, timeout, is_json=json)
+        return
+    result = trio.run(partial(request_upgrade, endpoints, version, timeout_s=timeout, on_progress=text_progress()))
+    with done():
+        if json:
+            print_json(attrs.asdict(result) | ({} if backup is None else {"backup": backup_path and str(backup_path)}))
+            return
+        state = "is now in force" if result.has_changed else "is already in force; nothing was changed"
+        print_text(f"state machine version {result.machine_version} {state}")
+        if result.is_migrating:
+            note(("next:", "bold"), "  rows are still being migrated; `replog upgrade status` shows the progress")
+
+
+@cleaning_up_on_termination()
+def _back_up(endpoints: tuple[str, ...], target: Path, status: UpgradeStatus, version: int) -> Path | None:
+    """Take a backup and return its path, unless that could replace the backup of an earlier run with a later state."""
+    require_supported()
+    import trio
+
+    from replog.backup.create import take_backup
+    from replog.cli.support.backup_streams import is_output_stream, needing_space
+
+    if is_output_stream(target):
+        raise ConfigError("--backup takes a file or a directory; for a pipe, run `replog backup create` first.")
+    if status.machine_version >= version or (status.activating_version and target.is_file()):
+        note(f"no backup was taken, because the activation of version {version} has already begun")
+        return None
+    with needing_space(target, "Free some space, and run the command again."), bytes_progress("backing up") as progress:
+        path, _ = trio.run(partial(take_backup, endpoints, target, progress=progress))
+    note(f"wrote the backup {path}")
+    return path
+
+
+def _dry_run(endpoints: tuple[str, ...], version: int, timeout_s: float, *, is_json: bool) -> None:
+    import attrs
+    import trio
+
+    from replog.client.admin.upgrade import request_dry_run
+
+    problem, result = trio.run(
+        partial(request_dry_run, endpoints, version, timeout_s=timeout_s, on_progress=text_progress())
+    )
+    if problem:
+        note(("note:", "bold"), _AFTER_ABORT)
+        raise Refused(f"the dry run failed, and was aborted: {problem}")
+    samples = _sample_rows(endpoints, version, timeout_s)
+    if is_json:
+        print_json(attrs.asdict(result) | {"has_changed": False, "tried_version": version, "samples": samples})
+    else:
+        for sample in samples:
+            print_line(f"{shown(sample['table'])}[{_as_text(sample['key'])}]")
+            print_line(f"  before  {_as_text(sample['before'])}")
+            print_line(f"  after   {_as_text(sample['after'])}")
+        print_text(f"version {version} can use every row and timer; version {result.machine_version} stays in force")
+    note(("note:", "bold"), _AFTER_ABORT)
+
+
+def _sample_rows(endpoints: tuple[str, ...], version: int, timeout_s: float) -> list[dict[str, Any]]:
+    import msgspec
+
+    from replog.blocking import connect
+
+    try:
+        with connect(endpoints, name="replog upgrade") as client:
+            request = msgspec.msgpack.encode(("?migration_samples", {"version": version}))
+            return list(loads(client.query(request, timeout=timeout_s)))
+    except (CommandFailed, NotAllowed) as error:  # an administrator may lack the read role
+        note(f"no sample rows are shown: {error}")
+        return []
+
+
+def _as_text(data: Any) -> str:
+    text = shown(dumps(data, ensure_ascii=False))
+    return text if len(text) <= _SHOWN_CHARACTERS_MAX else text[:_SHOWN_CHARACTERS_MAX] + "..."
+
+
+def abort(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 30.0, json: AsJson = False) -> None:
+    """Give up an activation whose version has not taken effect yet, so that the old code can run again.
+
+    The cluster deletes the index entries that it has prepared. No row changes. The command returns once every member
+    has the abort on its disk, and you can then restart the nodes with the old code. It is safe to interrupt and repeat.
+
+    Example: `replog upgrade abort --endpoints 10.0.0.1:7101`
+    """
+    import trio
+
+    from replog.client.admin.upgrade import request_abort
+
+    result: UpgradeResult = trio.run(partial(request_abort, endpoints, timeout_s=timeout, on_progress=text_progress()))
+    with done():
+        if json:
+            print_json(result)
+        elif result.has_changed:
+            print_text(f"the activation was aborted; state machine version {result.machine_version} stays in force")
+            note(("note:", "bold"), _AFTER_ABORT)
+        else:
+            print_text(f"no activation is unfinished; state machine version {result.machine_version} is in force")

@@ -1,0 +1,47 @@
+"""The built-in query that shows some rows before and after a migration, for ``replog upgrade activate --dry-run``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final
+
+from replog.service.context import Frame, entered
+from replog.service.tables.table import Table
+from replog.service.tools.json.json_form import to_json
+from replog.service.values.record_codecs import LOCAL_ERRORS
+from replog.service.values.value_codecs import unpack
+
+from .query_context import QueryContext
+
+SAMPLED_ROWS_MAX: Final = 3
+_SAMPLED_ROW_BYTES_MAX: Final = 65_536
+
+
+def sample_rows(context: QueryContext, given: dict[str, Any]) -> bytes:
+    """Return the first rows of each table that ``version`` converts, as JSON. Nothing is written."""
+    old, new = context.frame.version, given["version"]
+    layout = context.layout.at(new)
+    with entered(Frame(layout, context.frame.state, new, None)) as frame:
+        converted = [table for _, table in sorted(layout.tables.items()) if layout.is_converted(table, old, new)]
+        return json.dumps([sample for table in converted for sample in _samples(frame, table)]).encode()
+
+
+def _samples(frame: Frame, table: Table[Any, Any]) -> Iterator[dict[str, Any]]:
+    def stored(data: bytes) -> Any:
+        row_version, plain = unpack(data)
+        shape = table._row_shape(row_version)
+        return to_json(shape, shape.structure(plain))
+
+    for stored_key, data in islice(frame.state.scan(table._prefix), SAMPLED_ROWS_MAX):
+        if len(data) > _SAMPLED_ROW_BYTES_MAX:
+            continue
+        try:
+            key = to_json(table._codec.key, table._key_of(stored_key))
+            before, after = stored(data), stored(table._encode_row(table._decode_row(data), frame.version))
+        except LOCAL_ERRORS:
+            raise
+        except Exception:  # the preparation reports this row
+            continue
+        yield {"table": table.name, "key": key, "before": before, "after": after}

@@ -1,0 +1,275 @@
+"""Tries the next service version on all stored data before that version takes effect.
+
+This is the *preparation* from cluster version 12 on. The old version keeps serving, and none of its rows changes, so an
+operator can abort the activation at any point. The steps go through these key ranges:
+
+1. What an earlier attempt has left. They delete it.
+2. The rows of each table that the new version converts, indexes or declares anew. Each row is converted on trial and
+   read back, its index entries are built (``upcoming_indexes``), and each unique index is checked for its value.
+3. The entries of each index that seems to be unchanged. An entry without its row makes the migration rebuild the index.
+4. The pending timers of each command whose parameters change.
+5. The *suspects*: the rows and timers that have failed one of these checks.
+
+A command of the old version runs the same checks on the rows and timers that it writes. A failed check never fails the
+command, and only adds a suspect. The last range checks each suspect again, because a command or an operator may have
+repaired it. The new version takes effect in the step that finds no suspect left, so no write can come in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache, partial
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
+from replog.apply.repairs import timer_etag
+from replog.apply.timers.timer_table import Timer
+from replog.errors import SchemaChanged, error_text
+from replog.service.class_members import Layout
+from replog.service.context import Frame
+from replog.service.schema.deploy_check import ChangedCommands
+from replog.service.tables.index import CHANGED, COPY, Index, shortened
+from replog.service.tables.table import Table
+from replog.service.values import keys
+from replog.service.values.record_codecs import LOCAL_ERRORS
+from replog.state_machine import VALUE_BYTES_MAX
+
+from . import migration
+from .migration import KeyRange
+from .upcoming_indexes import REFUSED, UpcomingIndexes
+
+SHOWN_PROBLEMS_MAX: Final = 5
+"""How many rows and timers the error of a paused preparation names. A failed step's text has at most 1,024 bytes."""
+_SUSPECT_ROW: Final = REFUSED + b"row/"
+_SUSPECT_TIMER: Final = REFUSED + b"timer/"
+"""These precede the shortened key of a row or name of a timer. The value is the full key or name."""
+_PROBLEM_COUNT: Final = COPY + b"="
+"""Holds the number of suspects that have failed their second check."""
+
+
+class _Problem(NamedTuple):
+    """Why the new version cannot use a row or timer. ``cause`` is the exception of the application's code, if any."""
+
+    subject: str
+    reason: str
+    cause: Exception | None = None
+
+
+class Preparation:
+    """The checks that the data of service version ``old`` must pass before version ``new`` takes effect."""
+
+    def __init__(self, layout: Layout, old: int, new: int) -> None:
+        self._before, self._after, self._old, self._new = layout.at(old), layout.at(new), old, new
+        self._indexes = UpcomingIndexes(layout, old, new)
+        self._commands = ChangedCommands(layout, old, new)
+        self._converted = {name for name, one in self._after.tables.items() if layout.is_converted(one, old, new)}
+        redeclared = {name for name, one in self._after.tables.items() if self._before.tables.get(name, one) is not one}
+        self._tables = self._converted | redeclared | self._indexes.by_table.keys()
+
+    # --- steps ---
+
+    def step(self, frame: Frame, cursor: bytes) -> bytes | None:
+        """Run one step. Return the cursor of the next step, or None if the new version can take effect.
+
+        Raises:
+            SchemaChanged: Everything was tried, and the new version cannot use some rows or timers.
+        """
+        position = migration.checked_step(frame, self._ranges(frame), cursor)
+        problems, are_all_checked = self._first_problems(frame) if position is None else ([], False)
+        if self._indexes.take_restart(frame):
+            return b""
+        if problems:
+            raise _refusal(self._new, max(_problem_count(frame), len(problems)), problems) from problems[0].cause
+        if position is not None:
+            return position
+        return None if are_all_checked else cursor
+
+    def _ranges(self, frame: Frame) -> list[KeyRange]:
+        ranges = _prepared_entries(frame, self._before, self._old)
+        for name in sorted(self._tables):
+            ranges.append(KeyRange(self._after.tables[name]._prefix, partial(self._check_row, frame, name)))
+            for index in self._indexes.by_table.get(name, ()):
+                is_kept = self._indexes.is_kept(frame, index)
+                ranges.append(KeyRange(index._prefix, partial(self._check_entry, frame, index) if is_kept else None))
+        check_timer = partial(self._check_timer, frame)
+        ranges += [KeyRange(prefix, check_timer, has_timers=True) for prefix in self._commands.timer_prefixes]
+        return [*ranges, KeyRange(REFUSED, partial(self._count_if_unusable, frame))]
+
+    # --- the writes of the old version ---
+
+    def follow(self, frame: Frame, table: str, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Check the row ``new``, with which a command has replaced the row ``old``. None is no row."""
+        if table not in self._tables:
+            return
+        if old is not None and table in self._indexes.by_table:
+            entries = self._trial(table, stored_key, old)
+            self._indexes.update(frame, table, stored_key, entries if isinstance(entries, list) else None, None)
+        if new is not None:
+            self._check_row(frame, table, stored_key, new)
+
+    def follow_timers(self, frame: Frame) -> None:
+        """Check the timers that the running command has set."""
+        for name, timer in frame.staged.timer_writes.items():
+            if timer is not None:
+                self._check_timer(frame, name, timer.payload)
+
+    # --- checks ---
+
+    def _check_row(self, frame: Frame, name: str, stored_key: bytes, data: bytes) -> _Problem | None:
+        """Try a row and build its index entries. If the new version cannot use it, list it as a suspect."""
+        entries = self._trial(name, stored_key, data)
+        if isinstance(entries, Exception):
+            _add_suspect(frame, _SUSPECT_ROW, stored_key)
+            return _Problem(_row_name(stored_key), error_text(entries).decode(), entries)
+        if not entries:
+            return None
+        self._indexes.update(frame, name, stored_key, None, entries)
+        prefix, problem = self._after.tables[name]._prefix, None
+        for index, entry in zip(self._indexes.by_table[name], entries, strict=True):
+            if index._is_unique and (other := self._duplicate(frame, index, entry, stored_key[len(prefix) :])):
+                _add_suspect(frame, _SUSPECT_ROW, stored_key)
+                _add_suspect(frame, _SUSPECT_ROW, prefix + other)
+                reason = f"the unique index {index.name} has the same value for {_row_name(prefix + other)}"
+                problem = _Problem(_row_name(stored_key), reason)
+        return problem
+
+    def _trial(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
+        """Do everything to a row that the migration will do, without a write. Return its index entries or the error."""
+        table, indexes = self._after.tables[name], self._indexes.by_table.get(name, [])
+        try:
+            key, row = stored_key[len(table._prefix) :], table._decode_row(data)
+            entries = [index._entry(key, row) for index in indexes]
+            if name in self._converted:
+                _check_converted(table, key, table._encode_row(row, self._new), zip(indexes, entries, strict=True))
+        except LOCAL_ERRORS:
+            raise
+        except Exception as error:
+            return error
+        return entries
+
+    def _duplicate(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> bytes | None:
+        """Return the encoded key of another row that has the indexed value of ``entry``. None may repeat."""
+        position = entry[: -len(shortened(key))]
+        if position == index._position(None):
+            return None
+        found = frame.state.scan(self._indexes.copy_of(frame, index) + position)
+        return next((other for _, other in found if other != key), None)
+
+    def _check_entry(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> None:
+        """Mark an index as changed if the new version would not have this stored entry."""
+        table = self._after.tables[index._table.name]
+        data = frame.state.get(table._prefix + key)
+        try:
+            if data is not None and index._entry(key, table._decode_row(data)) == entry:
+                return
+        except LOCAL_ERRORS:
+            raise
+        except Exception:
+            return  # the row is a suspect already
+        self._indexes.mark_changed(frame, index)
+
+    def _check_timer(self, frame: Frame, name: bytes, payload: bytes) -> str:
+        """Return why the new version would break a timer, and list it as a suspect. Return "" if it would not."""
+        if reason := self._commands.timer_problem(frame.state.versions, name, payload):
+            _add_suspect(frame, _SUSPECT_TIMER, name)
+        return reason
+
+    # --- suspects ---
+
+    def _check_suspect(self, frame: Frame, listed_as: bytes, key: bytes) -> _Problem | None:
+        """Check a suspect again, and take it off the list if it is gone or has been repaired."""
+        problem = None
+        if listed_as.startswith(_SUSPECT_TIMER):
+            timer: Timer | None = frame.staged.pending_timer(key)
+            if timer is not None and (reason := self._check_timer(frame, key, timer.payload)):
+                problem = _Problem(f"the timer {timer_etag(timer)}", reason)
+        elif (data := frame.state.get(key)) is not None:
+            problem = self._check_row(frame, key.partition(b"/")[0].decode(), key, data)
+        if problem is None:
+            frame.state.delete(listed_as)
+        return problem
+
+    def _count_if_unusable(self, frame: Frame, listed_as: bytes, key: bytes) -> None:
+        if self._check_suspect(frame, listed_as, key) is not None:
+            frame.state.put(_PROBLEM_COUNT, (_problem_count(frame) + 1).to_bytes(8))
+
+    def _first_problems(self, frame: Frame) -> tuple[list[_Problem], bool]:
+        """Return the problems of the first suspects, and whether no suspect is left.
+
+        Commands may have added suspects behind the cursor, so the last step reads the list from its start.
+        """
+        listed = islice(frame.state.scan(REFUSED), migration.STEP_KEYS_MAX)
+        found = filter(None, (self._check_suspect(frame, listed_as, key) for listed_as, key in listed))
+        return list(islice(found, SHOWN_PROBLEMS_MAX)), not any(frame.state.scan(REFUSED))
+
+
+def _check_converted(
+    table: Table[Any, Any], key: bytes, converted: bytes, entries: Iterator[tuple[Index[Any, Any, Any], bytes]]
+) -> None:
+    """Raise if the migration could not store the row ``converted``, read it back, or keep its index entries right."""
+    if len(converted) > VALUE_BYTES_MAX:
+        raise ValueError(f"the converted row has {len(converted):,} bytes, and the limit is {VALUE_BYTES_MAX:,}")
+    row = table._decode_row(converted)
+    for index, entry in entries:
+        # The migration moves such an entry when it stores the row, which is too late to refuse a duplicate.
+        if index._entry(key, row) != entry and index._is_unique:
+            raise ValueError(f"the value in the unique index {index.name} changes when the result of up= is stored")
+
+
+def _add_suspect(frame: Frame, kind: bytes, key: bytes) -> None:
+    frame.state.put(kind + shortened(key), key)
+
+
+def _problem_count(frame: Frame) -> int:
+    return int.from_bytes(frame.state.get(_PROBLEM_COUNT, b""))
+
+
+def _row_name(stored_key: bytes) -> str:
+    table, _, key = stored_key.partition(b"/")
+    return f"{table.decode()}[{keys.decode(key)!r:.80}]"
+
+
+def _refusal(version: int, count: int, problems: list[_Problem]) -> SchemaChanged:
+    shown = "; ".join(f"{problem.subject}: {problem.reason:.140}" for problem in problems)
+    what = "1 row or timer" if count == 1 else f"{count:,} rows or timers"
+    first = f". The first {len(problems)}" if count > len(problems) else ""
+    return SchemaChanged(f"version {version} cannot use {what}{first}: {shown}")
+
+
+# --- aborting ---
+
+
+def abort_step(frame: Frame, layout: Layout, old: int, cursor: bytes) -> bytes | None:
+    """Delete some of what a preparation has written. Return the next cursor, or None when nothing is left."""
+    ranges = [*_prepared_entries(frame, layout.at(old), old), *migration.deletions(frame, [CHANGED])]
+    return migration.checked_step(frame, ranges, cursor)
+
+
+def _prepared_entries(frame: Frame, layout: Layout, old: int) -> list[KeyRange]:
+    """Return the deletion of the second copies, the suspects, and each index that version ``old`` does not have.
+
+    The code that built such an index may have been replaced since, so its name is unknown. The ranges are therefore the
+    gaps between the indexes of version ``old``.
+    """
+    (copies,) = migration.deletions(frame, [COPY])
+    ranges = [copies]
+    for _, table in sorted(layout.tables.items(), key=lambda item: item[0]):
+        entries, start = copies._replace(prefix=table._prefix[:-1] + b"#"), b""
+        for prefix in sorted(index._prefix for index in layout.indexes_of(table, old)):
+            ranges.append(entries._replace(start=start, stop=prefix))
+            start = prefix[:-1] + b"0"  # the character after "/"
+        ranges.append(entries._replace(start=start))
+    return ranges
+
+
+_preparation = lru_cache(maxsize=16)(Preparation)
+_upcoming_indexes = lru_cache(maxsize=16)(UpcomingIndexes)
+
+
+def running_preparation(layout: Layout, versions: Versions) -> Preparation | UpcomingIndexes | None:
+    """Return the preparation that each write must follow, or None. Below cluster version 12 it covers only indexes."""
+    if not versions.is_preparing or versions.is_aborting:
+        return None
+    create = _preparation if versions.cluster >= CLUSTER_VERSION_12 else _upcoming_indexes
+    return create(layout, versions.machine, versions.newest_machine)

@@ -1,0 +1,58 @@
+"""``replog upgrade activate`` and ``abort`` against three replica processes."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+import replog
+from tests.unit.service.awkward_rows import First, Second
+
+from .test_deploys import PATIENT, SETTINGS, deploy, until_code_is
+
+pytestmark = pytest.mark.processes
+
+
+async def test_a_bad_row_is_named_and_the_old_code_returns_after_an_abort(tmp_path: Path) -> None:
+    async def upgrade(*words: object) -> tuple[int, str]:
+        command = [sys.executable, "-m", "replog", "upgrade", *map(str, words), "--timeout=120"]
+        command += ["--endpoints", ",".join(cluster.endpoints)]
+        done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+        return done.returncode, " ".join((done.stderr if done.returncode else done.stdout).decode().split())
+
+    async def deploy_everywhere(cls: type) -> None:
+        for node in cluster.nodes:
+            await deploy(cluster, node, f"{cls.__module__}:{cls.__name__}")
+        await until_code_is(cluster, "n1", is_guarded=False)
+
+    async with (
+        replog.local_cluster(
+            state_machine=f"{First.__module__}:First", data_dir=tmp_path, settings=SETTINGS
+        ) as cluster,
+        cluster.client(options=PATIENT) as client,
+    ):
+        for key, number in enumerate((1, 5)):
+            await client.call(First.save, key, number)
+        await deploy_everywhere(Second)
+        code, said = await upgrade("activate")
+        assert (code, "rows[1]: ValueError" in said) == (4, True), said
+        assert "replog upgrade abort" in (await upgrade("status"))[1]
+        assert (await upgrade("abort"))[0] == 0
+        await deploy_everywhere(First)
+        await client.call(First.save, 1, 7)
+
+        await deploy_everywhere(Second)
+        code, said = await upgrade("activate", "--dry-run", "--json")
+        assert json.loads(said)["samples"][1] == {"table": "rows", "key": 1, "before": "7", "after": 7}
+        status = await client.upgrade_status()
+        assert status.machine_version == 1
+
+        backup = tmp_path / "before.backup"
+        assert json.loads((await upgrade("activate", "--backup", backup, "--json"))[1])["machine_version"] == 2
+        taken = backup.read_bytes()
+        assert (await upgrade("activate", "--backup", backup))[0] == 0
+        assert backup.read_bytes() == taken

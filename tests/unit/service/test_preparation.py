@@ -1,0 +1,312 @@
+"""An activation takes effect only after the new version has been tried on all data, and can be aborted until then."""
+
+from datetime import timedelta
+from typing import Literal
+
+import pytest
+
+import replog
+from replog import testing
+from replog.apply.submission_format import (
+    AbortActivation,
+    ActivateCluster,
+    ActivateMachine,
+    BeginActivation,
+    MigrateStep,
+)
+from replog.recipes import KV
+from replog.service.schema import timer_check
+from replog.service.values import keys
+from replog.service.versions import migration
+from replog.testing import Sandbox
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
+
+
+class Texts(replog.Service):
+    rows = replog.Table[int, str]()
+
+    @replog.command
+    def put(self, key: int, text: str) -> None:
+        self.rows[key] = text
+
+    @replog.command
+    def remind(self, key: int) -> None:
+        self.after(timedelta(hours=1), self._fire, key)
+
+    @replog.command
+    def _fire(self, key: int | None) -> None:
+        pass
+
+
+def numbers(up=int, row=int, value_of=None, unique=False):
+    """Return version 2 of ``Texts``, which converts the rows and no longer has the command ``_fire``."""
+
+    class Numbers(replog.Service, version=2, previous=Texts):
+        rows = replog.Table[int, row]()
+        rows.migrate(to=2, old=str, up=up)
+        if value_of:
+            by_value = rows.index(value_of, unique=unique)
+
+    return Numbers
+
+
+def deployed(new, *texts):
+    sandbox = Sandbox(Texts())
+    for key, text in enumerate(texts):
+        sandbox.call(Texts.put, key, str(text))
+    sandbox.restart(new())
+    return sandbox
+
+
+def versions(sandbox):
+    return sandbox._applier.versions
+
+
+def steps(sandbox, entry=None):
+    """Apply an entry, by default the activation. Then yield before each step, until the migration ends or stops."""
+    sandbox._apply(entry or ActivateMachine(2, 1))
+    while (progress := versions(sandbox).migration) and not progress.is_stopped:
+        assert progress.steps < 200
+        yield progress
+        sandbox._apply(MigrateStep(2, progress.steps))
+
+
+def run(sandbox, entry=None):
+    """Return the error with which the steps stop, or ""."""
+    list(steps(sandbox, entry))
+    return versions(sandbox).migration.error if versions(sandbox).migration else ""
+
+
+def preparation_steps(sandbox):
+    return sum(versions(sandbox).is_preparing for _ in steps(sandbox))
+
+
+def test_the_error_counts_the_bad_rows_and_names_the_first(monkeypatch):
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 6)
+    sandbox = deployed(new := numbers(), *(f"x{key}" if key % 2 else key for key in range(20)))
+    error = run(sandbox)
+    assert "10 rows" in error
+    assert [key for key in range(20) if f"rows[{key}]" in error] == [1, 3, 5, 7, 9]
+    assert versions(sandbox).machine == 1
+    for key in range(1, 20, 2):
+        sandbox.call(Texts.put, key, str(key))
+    assert run(sandbox) == ""
+    assert sandbox.rows(new.rows) == {key: key for key in range(20)}
+
+
+def test_the_values_of_a_part_are_tried():
+    class Before(replog.Service):
+        settings = KV[str]()
+
+    class After(replog.Service, version=2, previous=Before):
+        settings = KV[int]()
+        settings.migrate(to=2, old=str, up=int)
+
+    sandbox = Sandbox(Before())
+    sandbox.call(Before.settings.put, "size", "large")
+    with pytest.raises(replog.CommandFailed, match="'size'"):
+        sandbox.upgrade(After())
+    sandbox.restart(Before())
+
+
+@pytest.mark.parametrize(
+    ("new", "write", "reported"),
+    [
+        (numbers(), (Texts.put, 0, "x"), "rows[0]: ValueError"),
+        (numbers(value_of=abs, unique=True), (Texts.put, 0, "-7"), "the same value for rows[7]"),
+        (numbers(value_of=lambda number: 1 // (number + 1)), (Texts.put, 0, "-1"), "rows[0]: ZeroDivisionError"),
+        (numbers(), (Texts.remind, 1), "it calls _fire"),
+    ],
+)
+def test_a_bad_write_before_any_step_succeeds_and_keeps_the_old_version(new, write, reported):
+    for step in range(preparation_steps(deployed(new, *range(8)))):
+        sandbox = deployed(new, *range(8))
+        for progress in steps(sandbox):
+            if progress.steps == step:
+                sandbox.call(*write)
+        assert versions(sandbox).machine == 1
+        assert reported in versions(sandbox).migration.error
+
+
+def test_duplicates_that_are_repaired_meanwhile_do_not_pause_the_preparation():
+    sandbox = deployed(numbers(value_of=abs, unique=True), *range(12))
+    for _ in steps(sandbox):
+        for sign in (0, 1) if versions(sandbox).is_preparing else ():
+            for key in range(12):
+                sandbox.call(Texts.put, key, str(key * sign))
+        if versions(sandbox).migration.steps > 12:
+            break
+    assert run(sandbox) == ""
+    assert versions(sandbox).machine == 2
+
+
+def test_more_suspects_than_one_step_checks_cannot_hide_a_bad_row():
+    new = numbers()
+    last = preparation_steps(deployed(new, *range(8))) - 1
+    sandbox = deployed(new, *range(8))
+    sandbox.call(Texts.put, 20, "x")
+    for progress in steps(sandbox):
+        if progress.steps == last + 1:
+            for key in (20, 0, 1, 2, 3):
+                sandbox.call(Texts.put, key, "x")
+                sandbox.call(Texts.put, key, "1")
+            sandbox.call(Texts.put, 7, "x")
+    assert versions(sandbox).machine == 1
+
+
+def test_none_may_repeat_in_a_unique_index():
+    assert run(deployed(numbers(value_of=lambda number: number or None, unique=True), 0, 0, 1)) == ""
+
+
+def test_a_unique_value_that_changes_when_it_is_stored_is_refused():
+    assert "by_value changes" in run(deployed(numbers(row=float, value_of=repr, unique=True), 1))
+
+
+def test_a_row_that_grows_beyond_the_limit_is_found_beforehand():
+    sandbox = deployed(numbers(up=lambda text: bytes(int(text)), row=bytes), 2**24)
+    assert "the limit" in run(sandbox)
+    assert versions(sandbox).machine == 1
+
+
+def test_rows_that_grow_do_not_exceed_the_write_limit_of_a_step(monkeypatch):
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 256)
+    assert run(deployed(numbers(up=lambda text: bytes(int(text)), row=bytes), *[2**23] * 9)) == ""
+
+
+def test_an_entry_without_its_row_makes_the_migration_rebuild_a_kept_index():
+    def indexed(**keywords):
+        class Indexed(Texts, **keywords):
+            by_text = Texts.rows.index(str.lower, unique=True)
+
+        return Indexed
+
+    sandbox = Sandbox((old := indexed())())
+    sandbox.call(Texts.put, 1, "a")
+    right = sandbox.rows(b"")
+    sandbox._store.write({old.by_text._entry_of(9, "a"): keys.encode(9)})
+    new = indexed(version=2, previous=old)
+    new.check_state = lambda *_: None  # it would refuse the damaged index
+    sandbox.restart(new())
+    assert run(sandbox) == ""
+    assert sandbox.rows(b"") == right
+
+
+def test_every_timer_of_a_changed_command_is_checked(monkeypatch):
+    monkeypatch.setattr(timer_check, "ACTIVATION_TIMERS_MAX", 2)
+
+    class Narrow(replog.Service, version=2, previous=Texts):
+        rows = Texts.rows
+
+        @replog.command
+        def _fire(self, key: Literal[0, 1, 2, 3, 4, 5, 6]) -> None:
+            pass
+
+    for count, error in ((7, ""), (9, "2 rows or timers")):
+        sandbox = deployed(Narrow)
+        for key in range(count):
+            sandbox.call(Texts.remind, key)
+        assert error in run(sandbox)
+        assert versions(sandbox).machine == (1 if error else 2)
+
+
+# --- aborts and dry runs ---
+
+
+def test_an_abort_before_any_step_leaves_the_state_as_it_was():
+    new = numbers(value_of=abs, unique=True)
+    for step in range(preparation_steps(deployed(new, *range(8)))):
+        sandbox = deployed(new, *range(8))
+        before = sandbox.rows(b"")
+        next(progress for progress in steps(sandbox) if progress.steps == step)
+        for _ in steps(sandbox, AbortActivation(2, 0)):
+            sandbox.call(Texts.put, 0, "0")
+            sandbox._apply(ActivateMachine(2, 1))
+        sandbox.restart(Texts())
+        assert (sandbox.rows(b""), versions(sandbox).aborts) == (before, 1)
+
+
+def test_an_abort_deletes_the_index_of_code_that_was_replaced():
+    sandbox = deployed(numbers(value_of=abs), 1, 2, "x")
+    before = sandbox.rows(b"")
+    assert run(sandbox)
+    sandbox.restart(numbers()())
+    run(sandbox, AbortActivation(2, 0))
+    assert sandbox.rows(b"") == before
+
+
+def test_an_abort_has_no_effect_once_the_version_is_in_force():
+    sandbox = deployed(new := numbers(), *range(8))
+    for _ in steps(sandbox):
+        if versions(sandbox).machine == 2:
+            sandbox._apply(AbortActivation(2, 0))
+    assert (sandbox.rows(new.rows)[7], versions(sandbox).aborts) == (7, 0)
+
+
+def test_a_late_copy_of_an_entry_does_not_undo_an_abort_or_abort_the_next_activation():
+    sandbox = deployed(numbers(), 1)
+    sandbox._apply(begin := BeginActivation(2, 1, 0, is_dry_run=False))
+    run(sandbox, AbortActivation(2, 0))
+    run(sandbox, begin)
+    assert versions(sandbox).machine == 1
+    sandbox._apply(BeginActivation(2, 1, 1, is_dry_run=False))
+    run(sandbox, AbortActivation(2, 0))
+    assert versions(sandbox).machine == 2
+
+
+def test_a_dry_run_stops_before_the_version_takes_effect():
+    sandbox = deployed(numbers(), 1)
+    assert run(sandbox, BeginActivation(2, 1, 0, is_dry_run=True)) == ""
+    sandbox._apply(MigrateStep(2, versions(sandbox).migration.steps))
+    assert (versions(sandbox).machine, versions(sandbox).activation_phase) == (1, "passed")
+    assert (run(sandbox), versions(sandbox).machine) == ("", 2)
+
+
+def test_a_preparation_of_cluster_version_11_gets_the_full_check_and_an_abort_after_finalizing(monkeypatch):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
+    sandbox = deployed(numbers(value_of=abs, unique=True), 1, 1, *range(2, 9))
+    before = sandbox.rows(b"")
+    for progress in steps(sandbox):
+        if progress.steps < 4:
+            sandbox._apply(AbortActivation(2, 0))
+        else:
+            sandbox._apply(ActivateCluster(12))
+    assert "2 rows" in versions(sandbox).migration.error
+    run(sandbox, AbortActivation(2, 0))
+    assert sandbox.rows(b"") == before
+
+
+# --- after the version has taken effect ---
+
+
+def test_a_deploy_that_changes_the_list_of_ranges_makes_no_step_skip_rows():
+    class WithSpare(replog.Service, version=2, previous=Texts):
+        rows = replog.Table[int, int]()
+        rows.migrate(to=2, old=str, up=int)
+        spare = replog.Table[int, str]()
+        by_text = spare.index(str.lower)
+
+    sandbox, new = deployed(WithSpare, *range(9)), numbers()
+    for _ in steps(sandbox):
+        if sandbox.rows(b"rows/")[new.rows._stored_key(0)] == new.rows._encode_row(0, 2):
+            sandbox.restart(new())
+    assert list(sandbox.rows(b"rows/").values()) == [new.rows._encode_row(key, 2) for key in range(9)]
+
+
+@pytest.mark.parametrize("row_version", [1, 3])
+def test_a_row_of_a_version_that_the_code_lacks_is_an_error(row_version):
+    class Cleaned(replog.Service, version=2, min_version=2):
+        rows = replog.Table[int, int](row_version=2)
+
+        @replog.query
+        def read(self, is_scan: bool) -> int:
+            return next(iter(self.rows.values())) if is_scan else self.rows[0]
+
+    sandbox = Sandbox(Cleaned())
+    sandbox._store.write({Cleaned.rows._stored_key(0): bytes([0x92, row_version, 5])})
+    for is_scan in (False, True):
+        with pytest.raises(replog.CommandFailed, match=f"row type of version {row_version}"):
+            sandbox.call(Cleaned.read, is_scan)

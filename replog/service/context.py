@@ -34,6 +34,8 @@ class Frame(msgspec.Struct, gc=False):
             still see. For each stored key, it maps a value of ``index_scans`` to the row at that time.
         stored_records: The records that were read from the state although their class may now refuse their values, by
             ``id``. A validator may have become stricter since, and the command can still return or store them.
+        upgraded_rows: The table, stored key and bytes of each row that a command has read through the ``up`` of a
+            version that is not active yet. See ``round_trip_check``.
     """
 
     layout: Any
@@ -48,6 +50,7 @@ class Frame(msgspec.Struct, gc=False):
     index_scans: int = 0
     replaced_rows: dict[bytes, dict[int, bytes]] = {}
     stored_records: dict[int, Any] | None = None
+    upgraded_rows: list[tuple[Any, bytes, bytes]] | None = None
 
     @property
     def staged(self) -> StagedState:

@@ -37,6 +37,7 @@ from .versions import migration as row_migration
 from .versions.converted_methods import add_converted_methods
 from .versions.lost_field_check import check_lost_fields
 from .versions.preparation import Preparation, abort_step, running_preparation
+from .versions.round_trip_check import check_round_trips
 
 _P = ParamSpec("_P")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -355,6 +356,8 @@ def _dispatch(
             check_loans(frame)
         if (request.fields != method.optional_fields or method.until) and not is_timer:
             check_lost_fields(frame, method, request)
+        if version != layout.version and time_ms is not None:
+            check_round_trips(frame, method, data)
         if upcoming is not None and time_ms is not None and isinstance(upcoming, Preparation):
             upcoming.follow_timers(frame)
         return reply

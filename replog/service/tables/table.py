@@ -117,7 +117,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             up: Converts an old row to a new one.
             down: Converts a new row back. Until ``to`` is active, rows must be stored as the old code stores them. It
                 also converts the rows in the calls of older clients. It is not needed if the service names the old
-                class with ``previous=``.
+                class with ``previous=``. Use that if ``down`` cannot restore what ``up`` has converted, as for a
+                removed field: until the activation, a command that would lose such a value fails.
 
         Raises:
             ValueError: ``to`` is below 2, or already has a migration.
@@ -191,6 +192,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         """Return the format version with which rows are tagged when written while service ``version`` is active."""
         return max([self._row_version, *(migration.to for migration in self._migrations if migration.to <= version)])
 
+    def _awaits_activation(self, version: int) -> bool:
+        """Return whether rows pass through ``up`` when they are read, and ``down`` when written, in ``version``."""
+        return bool(self._migrations) and self._migrations[-1].to > version
+
     def _encode_row(self, row: Any, version: int) -> bytes:
         shape = self._codec.row
         try:
@@ -232,6 +237,9 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         if self._codec.is_mutable and frame.time_ms is not None:
             frame.loans.setdefault(stored_key, []).append((self, row, data))
             frame.lent_keys.append(stored_key)
+        if self._migrations and frame.time_ms is not None and self._awaits_activation(frame.version):
+            frame.upgraded_rows = frame.upgraded_rows or []
+            frame.upgraded_rows.append((self, stored_key, data))
         return row
 
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
@@ -263,7 +271,9 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         data = frame.state.get(stored_key) if len(stored_key) <= KEY_BYTES_MAX else None
         if data is None:
             return default
-        return self._lend(frame, stored_key, data) if self._codec.is_mutable else self._decode_row(data)
+        if self._codec.is_mutable or self._migrations:
+            return self._lend(frame, stored_key, data)
+        return self._decode_row(data)
 
     def __getitem__(self, key: K) -> V:
         row = self.get(key, self)

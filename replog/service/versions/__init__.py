@@ -5,4 +5,5 @@
 - ``converted_methods`` serves the callers of an earlier version through a migration's ``up`` and ``down``.
 - ``caller_version_check`` refuses a caller whose version of a method has other types than the active version.
 - ``lost_field_check`` fails a command that would reset a field which its caller does not know.
+- ``round_trip_check`` fails a command that would lose data through ``down`` before the activation.
 """

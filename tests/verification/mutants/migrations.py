@@ -138,6 +138,20 @@ MUTANTS = (
         TRIED,
     ),
     _mutant("writes add index entries during an abort", PREPARATION, " or versions.is_aborting:", ":", TRIED),
+    _mutant(
+        "a row that was only read may be copied through a lossy down",
+        "service/versions/round_trip_check.py",
+        "[*written, *(frame.upgraded_rows or ())]",
+        "written",
+        ("tests/unit/service/test_round_trips.py",),
+    ),
+    _mutant(
+        "a lossy down is refused below cluster version 12",
+        "service/versions/round_trip_check.py",
+        "if frame.state.versions.cluster < CLUSTER_VERSION_12:",
+        "if False:",
+        ("tests/unit/service/test_round_trips.py",),
+    ),
     _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),
     _mutant("a dry run puts its version in force", GATE, "    if progress.is_dry_run:\n", "    if False:\n", TRIED),
     _mutant(

@@ -16,6 +16,7 @@ from replog.service.schema.description import UNTIL
 
 from .code_writer import TODO
 from .comparison import Comparison, Edit, SchemaChange
+from .lossy_rows import report_lossy_rows
 from .method_changes import report_http_callers, report_methods, report_rejections
 from .schema_file import Deployed
 from .table_changes import report_parts, report_tables
@@ -52,6 +53,7 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
     tables, timers = context.run(deploy_problems, frame, layout, deployed.schema)
     if state is not None and layout.version > active:
         timers = [*timers_broken_by(state, layout, active, layout.version), *timers]
+    context.run(report_lossy_rows, comparison, frame, {problem.table for problem in tables})
     report_parts(comparison, dict(timers))
     report_tables(comparison, tables)
     report_methods(comparison, dict(timers))
@@ -95,22 +97,28 @@ def _steps(comparison: Comparison, edits: list[Edit]) -> Iterator[str]:
     if not comparison.changes and version == active:
         return
     target = f"{layout.cls.__module__}:{layout.cls.__name__}"
-    yield f"Compare the behaviour: `replog upgrade rehearse BACKUP --archive FOLDER --state-machine {target}`."
-    yield "Restart the nodes with the new code, one at a time. After each, wait until `replog status` says HEALTHY."
+    yield (
+        "Restart the nodes with the new code, one at a time. After each, wait until `replog status` says HEALTHY. If "
+        "you changed what a method does, first compare its results: "
+        f"`replog upgrade rehearse BACKUP --archive FOLDER --state-machine {target}`."
+    )
     if version > active:
         if state is not None and state.versions.cluster < NEWEST_CLUSTER_VERSION:
             yield "Run `replog upgrade finalize`."
         migrated = [name for name, table in layout.tables.items() if layout.is_converted(table, active, version)]
-        if migrated or any(".migrate(" in edit.code for edit in edits):
-            yield "Upgrade the clients that watch a migrated table."
-        yield f"Try the activation on a backup: `replog upgrade rehearse BACKUP --activate --state-machine {target}`."
-        yield f"Run `replog upgrade activate {version}`. This cannot be undone."
-    yield "Upgrade the clients."
+        has_migration = bool(migrated) or any(".migrate(" in edit.code for edit in edits)
+        watchers = " A client that watches a migrated table needs the new class by then." * has_migration
+        yield (
+            f"Run `replog upgrade activate {version}`. It tries the version on all data first, and cannot be undone "
+            f"once that has passed.{watchers}"
+        )
+    last = "Upgrade the clients."
     if state is None:
-        yield "Write the schema file again with `replog schema dump`, and commit it."
+        last += " Write the schema file again with `replog schema dump`, and commit it."
     has_older_forms = any(f"{UNTIL}{version}" in name for name in comparison.new.methods or ())
     if version > active and (has_older_forms or any("until=" in edit.code for edit in edits)):
-        yield (
-            f"When `replog upgrade status` shows no caller of version {active} and its timers have fired, you can set "
+        last += (
+            f" When `replog upgrade status` shows no caller of version {active} and its timers have fired, you can set "
             f"min_version={version} and delete the until={version} methods."
         )
+    yield last

@@ -11,6 +11,7 @@ from replog.service.schema.table_check import TableProblem
 
 from .code_writer import is_class, is_same, walk
 from .comparison import Comparison, Verdict, is_library, summary
+from .lossy_rows import has_lost_facts
 
 
 def report_parts(comparison: Comparison, broken: Mapping[str, str]) -> None:
@@ -80,7 +81,8 @@ def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
     # Without the old class, replog refuses a method that has a class which a migration introduces.
     in_methods = _classes((comparison.old.methods or {}).values(), "arguments", "result")
     is_shared = any(_is_among(one, in_methods) for one in comparison.introduced)
-    if (gone or is_shared) and comparison.layout.at(comparison.active) is comparison.layout:
+    is_lossy = any(has_lost_facts(old[name], new[name]) for name in migrated)  # no down= could restore such rows
+    if (gone or is_shared or is_lossy) and comparison.layout.at(comparison.active) is comparison.layout:
         comparison.require_previous()
     for name in sorted(old):
         part = comparison.part_of(name)

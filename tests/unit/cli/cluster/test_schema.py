@@ -312,16 +312,27 @@ def test_a_proposed_decorator_does_not_seem_to_replace_the_present_keywords(proj
     assert '@replog.query(name="held")' in printed
 
 
-def test_the_steps_rehearse_every_activation(project: Project) -> None:
-    project.edit(NEEDING_DECLARATIONS["renamed result field"])
-    steps = "\n".join(project.check("--json").fields["steps"])
-    assert re.search(r"rehearse BACKUP --activate --state-machine store:Shop.*\n.*upgrade activate 2", steps)
+def test_an_ordinary_change_takes_three_steps(project: Project) -> None:
+    project.edit(NEEDING_DECLARATIONS["renamed row field"])
+    project.follow(project.check().out)
+    for source in ((), (project.file,)):
+        restart, activate, clients = project.check(*source, "--json").fields["steps"]
+        assert re.search("^Restart the nodes.* rehearse BACKUP --archive FOLDER --state-machine store:Shop", restart)
+        assert ("upgrade activate 2" in activate, "Upgrade the clients" in clients) == (True, True)
 
 
-def test_the_steps_compare_results_before_any_node_restarts(project):
-    project.edit(NEEDING_DECLARATIONS["renamed result field"])
-    steps = "\n".join(project.check("--json").fields["steps"])
-    assert steps.index("rehearse BACKUP --archive FOLDER --state-machine store:Shop") < steps.index("Restart the nodes")
+def test_a_removed_field_gets_the_advice_to_keep_the_old_class(project: Project) -> None:
+    project.edit({"    tags: tuple[Tag, ...] = ()\n": "", ', tags=(Tag("new"),)': ""})
+    printed = project.check(project.file).out
+    assert ("previous=" in printed, "down=" in printed) == (True, False)
+
+
+@pytest.mark.parametrize(("up", "problem"), [("len", "down= does not restore 1"), ("int", "up= cannot convert 1")])
+def test_the_rows_show_a_migration_that_would_lose_data(project: Project, up: str, problem: str) -> None:
+    table = f"Table[int, int]()\n    notes.migrate(to=2, old=str, up={up}, down=str)"
+    project.edit({"Table[int, str]()": table, "Service)": "Service, version=2)"})
+    result = project.check()
+    assert (result.code, problem in result.out, "previous=store_v1.Shop" in result.out) == (1, True, True)
 
 
 def test_a_changed_parameter_of_timers_comes_with_advice_for_the_code_that_sets_them(project: Project) -> None:

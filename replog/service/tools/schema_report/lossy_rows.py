@@ -1,0 +1,51 @@
+"""Reports a migration whose ``down`` would lose data between the deploy and the activation (``round_trip_check``)."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from replog.service.context import Frame
+from replog.service.schema.facts import Facts
+from replog.service.tables.table import Table
+from replog.service.versions.round_trip_check import round_trip
+
+from .comparison import Comparison
+
+_SHOWN_KEYS_MAX: Final = 5
+_ADVICE: Final = "Keep the old class, and name it with previous=. It then runs until the activation."
+_PROBLEMS: Final = {
+    "changed": ("down= does not restore", "A command that stores such a row fails until the activation."),
+    "unreadable": ("up= cannot convert", "A call that reads such a row would fail from the deploy on."),
+}
+
+
+def has_lost_facts(old: Facts, new: Facts) -> bool:
+    """Return whether a new row type has fewer fields or members than the old one, so that ``down`` may lose data."""
+    return sum(path.startswith("row") for path in new) < sum(path.startswith("row") for path in old)
+
+
+def report_lossy_rows(comparison: Comparison, frame: Frame, skipped_tables: set[str]) -> None:
+    """Try ``up`` and ``down`` on every row of the cluster. Without a cluster, warn if the row type has shrunk."""
+    for name, table in sorted(frame.layout.tables.items(), key=lambda item: item[0]):
+        if name in skipped_tables or name not in comparison.old.tables or not table._awaits_activation(frame.version):
+            continue
+        if comparison.state is not None:
+            _report_rows(comparison, frame, table)
+        elif has_lost_facts(comparison.old.tables[name], comparison.new.tables.get(name, {})):
+            advice = f"{_PROBLEMS['changed'][1]} A check against the cluster finds those rows. {_ADVICE}"
+            comparison.report("warning", f"table {name}", "may have rows that down= does not restore", advice)
+
+
+def _report_rows(comparison: Comparison, frame: Frame, table: Table[Any, Any]) -> None:
+    counts = dict.fromkeys(_PROBLEMS, 0)
+    first_keys: dict[str, list[str]] = {outcome: [] for outcome in _PROBLEMS}
+    for stored_key, data in frame.state.scan(table._prefix):
+        if (outcome := round_trip(table, data, frame.version)) != "kept":
+            counts[outcome] += 1
+            if counts[outcome] <= _SHOWN_KEYS_MAX:
+                first_keys[outcome].append(f"{table._key_of(stored_key)!r:.80}")
+    for kind, (problem, consequence) in _PROBLEMS.items():
+        if count := counts[kind]:
+            difference = f"{problem} {count:,} of its rows; the first keys are {', '.join(first_keys[kind])}"
+            comparison.report("missing", f"table {table.name}", difference, f"{consequence} {_ADVICE}")
+            comparison.require_previous()

@@ -1,0 +1,114 @@
+"""Until the activation, no command erases a value that a migration's ``down`` cannot restore."""
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+import pytest
+
+import replog
+from replog import testing
+from replog.testing import Sandbox
+
+
+@dataclass(frozen=True)
+class Noted:
+    visits: int
+    note: str
+
+
+@dataclass(frozen=True)
+class Row:
+    visits: int
+
+
+class Old(replog.Service):
+    rows = replog.Table[int, Noted]()
+
+    @replog.command
+    def put(self, key: int, row: Noted) -> None:
+        self.rows[key] = row
+
+    @replog.command
+    def put_later(self, key: int, row: Noted) -> None:
+        self.after(timedelta(1), self.put, key, row)
+
+
+def up(old):
+    if old.visits == 0:
+        raise ValueError("never visited")
+    return Row(abs(old.visits))
+
+
+class New(replog.Service, version=2):
+    rows = replog.Table[int, Row]()
+    rows.migrate(to=2, old=Noted, up=up, down=lambda new: Noted(new.visits, ""))
+    totals = replog.Table[int, int]()
+
+    @replog.command
+    def put(self, key: int, row: Row) -> None:
+        self.rows[key] = row
+
+    @replog.command
+    def put_later(self, key: int, row: Row) -> None:
+        self.after(timedelta(1), self.put, key, row)
+
+    @replog.command
+    def visit(self, key: int) -> None:
+        self.rows[key] = replace(self.rows[key], visits=self.rows[key].visits + 1)
+
+    @replog.command
+    def reset(self, key: int) -> None:
+        self.rows[key] = Row(1)
+
+    @replog.command
+    def move(self, key: int) -> None:
+        self.rows[key + 100] = self.rows.pop(key)
+
+    @replog.command
+    def count_and_delete(self, key: int) -> None:
+        self.totals[key] = self.rows.pop(key).visits
+
+
+NOTED, PLAIN, NARROWED, UNREADABLE = range(4)
+
+
+def deployed():
+    sandbox = Sandbox(Old())
+    for key, row in enumerate([Noted(1, "call first"), Noted(1, ""), Noted(-1, ""), Noted(0, "")]):
+        sandbox.call(Old.put, key, row)
+    sandbox.restart(New())
+    return sandbox
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        (New.visit, NOTED),
+        (New.visit, NARROWED),
+        (New.reset, NOTED),
+        (New.move, NOTED),
+        (Old.put, 9, Noted(1, "new")),
+        (Old.put_later, 9, Noted(1, "new")),
+    ],
+)
+def test_a_command_that_would_lose_a_value_fails_until_the_activation(call):
+    sandbox = deployed()
+    sandbox.call(New.reset, UNREADABLE)
+    before = sandbox.rows(b"")
+    with pytest.raises(replog.CommandFailed, match="previous="):
+        sandbox.call(*call)
+    assert (sandbox.rows(b""), sandbox._applier.timers_pending) == (before, 0)
+    sandbox.upgrade()
+    sandbox.call(*call)
+
+
+@pytest.mark.parametrize(
+    "call", [(New.visit, PLAIN), (New.move, PLAIN), (New.count_and_delete, NOTED), (Old.put, 9, Noted(1, ""))]
+)
+def test_a_command_that_loses_nothing_runs(call):
+    deployed().call(*call)
+
+
+def test_cluster_version_11_keeps_its_results(monkeypatch):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
+    deployed().call(New.visit, NOTED)

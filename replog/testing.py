@@ -35,7 +35,7 @@ from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
 from .service.calls.methods import decode_request
 from .service.service import Service
-from .state_machine import Command, Migration, StateMachine, version_range
+from .state_machine import Command, Migration, StateMachine, StateView, version_range
 from .storage.state.memory_store import MemoryStateStore
 
 __all__ = ["InvariantViolated", "Sandbox", "TimerLoop"]
@@ -84,6 +84,11 @@ class _Observed(MachineWrapper):
         if not command.session and any(one and one.at_ms <= command.time_ms for one in state.timer_writes.values()):
             self.chained, self.last_chained = self.chained + 1, command.payload
         return reply
+
+    def check_state(self, view: StateView, description: bytes | None) -> bytes | None:
+        described = self.machine.check_state(view, description)
+        self._replog_hooks().check_indexes(view)
+        return described
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
         try:
@@ -247,7 +252,8 @@ class Sandbox(BlockingCalls):
             machine: The state machine to start. Defaults to a new instance of the current class.
 
         Raises:
-            SchemaChanged: The new code would reinterpret the stored rows, or break pending timers.
+            SchemaChanged: The new code would reinterpret the stored rows, compute another value for any index entry,
+                or break pending timers.
         """
         if self._applier.begin_flush():
             self._applier.flush()

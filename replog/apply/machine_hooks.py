@@ -12,7 +12,7 @@ from typing import Final
 
 import attrs
 
-from replog.state_machine import Command, StateMachine
+from replog.state_machine import Command, StateMachine, StateView
 
 from .execution.state_access import Reader, StagedState
 from .repairs import apply_repair
@@ -37,6 +37,8 @@ class MachineHooks:
     """
     activation_problem: Callable[[Reader, int, int], str] = lambda view, old, new: ""
     """Returns why version ``new`` must not replace ``old`` on this state, or "". It must be deterministic."""
+    check_indexes: Callable[[StateView], None] = lambda view: None
+    """Raises ``SchemaChanged`` if an index does not match its rows. It reads them all, so a node does not call it."""
     method_name: Callable[[bytes], str] = lambda payload: "apply"
     """Returns the name of the method that a command runs. Logs show it, so it must not contain user data."""
     key_name: Callable[[bytes], str] = lambda key: f"key {key!r:.200}"

@@ -235,6 +235,7 @@ class Service(Scheduling, HookedMachine):
             repair=functools.partial(_repair, layout),
             needs_preparation=lambda old, new: bool(layout.at(new).rebuilt_indexes(old, new)),
             activation_problem=lambda view, old, new: deploy_check.activation_problem(view, layout, old, new),
+            check_indexes=functools.partial(_check_indexes, self),
             method_name=_method_name,
             key_name=_key_name,
             last_calls_ms=self._replog_last_calls_ms.copy,
@@ -378,6 +379,11 @@ def _repair(layout: Layout, state: StagedState, command: Command) -> bytes:
     upcoming = running_preparation(layout, state.versions)
     with entered(Frame(layout.at(version), state, version, command.time_ms, upcoming)) as frame:
         return apply_repair(ServiceRepairer(frame), state, command)
+
+
+def _check_indexes(service: Service, view: StateView) -> None:
+    with entered(_reading(service, view)) as frame:
+        deploy_check.check_indexes(frame, service._replog_layout)
 
 
 def _method_name(payload: bytes) -> str:

@@ -16,7 +16,7 @@ from . import timer_check
 from .checked_state import CheckedState
 from .description import INTERNAL, UNTIL, Schema, methods_at, serves
 from .facts import Facts, differences
-from .table_check import TableProblem, table_problems
+from .table_check import TableProblem, stale_indexes, table_problems
 from .timer_check import BrokenTimers, broken_by_activation, broken_timers
 
 _KEEP_COMMAND: Final = (
@@ -30,7 +30,7 @@ class DeployProblems(NamedTuple):
     timers: list[BrokenTimers]
 
 
-def deploy_problems(frame: Frame, layout: Layout, stored: Schema) -> DeployProblems:
+def deploy_problems(frame: Frame, layout: Layout, stored: Schema, *, is_start: bool = False) -> DeployProblems:
     """Return why a node with the class ``layout`` must not start on a state whose last code had the schema ``stored``.
 
     Timers are checked only if ``frame`` has a state and ``stored`` describes the methods. Release 0.2 did not describe
@@ -38,15 +38,24 @@ def deploy_problems(frame: Frame, layout: Layout, stored: Schema) -> DeployProbl
     """
     methods = {} if frame.state is None else stored.methods or {}
     timers = broken_timers(frame.state, methods, methods_at(layout, frame.version))
-    return DeployProblems(table_problems(frame, stored.tables, layout), list(timers))
+    return DeployProblems(table_problems(frame, stored.tables, layout, is_start=is_start), list(timers))
 
 
 def check_deploy(frame: Frame, layout: Layout, stored: Schema) -> None:
     """Raise ``SchemaChanged`` if the code no longer matches the stored rows or the pending timers."""
-    tables, timers = deploy_problems(frame, layout, stored)
-    if not (tables or timers):
-        _check_earlier_forms(layout, frame.version, stored.methods or {})
-        return
+    tables, timers = deploy_problems(frame, layout, stored, is_start=True)
+    if tables or timers:
+        raise _refusal(frame, layout, tables, timers)
+    _check_earlier_forms(layout, frame.version, stored.methods or {})
+
+
+def check_indexes(frame: Frame, layout: Layout) -> None:
+    """Raise ``SchemaChanged`` if an index does not match its rows. This reads every row and index entry."""
+    if tables := list(stale_indexes(frame, (), is_complete=True)):
+        raise _refusal(frame, layout, tables, [])
+
+
+def _refusal(frame: Frame, layout: Layout, tables: list[TableProblem], timers: list[BrokenTimers]) -> SchemaChanged:
     name, new = layout.cls.__name__, max(frame.version + 1, layout.version)
     general = (
         f"Go back to the earlier code, or declare the change: class {name}(replog.Service, version={new}) "
@@ -55,7 +64,7 @@ def check_deploy(frame: Frame, layout: Layout, stored: Schema) -> None:
     )
     advice = [*dict.fromkeys(f"The cause: {one.cause}." if one.cause else general for one in tables)]
     advice += [_KEEP_COMMAND.format(name=one.command.rpartition(".")[2], until=frame.version + 1) for one in timers[:1]]
-    raise SchemaChanged(
+    return SchemaChanged(
         f"{name} does not match the {'stored rows' if tables else 'pending timers'} of version {frame.version}: "
         f"{'; '.join(map(str, [*tables, *timers]))}. Nothing was changed. {' '.join(advice)} "
         "`replog schema check` prints the declarations to add."

@@ -6,9 +6,8 @@ no row uses it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
-from typing import Any, Final, NamedTuple
+from collections.abc import Container, Iterator
+from typing import Any, NamedTuple
 
 from replog.service.class_members import Layout
 from replog.service.context import Frame
@@ -16,9 +15,7 @@ from replog.service.values import keys
 
 from .description import INDEX, ROW_VERSION, tables_of
 from .facts import REMOVED, Facts, differences, outermost
-
-SAMPLED_ROWS: Final = 16
-"""How many rows of a table are looked up in its indexes, to notice a changed index function."""
+from .index_check import all_entries_match, first_rows_match, stored_indexes
 
 
 class TableProblem(NamedTuple):
@@ -74,13 +71,20 @@ def check_steps(layout: Layout) -> None:
                 )
 
 
-def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout) -> list[TableProblem]:
+def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is_start: bool) -> list[TableProblem]:
     """Compare the ``stored`` facts with the tables of the class that runs in ``frame``.
 
     If the frame has no state, every table is assumed to have rows that use all of its facts.
+
+    Args:
+        is_start: Whether a node is starting with this code. It compares only the first rows with their indexes.
     """
     found = list(_changed_tables(frame, stored, layout))
-    return found if frame.state is None else found + list(_stale_indexes(frame, {one.table for one in found}))
+    return (
+        found
+        if frame.state is None
+        else [*found, *stale_indexes(frame, {one.table for one in found}, is_complete=not is_start)]
+    )
 
 
 def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout) -> Iterator[TableProblem]:
@@ -114,14 +118,9 @@ def _rows_fit(frame: Frame, table: Any) -> bool:
         return False
 
 
-def _stale_indexes(frame: Frame, skipped_tables: set[str]) -> Iterator[TableProblem]:
-    layout: Layout = frame.layout
-    for index in layout.indexes:
-        table: Any = layout.tables[index._table.name]
-        if table.name in skipped_tables or index._source(frame) != b"":
-            continue
-        for key, data in islice(frame.state.scan(table._prefix), SAMPLED_ROWS):
-            entry = index._entry(key[len(table._prefix) :], table._decode_row(data))
-            if frame.state.get(entry) is None and frame.state.get(key) == data:  # a running cluster may have changed it
-                yield TableProblem(table.name, INDEX + index.name, "computes other values than it has stored")
-                break
+def stale_indexes(frame: Frame, skipped_tables: Container[str], *, is_complete: bool) -> Iterator[TableProblem]:
+    """Yield each index that does not match its rows. Without ``is_complete``, only the first rows are compared."""
+    matches = all_entries_match if is_complete else first_rows_match
+    for index in stored_indexes(frame):
+        if index._table.name not in skipped_tables and not matches(frame, index):
+            yield TableProblem(index._table.name, INDEX + index.name, "computes other values than it has stored")

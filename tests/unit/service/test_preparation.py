@@ -187,10 +187,8 @@ def test_an_entry_without_its_row_makes_the_migration_rebuild_a_kept_index():
     sandbox = Sandbox((old := indexed())())
     sandbox.call(Texts.put, 1, "a")
     right = sandbox.rows(b"")
+    sandbox.restart(indexed(version=2, previous=old)())
     sandbox._store.write({old.by_text._entry_of(9, "a"): keys.encode(9)})
-    new = indexed(version=2, previous=old)
-    new.check_state = lambda *_: None  # it would refuse the damaged index
-    sandbox.restart(new())
     assert run(sandbox) == ""
     assert sandbox.rows(b"") == right
 

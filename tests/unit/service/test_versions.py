@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import string
 from datetime import timedelta
 from typing import Any, NamedTuple, TypedDict
 
@@ -73,6 +74,25 @@ def test_a_change_that_reinterprets_rows_is_refused_at_start(changes: dict[str, 
     with pytest.raises(replog.SchemaChanged, match=message):
         sandbox.restart(service(**changes)())
     sandbox.restart(service()())
+
+
+@pytest.mark.parametrize(
+    "changed", [lambda row: row.name.replace("z", "y"), lambda row: row.name * (1 // (row.name != "z"))]
+)
+def test_an_index_function_that_changes_only_the_last_row_is_refused(changed: Any) -> None:
+    sandbox = with_a_row()
+    for name in string.ascii_lowercase:
+        sandbox.call(service().add, name)
+    with pytest.raises(replog.SchemaChanged, match="by_name computes other values"):
+        sandbox.restart(service(index=changed)())
+    sandbox.restart(service(index=lambda row: row.name.lower())())
+
+
+def test_an_index_entry_without_a_row_is_refused() -> None:
+    sandbox = with_a_row()
+    sandbox._store.write(dict.fromkeys(sandbox.rows(b"rows/")))
+    with pytest.raises(replog.SchemaChanged, match="by_name computes other values"):
+        sandbox.restart()
 
 
 def test_an_empty_table_can_be_removed() -> None:

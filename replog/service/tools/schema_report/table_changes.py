@@ -166,7 +166,7 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
             comparison.report("safe", path.removeprefix("the "), problem, f"It takes effect in version {version}.")
     for one in _rewritten_indexes(comparison) if comparison.state is not None else ():
         if one.table == name:
-            advice = "Its first rows keep their values. If other rows do not, name the old class with previous=."
+            advice = "Every stored row keeps its value. If a future row may not, name the old class with previous=."
             comparison.report("warning", one.path.removeprefix("the "), one.problem, advice)
 
 

@@ -321,6 +321,15 @@ def test_an_ordinary_change_takes_three_steps(project: Project) -> None:
         assert ("upgrade activate 2" in activate, "Upgrade the clients" in clients) == (True, True)
 
 
+def test_the_cluster_shows_an_index_function_that_changes_one_row(project: Project) -> None:
+    project.cluster = Sandbox(project.edit({"item.stock)": "len(item.title) > 3)"}).Shop())
+    for name in [*map(str, range(20)), "abc"]:
+        project.cluster.call(project.old.Shop.add, name)
+    project.edit({"> 3)": "> 2)"})
+    result = project.check()
+    assert (result.code, "index by_stock" in result.out) == (1, True)
+
+
 def test_a_removed_field_gets_the_advice_to_keep_the_old_class(project: Project) -> None:
     project.edit({"    tags: tuple[Tag, ...] = ()\n": "", ', tags=(Tag("new"),)': ""})
     printed = project.check(project.file).out

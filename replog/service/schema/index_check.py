@@ -1,0 +1,67 @@
+"""Finds an index whose stored entries are not those that its function computes from the rows.
+
+A deploy can change an index function by one number, or through a helper that it calls. No comparison of the code finds
+every such change, so these checks compare the values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Final
+
+from replog.service.context import Frame
+from replog.service.tables.index import Index
+from replog.service.values.record_codecs import LOCAL_ERRORS
+
+SAMPLED_ROWS: Final = 16
+"""How many rows of a table a starting node looks up in its indexes. Reading all of them would delay the start."""
+
+
+def stored_indexes(frame: Frame) -> Iterator[Index[Any, Any, Any]]:
+    """Yield the indexes whose entries are complete. That excludes those which a migration is still building."""
+    return (index for index in frame.layout.indexes if index._source(frame) == b"")
+
+
+def entry_for(frame: Frame, index: Index[Any, Any, Any], key: bytes, data: bytes) -> bytes | None:
+    """Return the entry that a stored row must have, ``b""`` if the index function fails, or None if decoding does."""
+    entry = None
+    try:
+        row, entry = frame.layout.tables[index._table.name]._decode_row(data), b""
+        return index._entry(key, row)
+    except LOCAL_ERRORS:
+        raise
+    except Exception:
+        return entry
+
+
+def lacks_entry(frame: Frame, index: Index[Any, Any, Any], stored_key: bytes, data: bytes) -> bool:
+    """Return whether the index lacks the entry of a row."""
+    entry = entry_for(frame, index, stored_key[len(index._table._prefix) :], data)
+    if entry is None or (entry and frame.state.get(entry) is not None):
+        return False
+    return frame.state.get(stored_key) == data  # a running cluster may have changed the row
+
+
+def is_stale_entry(frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> bool:
+    """Return whether a stored entry belongs to no row, or to a row that now has another value."""
+    data = frame.state.get(index._table._prefix + key)
+    if data is not None and entry_for(frame, index, key, data) in (entry, None):
+        return False
+    return frame.state.get(entry) is not None and frame.state.get(index._table._prefix + key) == data
+
+
+def first_rows_match(frame: Frame, index: Index[Any, Any, Any]) -> bool:
+    """Return whether the first rows of the table have their entries. A true result proves nothing for the others."""
+    rows = islice(frame.state.scan(index._table._prefix), SAMPLED_ROWS)
+    return not any(lacks_entry(frame, index, stored_key, data) for stored_key, data in rows)
+
+
+def all_entries_match(frame: Frame, index: Index[Any, Any, Any]) -> bool:
+    """Compare every row with every entry. It keeps the index in memory, because a lookup may be a network request."""
+    unmatched, prefix = dict(frame.state.scan(index._prefix)), index._table._prefix
+    for stored_key, data in frame.state.scan(prefix):
+        is_found = unmatched.pop(entry_for(frame, index, stored_key[len(prefix) :], data) or b"", None) is not None
+        if not is_found and lacks_entry(frame, index, stored_key, data):
+            return False
+    return not any(is_stale_entry(frame, index, entry, key) for entry, key in unmatched.items())

@@ -71,11 +71,15 @@ def describe(layout: Layout, stored: Description | None = None) -> Description:
 
 def _mark_additions(before: Facts, facts: Facts) -> None:
     for path, fact in facts.items():
-        is_new = path not in before or before[path].is_addition
-        # A flag is stored as a bit, which still decodes after the flag is gone.
-        is_flag = facts.get(path.partition(" == ")[0], fact).text == FLAGS and " == " in path
-        if is_new and path.startswith(("key", "row")) and not is_flag:
+        if (path not in before or before[path].is_addition) and can_be_addition(facts, path):
             facts[path] = fact._replace(is_addition=True)
+
+
+def can_be_addition(facts: Facts, path: str) -> bool:
+    """Return whether a fact is of a kind that a rollback may remove, because the rows show whether they use it."""
+    # A flag is stored as a bit, which still decodes after the flag is gone.
+    is_flag = facts.get(path.partition(" == ")[0], facts[path]).text == FLAGS and " == " in path
+    return path.startswith(("key", "row")) and not is_flag
 
 
 def encode(description: Description) -> bytes:

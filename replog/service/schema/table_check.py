@@ -13,7 +13,7 @@ from replog.service.class_members import Layout
 from replog.service.context import Frame
 from replog.service.values import keys
 
-from .description import INDEX, ROW_VERSION, tables_of
+from .description import INDEX, ROW_VERSION, can_be_addition, tables_of
 from .facts import REMOVED, Facts, differences, outermost
 from .index_check import all_entries_match, first_rows_match, stored_indexes
 
@@ -78,8 +78,10 @@ def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is
 
     Args:
         is_start: Whether a node is starting with this code. It compares only the first rows with their indexes.
+            It also takes the removal of any optional field or member for a rollback, if no row uses that. A member that
+            joined with the newer code has no record of the older one, so it cannot know what was added.
     """
-    found = list(_changed_tables(frame, stored, layout))
+    found = list(_changed_tables(frame, stored, layout, is_start))
     return (
         found
         if frame.state is None
@@ -87,7 +89,7 @@ def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is
     )
 
 
-def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout) -> Iterator[TableProblem]:
+def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_start: bool) -> Iterator[TableProblem]:
     wanted, state = tables_of(frame.layout, frame.version), frame.state
     for name, before in stored.items():
         if name not in wanted:
@@ -95,7 +97,10 @@ def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout) -> I
                 yield TableProblem(name, "", REMOVED)
             continue
         found = list(differences(before, wanted[name], layout.oldest))
-        is_undoing = all(problem == REMOVED and before[path].is_addition for path, problem in found)
+        is_undoing = all(
+            problem == REMOVED and (before[path].is_addition or (is_start and can_be_addition(before, path)))
+            for path, problem in found
+        ) and not any(differences(wanted[name], before))
         if found and is_undoing and wanted[name].keys() < before.keys() and _rows_fit(frame, frame.layout.tables[name]):
             continue
         for path, problem in outermost(found):

@@ -61,9 +61,8 @@ def test_a_compatible_change_starts_and_writes_the_same_bytes(changes: dict[str,
     [
         ({"size": (str, "1")}, "row.size was int with the default 1 and is now str"),
         ({"size": (int, 2)}, "is now int with the default 2"),
-        ({"size": None}, "row.size was removed"),
+        ({"name": None}, "row.name was removed"),
         ({"color": (str,)}, "row.color is new and has no constant default"),
-        ({"status": (enum.Enum("Status", ["OPEN"]) | None, None)}, "'SHUT' was removed"),
         ({"key": bytes}, "key was str and is now bytes"),
         ({"table": "renamed"}, "the table rows was removed"),
         ({"index": lambda row: row.size}, "the index by_name computes other values"),
@@ -340,15 +339,29 @@ MoreStatus = enum.Enum("Status", ["OPEN", "SHUT", "AJAR"])
         ((Status, int, Status.OPEN, 1), (MoreStatus, int, MoreStatus.SHUT, 2), (MoreStatus, int, MoreStatus.AJAR, 2)),
     ],
 )
-def test_an_addition_can_be_rolled_back_until_a_row_uses_it(old: Any, unused: Any, used: Any) -> None:
+@pytest.mark.parametrize("has_joined_later", [False, True])
+def test_an_addition_can_be_rolled_back_until_a_row_uses_it(
+    old: Any, unused: Any, used: Any, has_joined_later: bool
+) -> None:
     first, *later = [single_row(*arguments) for arguments in (old, unused, unused, old, used)]
-    sandbox = Sandbox(first())
+    sandbox = Sandbox(later[0]() if has_joined_later else first())
     sandbox.call(first.put)
     for code in later:
         sandbox.restart(code())
         sandbox.call(code.put)
     with pytest.raises(replog.SchemaChanged, match="was removed"):
         sandbox.restart(first())
+
+
+@pytest.mark.parametrize(
+    ("used", "old"),
+    [((int, Wide, 2, Wide(1, [2])), (int, Narrow)), ((int, MoreStatus, 2, MoreStatus.AJAR), (int, Status))],
+)
+def test_a_member_without_a_record_of_the_old_code_refuses_it_if_a_row_needs_the_new(used: Any, old: Any) -> None:
+    sandbox = Sandbox((new := single_row(*used))())
+    sandbox.call(new.put)
+    with pytest.raises(replog.SchemaChanged, match="was removed"):
+        sandbox.restart(single_row(*old)())
 
 
 def test_a_dropped_table_cannot_return_while_its_rows_may_exist() -> None:

@@ -1,0 +1,1 @@
+"""Tests changes of a service as the simulator tests consensus: with seeded random cases and an independent model."""

@@ -1,0 +1,24 @@
+"""Run a range of seeds, and print how they ended: ``python -m tests.verification.changes 0:5000``."""
+
+import sys
+from collections import defaultdict
+
+from .deployment import Deployment, Violation, small_steps
+
+
+def main(seeds: str = "0:500") -> int:
+    outcomes: dict[str, list[int]] = defaultdict(list)
+    with small_steps():
+        for seed in range(*map(int, seeds.split(":"))):
+            try:
+                outcomes[Deployment(seed).run()].append(seed)
+            except Violation as violation:
+                if not outcomes[kind := f"VIOLATION: {violation.args[0]}"]:
+                    print(f"seed {seed}, {Deployment(seed).pair}: {violation!s:.600}")
+                outcomes[kind].append(seed)
+    for outcome, found in sorted(outcomes.items()):
+        print(f"{len(found):6,}  {outcome}; first seed {found[0]}")
+    return any(outcome.startswith("VIOLATION") for outcome in outcomes)
+
+
+sys.exit(main(*sys.argv[1:]))

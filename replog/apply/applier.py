@@ -57,7 +57,7 @@ from .execution.traceback_log import TracebackLog
 from .first_release.replay import SWITCH_KEY, FirstReleaseReplay
 from .idempotency_table import NOT_FOUNDED, SUPPORT_QUERY, SUPPORTED
 from .limits import OFFSET_BITS
-from .machine_hooks import hooks_of
+from .machine_hooks import ScrubCursor, hooks_of
 from .metadata import (
     SESSION_PREFIX,
     Meta,
@@ -180,6 +180,8 @@ class Applier:
         self.local_versions: LocalVersions
         """What this node's code and stored state support. The object is replaced when that changes."""
         self._follow_gate()
+        self._scrub_cursor: ScrubCursor | None = ScrubCursor()
+        self._scrubbed_versions = self.versions.machine, self.versions.reindexes
         self._timer_runner = TimerRunner(machine, store, self._timers, self._loop, self._time_slice)
         self.next_timer_ms = self._timers.next_ms
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
@@ -588,6 +590,22 @@ class Applier:
     def activation_problem(self, version: int) -> str:
         """Return why activating this machine version would break the state's pending timers, or ""."""
         return self._gate.activation_problem(version)
+
+    def scrub_indexes(self) -> str | None:
+        """Compare the next few rows of a service with its indexes. It starts again after a migration or a reindex.
+
+        Returns:
+            None if there is nothing to do now, "" if there is more to compare, or the description of a problem. The
+            next call compares the same row again, until it has been repaired.
+        """
+        versions = self.versions
+        if self._scrubbed_versions != (versions.machine, versions.reindexes):
+            self._scrub_cursor, self._scrubbed_versions = ScrubCursor(), (versions.machine, versions.reindexes)
+        is_usable = self.log_time_ms and not (self.is_stateless or self.is_refuted or self.has_failed)
+        if self._scrub_cursor is None or not is_usable or (versions.migration and not versions.is_preparing):
+            return None
+        self._scrub_cursor, problem = Context().run(self._reads.read, self._hooks.scrub_indexes, self._scrub_cursor)
+        return problem
 
     def violations(self) -> list[str]:
         """Run the state machine's invariant check, and return the violations that it reports."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import abc
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -18,6 +18,13 @@ from .execution.state_access import Reader, StagedState
 from .repairs import apply_repair
 
 _PLAIN_REPAIR: Final = partial(apply_repair, None)
+
+
+class ScrubCursor(NamedTuple):
+    """How far a node has compared its indexes with their rows: the number of a key range, and the next key in it."""
+
+    number: int = 0
+    key: bytes = b""
 
 
 @attrs.frozen(kw_only=True)
@@ -39,6 +46,8 @@ class MachineHooks:
     """Returns why version ``new`` must not replace ``old`` on this state, or "". It must be deterministic."""
     check_indexes: Callable[[StateView], None] = lambda view: None
     """Raises ``SchemaChanged`` if an index does not match its rows. It reads them all, so a node does not call it."""
+    scrub_indexes: Callable[[StateView, ScrubCursor], tuple[ScrubCursor | None, str]] = lambda view, cursor: (None, "")
+    """Compares a few rows with their indexes. Returns the next cursor, or None at the end, and a problem or ""."""
     method_name: Callable[[bytes], str] = lambda payload: "apply"
     """Returns the name of the method that a command runs. Logs show it, so it must not contain user data."""
     key_name: Callable[[bytes], str] = lambda key: f"key {key!r:.200}"

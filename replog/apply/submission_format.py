@@ -174,6 +174,16 @@ class AbortActivation(ControlEntry, frozen=True, tag=10):
     aborts: Number
 
 
+class Reindex(ControlEntry, frozen=True, tag=11):
+    """Starts steps that correct a service's index entries, unless ``Versions.reindexes`` has changed.
+
+    It needs cluster version 12.
+    """
+
+    version: Version
+    reindexes: Number
+
+
 Code = Annotated[str, Meta(max_length=80)]
 Digest = Annotated[bytes, Meta(max_length=64)]
 
@@ -214,7 +224,14 @@ class Tick(ControlEntry, frozen=True, tag=20):
 
 VerificationEntry = Guard | CodeInForce | Certificate
 VersionEntry = (
-    FoundCluster | PrepareCluster | ActivateCluster | ActivateMachine | MigrateStep | BeginActivation | AbortActivation
+    FoundCluster
+    | PrepareCluster
+    | ActivateCluster
+    | ActivateMachine
+    | MigrateStep
+    | BeginActivation
+    | AbortActivation
+    | Reindex
 )
 Control = VersionEntry | VerificationEntry | Tick
 """Every kind of ``ControlEntry``."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, cast
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.apply.execution.method_counters import BUILT_IN_QUERY, REPAIR_METHOD, UNKNOWN_METHOD
 from replog.apply.execution.state_access import Reader, StagedState
-from replog.apply.machine_hooks import DEFAULT_HOOKS, HookedMachine, MachineHooks
+from replog.apply.machine_hooks import DEFAULT_HOOKS, HookedMachine, MachineHooks, ScrubCursor
 from replog.apply.repairs import apply_repair
 from replog.errors import Rejected, SchemaChanged
 from replog.state_machine import Command, Migration, StateView, version_range
@@ -32,7 +32,7 @@ from .tools.queries import routes
 from .tools.queries.query_context import QueryContext
 from .values import keys
 from .values.annotations import Unresolved
-from .versions import caller_version_check
+from .versions import caller_version_check, index_repair
 from .versions import migration as row_migration
 from .versions.converted_methods import add_converted_methods
 from .versions.lost_field_check import check_lost_fields
@@ -236,6 +236,7 @@ class Service(Scheduling, HookedMachine):
             needs_preparation=lambda old, new: bool(layout.at(new).rebuilt_indexes(old, new)),
             activation_problem=lambda view, old, new: deploy_check.activation_problem(view, layout, old, new),
             check_indexes=functools.partial(_check_indexes, self),
+            scrub_indexes=functools.partial(_scrub_indexes, self),
             method_name=_method_name,
             key_name=_key_name,
             last_calls_ms=self._replog_last_calls_ms.copy,
@@ -246,6 +247,8 @@ class Service(Scheduling, HookedMachine):
         layout = self._replog_layout
         upcoming = running_preparation(layout, state.versions)
         with entered(Frame(layout.at(migration.version), state, migration.version, migration.time_ms)) as frame:
+            if state.versions.is_reindexing:
+                return index_repair.reindex_step(frame, migration.cursor)
             if state.versions.is_aborting:
                 return abort_step(frame, layout, migration.from_version, migration.cursor)
             if isinstance(upcoming, Preparation):
@@ -384,6 +387,11 @@ def _repair(layout: Layout, state: StagedState, command: Command) -> bytes:
 def _check_indexes(service: Service, view: StateView) -> None:
     with entered(_reading(service, view)) as frame:
         deploy_check.check_indexes(frame, service._replog_layout)
+
+
+def _scrub_indexes(service: Service, view: StateView, cursor: ScrubCursor) -> tuple[ScrubCursor | None, str]:
+    with entered(_reading(service, view)) as frame:
+        return index_repair.scrub_step(frame, cursor)
 
 
 def _method_name(payload: bytes) -> str:

@@ -27,6 +27,8 @@ class UpgradeAction(enum.StrEnum):
     """Run the preparation of the version, and stop before the version takes effect."""
     ABORT = "abort"
     """Undo the preparation that is running or has stopped, whichever version it is for."""
+    REINDEX = "reindex"
+    """Correct the index entries of a service that do not match their rows."""
 
 
 class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=70):
@@ -37,6 +39,7 @@ class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         resume_after: Resume a paused migration if exactly this many of its steps have failed.
         aborts: The ``aborts`` of the reply that accepted this request first. The leader refuses the request if another
             operator has aborted the activation since. Otherwise the next repetition would start it again.
+        reindexes: Likewise, the ``reindexes`` of that reply. The request is done once a later reindex has ended.
     """
 
     request: int
@@ -44,6 +47,7 @@ class UpgradeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     resume_after: Version = 0
     action: UpgradeAction = UpgradeAction.ACTIVATE
     aborts: Version | None = None
+    reindexes: Version | None = None
 
 
 class ProceedRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=73):
@@ -80,6 +84,7 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
         cluster_version, machine_version: The versions in force.
         failures: How many steps of the unfinished migration have failed.
         aborts: How many activations have been aborted in this cluster.
+        reindexes: How often a reindex has begun in this cluster.
     """
 
     request: int
@@ -89,3 +94,4 @@ class UpgradeAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     machine_version: Version = 0
     failures: Version = 0
     aborts: Version = 0
+    reindexes: Version = 0

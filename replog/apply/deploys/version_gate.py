@@ -7,6 +7,7 @@
     ActivateMachine    raises the machine version and starts a migration, or resumes one     yes
     BeginActivation    the same from cluster version 12 on, optionally as a dry run          yes
     AbortActivation    makes the following steps undo a preparation                          yes
+    Reindex            starts steps that correct the index entries of a service              yes
     MigrateStep        runs the next step of the migration                                   yes
 
 If the migration begins with a preparation, the last step of that raises the machine version. That step is the point of
@@ -39,6 +40,7 @@ from replog.apply.submission_format import (
     MalformedSubmission,
     MigrateStep,
     PrepareCluster,
+    Reindex,
     VersionEntry,
     decode_submission,
     first_bytes_of,
@@ -148,6 +150,11 @@ class VersionGate:
                 after = self._activated(entry.version, is_dry_run=entry.is_dry_run) if is_checked else before
             case AbortActivation(version):
                 after = _aborted(before, version)
+            case Reindex(version, reindexes):
+                is_possible = before.cluster >= CLUSTER_VERSION_12 and self._hooks.is_service and not before.migration
+                if not is_possible or (version, reindexes) != (before.machine, before.reindexes):
+                    return
+                after = replace(before, migration=MigrationProgress(version), reindexes=reindexes + 1)
             case MigrateStep(version, step):
                 progress = before.migration
                 if progress is None or progress.is_stopped:

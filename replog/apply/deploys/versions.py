@@ -79,6 +79,8 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     migration: MigrationProgress | None = None
     aborts: int = 0
     """The number of activations whose abort has finished."""
+    reindexes: int = 0
+    """How often ``replog upgrade reindex`` has begun."""
 
     @property
     def oldest_machine(self) -> int:
@@ -99,6 +101,11 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     def is_aborting(self) -> bool:
         """Whether a preparation is being undone. ``is_preparing`` stays true until that has finished."""
         return self.migration is not None and self.migration.is_aborting
+
+    @property
+    def is_reindexing(self) -> bool:
+        """Whether the steps correct index entries. They run as a migration from the version in force to itself."""
+        return self.migration is not None and self.oldest_machine == self.newest_machine
 
     @property
     def activation_phase(self) -> str:

@@ -1,4 +1,4 @@
-"""``replog upgrade status``, ``finalize`` and ``proceed``: show and change what is in force."""
+"""``replog upgrade status``, ``finalize``, ``reindex`` and ``proceed``: show and change what is in force."""
 
 from __future__ import annotations
 
@@ -105,6 +105,30 @@ def finalize(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 30.0, j
         else:
             state = "is now in force" if result.has_changed else "is already in force; nothing was changed"
             print_text(f"cluster version {result.cluster_version} {state}")
+
+
+def reindex(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 300.0, json: AsJson = False) -> None:
+    """Correct the index entries of a service that do not match their rows, while the cluster keeps serving.
+
+    Run it if `replog status` names an index, once every node has the code with the index function that you want. It
+    reads every indexed row and changes none. It is safe to interrupt and repeat, and continues after the timeout.
+
+    Example: `replog upgrade reindex --endpoints 10.0.0.1:7101`
+    """
+    import trio
+
+    from replog.cli.support.progress import text_progress
+    from replog.client.admin.upgrade import request_reindex
+
+    result = trio.run(partial(request_reindex, endpoints, timeout_s=timeout, on_progress=text_progress()))
+    with done():
+        if json:
+            print_json(result)
+        elif result.is_migrating:
+            print_text("the reindex is still running; `replog upgrade status` shows its steps as a migration")
+        else:
+            print_text("the index entries are corrected")
+            note(("next:", "bold"), "  the nodes now check them again; `replog status` names any duplicate they find")
 
 
 def proceed(

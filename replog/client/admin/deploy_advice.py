@@ -106,6 +106,12 @@ def code_advice(members: Sequence[MemberReport]) -> list[str]:
     return list(_outvoted_steps(members)) if halt is None else halt.steps
 
 
+def index_advice(members: Sequence[MemberReport]) -> list[str]:
+    """Return what to do about the indexes that members have found not to match their rows."""
+    found = (member.versions.index_problem for member in members if member.versions is not None)
+    return [f"{problem}." for problem in dict.fromkeys(found) if problem]
+
+
 def _outvoted_steps(members: Sequence[MemberReport]) -> Iterator[str]:
     states = _with_state(members)
     voters = [member for member in members if member.is_voter and member.role != "witness"]

@@ -23,7 +23,7 @@ from replog.wire.upgrade_messages import ProceedRequest, UpgradeAction, UpgradeA
 from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSION_4, WIRE_VERSION_5
 
 from .cluster_report import ClusterReport
-from .deploy_advice import code_advice
+from .deploy_advice import code_advice, index_advice
 from .status_poll import poll_cluster
 
 _POLL_INTERVAL_S: Final = 0.1
@@ -148,7 +148,7 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         activation_phase=newest.activation_phase,
         client_versions=_last_calls([versions for _, versions in answered]),
     )
-    return attrs.evolve(status, next_steps=tuple(code_advice(rows) or _next_steps(status, full)))
+    return attrs.evolve(status, next_steps=(*(code_advice(rows) or _next_steps(status, full)), *index_advice(rows)))
 
 
 def _last_calls(nodes: Sequence[NodeVersions]) -> dict[int, float]:
@@ -315,6 +315,17 @@ async def request_abort(
     return _result(answer, has_changed=has_changed)
 
 
+async def request_reindex(
+    endpoints: Sequence[str], *, timeout_s: float, on_progress: Callable[[str], None] | None = None
+) -> UpgradeResult:
+    """Correct a service's index entries, and wait for that up to the timeout. Raises as ``request_upgrade`` does."""
+    leader = _LeaderFinder(endpoints, read_once(None), b"", WIRE_VERSION_5)
+    answer, _ = await _repeat(
+        leader, UpgradeRequest(1, action=UpgradeAction.REINDEX), "reindex", timeout_s, on_progress
+    )
+    return _result(answer, has_changed=True)
+
+
 async def _repeat(
     leader: _LeaderFinder,
     request: UpgradeRequest,
@@ -342,6 +353,9 @@ async def _repeat(
                 answer,
                 replace(request, aborts=answer.aborts if request.aborts is None else request.aborts),
             )
+        if answer is not None and request.action is UpgradeAction.REINDEX and request.reindexes is None:
+            begun = {UpgradeState.PROPOSED: answer.reindexes, UpgradeState.MIGRATING: answer.reindexes - 1}
+            request = replace(request, reindexes=begun.get(answer.state))  # a reindex that is running already counts
         if answer is not None and state is UpgradeState.DONE:
             if is_abort and first is not None and answer.machine_version != first.machine_version:
                 raise Refused(f"cannot {what}: version {answer.machine_version} has taken effect meanwhile.")

@@ -43,6 +43,7 @@ from replog.apply.submission_format import (
     FoundCluster,
     MigrateStep,
     PrepareCluster,
+    Reindex,
     VersionEntry,
 )
 from replog.errors import UnsupportedVersion
@@ -60,6 +61,12 @@ OUTDATED_WAIT_S: Final = 5.0
 """How long a node whose code is too new for its state waits for a member that can send it a newer state."""
 _PYTHON: Final = platform.python_version()
 _NOT_APPLIED: Final = "the log entry is not applied yet"
+_AUDITED_NAMES: Final = {
+    UpgradeAction.ACTIVATE: "activate_version",
+    UpgradeAction.DRY_RUN: "try_version",
+    UpgradeAction.ABORT: "abort_activation",
+    UpgradeAction.REINDEX: "reindex",
+}
 
 _Plan = tuple[UpgradeState, str, VersionEntry | None]
 """How far a request has come, the reason to report, and the entry to propose."""
@@ -85,11 +92,9 @@ def own_profile(applier: ApplierPort) -> Profile:
 
 def audited_name(request: UpgradeRequest) -> str:
     """Return the name of an operator's request in the audit log."""
-    if request.action is UpgradeAction.ABORT:
-        return "abort_activation"
-    if request.action is UpgradeAction.DRY_RUN:
-        return "try_version"
-    return "activate_version" if request.machine_version else "finalize_upgrade"
+    if request.action is UpgradeAction.ACTIVATE and not request.machine_version:
+        return "finalize_upgrade"
+    return _AUDITED_NAMES[request.action]
 
 
 def _is_empty(applier: ApplierPort) -> bool:
@@ -246,6 +251,8 @@ class Upgrades:
             state, reason, entry = UpgradeState.WAITING, "the leader is still applying earlier slots", None
         elif request.action is UpgradeAction.ABORT:
             state, reason, entry = self._plan_abort(request, versions)
+        elif request.action is UpgradeAction.REINDEX:
+            state, reason, entry = self._plan_reindex(request, versions)
         elif request.machine_version or request.action is UpgradeAction.DRY_RUN:
             state, reason, entry = self._plan_activation(request, versions)
         else:
@@ -257,7 +264,14 @@ class Upgrades:
             self._unaudited = facts
         failures = versions.migration.failures if versions.migration else 0
         return UpgradeAnswer(
-            request.request, state, reason, versions.cluster, versions.machine, failures, versions.aborts
+            request.request,
+            state,
+            reason,
+            versions.cluster,
+            versions.machine,
+            failures,
+            versions.aborts,
+            versions.reindexes,
         )
 
     def _plan_finalization(self, versions: Versions) -> _Plan:
@@ -354,6 +368,23 @@ class Upgrades:
             return UpgradeState.UNREACHED, reason, None
         return UpgradeState.DONE, "", None
 
+    def _plan_reindex(self, request: UpgradeRequest, versions: Versions) -> _Plan:
+        progress = versions.migration
+        if not self._position.applier.is_service:
+            return UpgradeState.REFUSED, "only a replog.Service has indexes", None
+        if versions.cluster < CLUSTER_VERSION_12:
+            reason = f"cluster version {versions.cluster} cannot do that; run `replog upgrade finalize` first"
+            return UpgradeState.REFUSED, reason, None
+        if progress is not None and progress.error and versions.is_reindexing:
+            return UpgradeState.REFUSED, _why_paused(versions, progress), None
+        if progress is not None and versions.is_reindexing:
+            return UpgradeState.MIGRATING, f"the reindex is running, and {progress.steps:,} steps are done", None
+        if request.reindexes is not None and request.reindexes < versions.reindexes:
+            return UpgradeState.DONE, "", None
+        if progress is not None:
+            return UpgradeState.REFUSED, _why_impossible(versions.machine, versions), None
+        return UpgradeState.PROPOSED, _NOT_APPLIED, Reindex(versions.machine, versions.reindexes)
+
     def _profiles_of(self, members: Iterable[NodeId]) -> dict[str, Profile | None]:
         """Return the profile of each member by name, or None for a member that is not connected."""
         known = self.profiles | {self._replica.node: self.profile}
@@ -368,6 +399,7 @@ class Upgrades:
             "activate_version": facts["version"] <= versions.machine,
             "try_version": versions.activation_phase == "passed",
             "abort_activation": facts["version"] > versions.newest_machine,
+            "reindex": versions.migration is None,
         }
         if is_done[facts["what"]]:
             self._log.info("audit_done", **facts)

@@ -29,6 +29,7 @@ from replog.node.clients.queries import answer_query
 from replog.node.clients.quotas import MemoryQuota
 from replog.node.clients.registry import Clients
 from replog.node.clients.watchers import Watchers
+from replog.node.deploys.index_scrubber import IndexScrubber
 from replog.node.deploys.reply_verifier import ReplyVerifier, divergence_error
 from replog.node.deploys.upgrades import Upgrades
 from replog.node.event_log import EventLog
@@ -202,6 +203,7 @@ class Driver:
             replica, self.peer_handler.address_book, ports.log, log, lambda: self.genesis, now_s
         )
         self.upgrades = Upgrades(replica, self.position, log, self.jobs.flush_soon, lambda: self.verifier.is_paused)
+        self.index_scrubber = IndexScrubber(self.position, log, now_s)
         self.dispatcher = ClientDispatcher(
             replica,
             self.peer_handler,
@@ -254,6 +256,7 @@ class Driver:
             self.clients.reads.long,  # after the dispatcher, so that no reply waits for its time slice
             self.jobs,
             TimerTicks(replica, self.position, self.verifier, self.jobs),
+            self.index_scrubber,
         )
         """The parts that run after slots were applied. Those that queue messages for clients precede the dispatcher."""
         parts = (*self._parts_at_start, *self._parts_before_effects, *self._parts_at_end)

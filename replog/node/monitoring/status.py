@@ -161,6 +161,7 @@ def _versions(driver: Driver, last_calls_ms: dict[int, int]) -> NodeVersions:
         awaited_members=() if halt is None else tuple(map(node_name, halt.awaited)),
         activating_version=versions.newest_machine if versions.is_preparing else None,
         activation_phase=versions.activation_phase,
+        index_problem=driver.index_scrubber.problem,
         client_versions={one: max(0, driver.times.time_ms - at_ms) / 1000 for one, at_ms in last_calls_ms.items()},
     )
 

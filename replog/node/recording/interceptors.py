@@ -234,6 +234,9 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
     def key_name(name: str) -> str:
         return name if redactor.is_kept else ""
 
+    def index_problem(text: str | None) -> str | None:
+        return text if redactor.is_kept or not text else "an index does not match its rows"
+
     return [
         redaction(ApplierPort.run, outcomes),
         redaction(ApplierPort.query, lambda answer: redactor.data(checked(answer))),
@@ -242,6 +245,7 @@ def applier_redactions(tape: Tape) -> list[Redaction]:
         redaction(ApplierPort.first_difference, result),
         redaction(ApplierPort.command_result, result),
         redaction(ApplierPort.key_name, key_name),
+        redaction(ApplierPort.scrub_indexes, index_problem),
         redaction(ChangeFeedPort.changes, changes),
         redaction(ChangeFeedPort.only_page, only_page),
         redaction(ChangeFeedPort.next_page, page),

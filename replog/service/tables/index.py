@@ -209,6 +209,14 @@ class Index(Generic[K, V, _I]):
         ]
         return (key for _, key in sorted(wanted, reverse=reverse))
 
+    def _duplicates(self, frame: Frame, source: bytes, entry: bytes, key: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the entry and encoded key of each other row that a unique index has for the value of ``entry``.
+
+        ``source`` selects the copy of the index, as ``_source`` does. None may repeat.
+        """
+        if self._is_unique and (position := entry[: -len(shortened(key))]) != self._position(None):
+            yield from (found for found in frame.state.scan(source + position) if found[1] != key)
+
     def _changes(self, frame: Frame, key: bytes, old: list[V], new: list[V]) -> list[tuple[bytes, bytes | None]]:
         """Return the writes that update this index when a row changes. Raise ``Duplicate`` on a unique violation.
 

@@ -2,6 +2,7 @@
 
 - ``preparation`` tries the next version on every row and timer, and ``upcoming_indexes`` builds its indexes meanwhile.
 - ``migration`` rewrites the rows and index entries once that version has taken effect.
+- ``index_repair`` finds and corrects the entries of an index whose function was changed without a version.
 - ``converted_methods`` serves the callers of an earlier version through a migration's ``up`` and ``down``.
 - ``caller_version_check`` refuses a caller whose version of a method has other types than the active version.
 - ``lost_field_check`` fails a command that would reset a field which its caller does not know.

@@ -121,17 +121,18 @@ class Preparation:
         entries = self._trial(name, stored_key, data)
         if isinstance(entries, Exception):
             _add_suspect(frame, _SUSPECT_ROW, stored_key)
-            return _Problem(_row_name(stored_key), error_text(entries).decode(), entries)
+            return _Problem(row_name(stored_key), error_text(entries).decode(), entries)
         if not entries:
             return None
         self._indexes.update(frame, name, stored_key, None, entries)
         prefix, problem = self._after.tables[name]._prefix, None
         for index, entry in zip(self._indexes.by_table[name], entries, strict=True):
-            if index._is_unique and (other := self._duplicate(frame, index, entry, stored_key[len(prefix) :])):
+            copy = self._indexes.copy_of(frame, index) if index._is_unique else b""
+            for _, other in islice(index._duplicates(frame, copy, entry, stored_key[len(prefix) :]), 1):
                 _add_suspect(frame, _SUSPECT_ROW, stored_key)
                 _add_suspect(frame, _SUSPECT_ROW, prefix + other)
-                reason = f"the unique index {index.name} has the same value for {_row_name(prefix + other)}"
-                problem = _Problem(_row_name(stored_key), reason)
+                reason = f"the unique index {index.name} has the same value for {row_name(prefix + other)}"
+                problem = _Problem(row_name(stored_key), reason)
         return problem
 
     def _trial(self, name: str, stored_key: bytes, data: bytes) -> list[bytes] | Exception:
@@ -147,14 +148,6 @@ class Preparation:
         except Exception as error:
             return error
         return entries
-
-    def _duplicate(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> bytes | None:
-        """Return the encoded key of another row that has the indexed value of ``entry``. None may repeat."""
-        position = entry[: -len(shortened(key))]
-        if position == index._position(None):
-            return None
-        found = frame.state.scan(self._indexes.copy_of(frame, index) + position)
-        return next((other for _, other in found if other != key), None)
 
     def _check_entry(self, frame: Frame, index: Index[Any, Any, Any], entry: bytes, key: bytes) -> None:
         """Mark an index as changed if the new version would not have this stored entry."""
@@ -225,7 +218,8 @@ def _problem_count(frame: Frame) -> int:
     return int.from_bytes(frame.state.get(_PROBLEM_COUNT, b""))
 
 
-def _row_name(stored_key: bytes) -> str:
+def row_name(stored_key: bytes) -> str:
+    """Return a row's table and key for a message, such as ``accounts['ann']``."""
     table, _, key = stored_key.partition(b"/")
     return f"{table.decode()}[{keys.decode(key)!r:.80}]"
 

@@ -25,6 +25,7 @@ _SERVICE_SLOTS_MIN = 4
 _ABORT_RATE = 0.3
 """The probability that a request during a preparation aborts it."""
 _DRY_RUN_RATE = 0.3
+_REINDEX_RATE = 0.05
 _ABORTS_MAX = 2
 """After this many aborts the operator only activates, so that the migration also gets its turn."""
 
@@ -71,7 +72,9 @@ class UpgradeOperator:
         link.receive([UpgradeRequest(1, machine_version, self._failures, action)])
 
     def _action(self, versions: Versions, machine_version: int) -> UpgradeAction:
-        """Choose what to ask for. Only a service has dry runs and aborts."""
+        """Choose what to ask for. Only a service has dry runs, aborts and indexes."""
+        if self._tries is not None and not versions.reindexes and self._tries.random() < _REINDEX_RATE:
+            return UpgradeAction.REINDEX
         if self._tries is None or versions.aborts >= _ABORTS_MAX:
             return UpgradeAction.ACTIVATE
         if versions.is_preparing and self._tries.random() < _ABORT_RATE:

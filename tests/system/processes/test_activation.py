@@ -10,9 +10,10 @@ import pytest
 import trio
 
 import replog
+from tests.unit.service import test_index_repair as indexed
 from tests.unit.service.awkward_rows import First, Second
 
-from .test_deploys import PATIENT, SETTINGS, deploy, until_code_is
+from .test_deploys import PATIENT, SETTINGS, deploy, until, until_code_is
 
 pytestmark = pytest.mark.processes
 
@@ -56,3 +57,25 @@ async def test_a_bad_row_is_named_and_the_old_code_returns_after_an_abort(tmp_pa
         taken = backup.read_bytes()
         assert (await upgrade("activate", "--backup", backup))[0] == 0
         assert backup.read_bytes() == taken
+
+
+async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: Path) -> None:
+    async def run(*words: str) -> str:
+        command = [sys.executable, "-m", "replog", *words, "--endpoints", ",".join(cluster.endpoints), "--timeout=120"]
+        return " ".join((await trio.run_process(command, capture_stdout=True)).stdout.decode().split())
+
+    async def is_reported() -> bool:
+        return any("by_value" in step for step in (await client.upgrade_status()).next_steps)
+
+    machine = f"{indexed.__name__}:First"
+    async with (
+        replog.local_cluster(replicas=1, state_machine=machine, data_dir=tmp_path, settings=SETTINGS) as cluster,
+        cluster.client(options=PATIENT) as client,
+    ):
+        for key in range(20):
+            await client.call(indexed.First.put, key, -key if key == 19 else key)
+        await deploy(cluster, "n1", f"{indexed.__name__}:Signed")
+        await until(is_reported)
+        assert "replog upgrade reindex" in await run("status")
+        assert "corrected" in await run("upgrade", "reindex")
+        await run("schema", "check", "--state-machine", f"{indexed.__name__}:Signed")

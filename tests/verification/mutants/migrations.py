@@ -107,7 +107,11 @@ MUTANTS = (
     ),
     _mutant("a table without an index is not tried", PREPARATION, "self._converted | redeclared | ", "", TRIED),
     _mutant(
-        "a preparation admits duplicates", PREPARATION, "if index._is_unique and (other", "if False and (other", TRIED
+        "a preparation admits duplicates",
+        PREPARATION,
+        "stored_key[len(prefix) :]), 1):",
+        "stored_key[len(prefix) :]), 0):",
+        TRIED,
     ),
     _mutant(
         "a row that is written during the preparation is not tried",
@@ -151,6 +155,20 @@ MUTANTS = (
         "if frame.state.versions.cluster < CLUSTER_VERSION_12:",
         "if False:",
         ("tests/unit/service/test_round_trips.py",),
+    ),
+    _mutant(
+        "a reindex leaves stale entries",
+        "service/versions/index_repair.py",
+        "frame.state.delete(entry)",
+        "pass",
+        ("tests/unit/service/test_index_repair.py",),
+    ),
+    _mutant(
+        "a node does not scrub its indexes again after a reindex",
+        "apply/applier.py",
+        "if self._scrubbed_versions != (versions.machine, versions.reindexes):",
+        "if False:",
+        ("tests/unit/service/test_index_repair.py",),
     ),
     _mutant("a late entry undoes an abort", GATE, " or entry.aborts != before.aborts", "", TRIED),
     _mutant("a dry run puts its version in force", GATE, "    if progress.is_dry_run:\n", "    if False:\n", TRIED),

@@ -1,0 +1,34 @@
+"""Paces the background comparison of a service's indexes with their rows (``service.versions.index_repair``)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replog.node.clients.position import NodePosition
+from replog.node.event_log import EventLog
+
+STEP_INTERVAL_S: Final = 0.05
+"""The shortest pause between two steps, each of which takes a few milliseconds."""
+IDLE_INTERVAL_S: Final = 1.0
+"""The pause after the last step or a problem. A repair, a migration or a snapshot may have changed the state since."""
+
+
+class IndexScrubber:
+    """Runs a step now and then, in a turn that the driver takes anyway. It never wakes the node."""
+
+    def __init__(self, position: NodePosition, log: EventLog, now_s: float) -> None:
+        self._position, self._log = position, log
+        self.due_s = now_s + IDLE_INTERVAL_S
+        self.problem = ""
+        """The first index that does not match its rows, and what to do. Empty if none is known."""
+
+    def step(self, now_s: float) -> bool:
+        applier = self._position.applier
+        if applier.is_inside_slot:
+            return False
+        found = applier.scrub_indexes()
+        if found and found != self.problem:
+            self._log.warning("index_mismatch", reason=found)
+        self.problem = found or ""
+        self.due_s = now_s + (STEP_INTERVAL_S if found == "" else IDLE_INTERVAL_S)
+        return False

@@ -1,0 +1,90 @@
+"""A node finds a changed index function in the background, and a reindex corrects the entries."""
+
+from unittest import mock
+
+import pytest
+
+import replog
+from replog.apply.submission_format import MigrateStep, Reindex
+from replog.service.schema import deploy_check
+from replog.service.versions import index_repair, migration
+from replog.testing import Sandbox
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
+    monkeypatch.setattr(index_repair, "SCRUBBED_KEYS_MAX", 3)
+
+
+def service(value_of):
+    class Numbers(replog.Service):
+        numbers = replog.Table[int, int]()
+        by_value = numbers.index(value_of, unique=True)
+
+        @replog.command
+        def put(self, key: int, number: int | None) -> None:
+            if number is None:
+                del self.numbers[key]
+            else:
+                self.numbers[key] = number
+
+    return Numbers
+
+
+First, Signed = service(abs), service(int)
+Capped = service(lambda number: min(abs(number), 25))
+Failing = service(lambda number: abs(number) // (number != -30))
+
+
+def started_with(cls):
+    """Return a sandbox that was filled by ``First``, and has started ``cls`` with only the checks of a node."""
+    sandbox = Sandbox(First())
+    for key in range(31):
+        sandbox.call(First.put, key, -key if key == 30 else key)
+    with mock.patch.object(deploy_check, "check_indexes"):
+        sandbox.restart(cls())
+    return sandbox
+
+
+def scrub(sandbox):
+    return next((found for _ in range(100) if (found := sandbox._applier.scrub_indexes()) != ""), "endless")
+
+
+def reindex_steps(sandbox, reindexes=0):
+    sandbox._apply(Reindex(1, reindexes))
+    while progress := sandbox._applier.versions.migration:
+        yield progress.steps
+        sandbox._apply(MigrateStep(1, progress.steps))
+
+
+def test_an_unchanged_index_has_no_problem():
+    assert scrub(started_with(First)) is None
+
+
+def test_a_missing_entry_is_reported_until_a_reindex_has_corrected_it_between_writes():
+    sandbox, fresh = started_with(Signed), Sandbox(Signed())
+    for _ in range(2):
+        assert "by_value does not match numbers[30]" in scrub(sandbox)
+    for step in reindex_steps(sandbox):
+        sandbox.call(Signed.put, step % 30, -100 - step)
+    assert scrub(sandbox) is None
+    for key, number in sandbox.rows(Signed.numbers).items():
+        fresh.call(Signed.put, key, number)
+    assert sandbox.rows(b"") == fresh.rows(b"")
+    assert list(reindex_steps(sandbox)) == []  # a repeated entry
+
+
+def test_the_entry_of_a_deleted_row_is_reported():
+    sandbox = started_with(Signed)
+    sandbox.call(Signed.put, 30, None)
+    assert "does not match numbers[30]" in scrub(sandbox)
+
+
+@pytest.mark.parametrize(
+    ("cls", "left"), [(Capped, "same value for numbers[25] and numbers[26]"), (Failing, "fails for numbers[30]")]
+)
+def test_a_reindex_ends_and_what_it_cannot_correct_is_reported(cls, left):
+    sandbox = started_with(cls)
+    list(reindex_steps(sandbox))
+    assert left in scrub(sandbox)

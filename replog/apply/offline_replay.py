@@ -224,7 +224,7 @@ def _refuted(refutation: Refutation, before: CodeState | None) -> Diverged:
         f"the replayed state differs from the replicas' state: this state machine computes other results in "
         f"{refutation.slots}. {theirs}. Name that state machine (--state-machine or --config), or stop before slot "
         f"{refutation.first_slot}. If the archive spans a change of behaviour, use a backup made after the change; "
-        'see "Restore across a change of code" in docs/operate/upgrade.md.',
+        'see "Restore across a change of code" in docs/operate/deploy-problems.md.',
         refutation.last_slot,
     )
 

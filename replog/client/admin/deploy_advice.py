@@ -9,8 +9,8 @@ from replog.wire.status import NodeVersions
 
 from .member_report import MemberReport
 
-_HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/upgrade.md.'
-_OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/upgrade.md.'
+_HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/deploy-problems.md.'
+_OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/deploy-problems.md.'
 
 
 class DeployHalt(NamedTuple):

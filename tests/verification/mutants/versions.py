@@ -39,8 +39,8 @@ MUTANTS = (
     _mutant(
         "a prepared version counts as durable although the flush began before it",
         GATE,
-        "durable=self._flushing_version)",
-        "durable=self.local.prepared)\n        self.local = replace(self.local, durable=self.local.prepared)",
+        "durable=version, durable_aborts=aborts)",
+        "durable_aborts=aborts)\n        self.local = replace(self.local, durable=self.local.prepared)",
         APPLIER_TESTS,
     ),
     _mutant(
@@ -53,11 +53,13 @@ MUTANTS = (
     _mutant(
         "an activation ignores a change of membership",
         GATE,
-        "entry.membership_version == membership_version",
-        "entry.membership_version",
+        "if entry.membership_version == membership_version",
+        "if entry.membership_version",
         APPLIER_TESTS,
     ),
-    _mutant("a machine version can decrease", GATE, "version <= versions.machine", "version == 0", APPLIER_TESTS),
+    _mutant(
+        "a machine version can decrease", GATE, "or version <= versions.machine:", "or version == 0:", APPLIER_TESTS
+    ),
     _mutant(
         "a repeated migration step runs again",
         GATE,
@@ -65,7 +67,7 @@ MUTANTS = (
         "version != before.newest_machine",
         APPLIER_TESTS,
     ),
-    _mutant("a migration continues after a failed step", GATE, "or progress.error or", "or", APPLIER_TESTS),
+    _mutant("a migration continues after a failed step", GATE, " or progress.is_stopped:", ":", APPLIER_TESTS),
     _mutant(
         "code that is too old applies the activation", GATE, "        self.check(run.slot, after)\n", "", APPLIER_TESTS
     ),
@@ -135,8 +137,8 @@ MUTANTS = (
     _mutant(
         "an activation ignores learners",
         UPGRADES,
-        "for node in membership.members if",
-        "for node in membership.voters if",
+        "for node in membership.members if node not in membership.witnesses)\n        for name",
+        "for node in membership.voters if node not in membership.witnesses)\n        for name",
         NODE_TESTS,
     ),
     _mutant(

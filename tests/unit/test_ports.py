@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import random
-import signal
 import socket
 
 import pytest
@@ -40,24 +38,6 @@ def test_a_reserved_port_can_be_listened_on_but_not_reserved_again() -> None:
     with held(port):
         assert not is_free(port)
     assert is_free(port)
-
-
-def test_a_forked_child_does_not_keep_a_port_reservation() -> None:
-    """A forked child does not keep its parent's reservation, so the port can be reserved again while it lives."""
-    (port,) = free_ports(1)
-    here, there = socket.socketpair()
-    with here, there:
-        with held(port):
-            child = os.fork()
-            if not child:
-                there.send(b"here")
-                signal.pause()
-        try:
-            assert here.recv(4) == b"here"
-            held(port).close()
-        finally:
-            os.kill(child, signal.SIGKILL)
-            os.waitpid(child, 0)
 
 
 async def test_a_test_cluster_reserves_its_ports_before_its_nodes_start(tmp_path) -> None:

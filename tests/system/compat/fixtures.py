@@ -1,4 +1,4 @@
-"""Small one-node datasets and a log that a release wrote, stored in the repository for ``make test``.
+"""Small one-node datasets and a log that a release wrote, stored in the repository for the tests.
 
 ``python -m tests.system.compat.fixtures COMMIT`` writes them with the code of that release, which needs git history.
 """

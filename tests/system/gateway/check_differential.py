@@ -1,6 +1,6 @@
 """Send the same seeded random requests to etcd and to the gateways, and compare the responses and the watch events.
 
-``make gateway-test`` runs this. ``GATEWAY_SEEDS=10:20`` chooses other seeds. Each seed starts with empty servers.
+``make etcd-example`` runs this. ``GATEWAY_SEEDS=10:20`` chooses other seeds. Each seed starts with empty servers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Two PostgreSQL nodes under Patroni, with three gateways as their store. ``make gateway-patroni`` runs this."""
+"""Two PostgreSQL nodes under Patroni, with three gateways as their store. ``make etcd-example-patroni`` runs this."""
 
 from __future__ import annotations
 

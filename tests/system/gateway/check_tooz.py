@@ -1,4 +1,4 @@
-"""tooz's own tests, unmodified, against etcd and against three gateways. ``make gateway-test`` runs this."""
+"""tooz's own tests, unmodified, against etcd and against three gateways. ``make etcd-example`` runs this."""
 
 from __future__ import annotations
 

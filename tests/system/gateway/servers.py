@@ -159,7 +159,7 @@ def running_gateways(folder: Path) -> Iterator[Gateways]:
 
 @contextmanager
 def running_etcd(folder: Path) -> Iterator[Endpoint]:
-    """Run a one-member cluster of the etcd that ``make gateway-test`` has unpacked."""
+    """Run a one-member cluster of the etcd that ``make etcd-example`` has unpacked."""
     with ExitStack() as stack:
         client, peer = map(Endpoint, reserved_ports(2, stack))
         command = [str(ROOT / ".venv/etcd/usr/bin/etcd"), f"--data-dir={folder / 'etcd'}", "--name=etcd"]

@@ -13,7 +13,7 @@ import trio
 
 import replog
 from replog.local_cluster import LocalCluster, local_cluster
-from tests.unit.storage.log.test_space import small_disk
+from tests.system.storage.helpers import small_disk
 
 pytestmark = pytest.mark.processes
 

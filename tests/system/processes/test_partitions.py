@@ -32,7 +32,7 @@ CUTS: dict[str, tuple[tuple[str, str], ...]] = {
 }
 """The partitions, as (receiver, sender) pairs whose packets are dropped. "one" and "other" are the followers."""
 FIRST = ("the leader from everybody", "the leader hears nobody", "one follower does not hear the leader")
-"""The partitions that ``make test`` runs. ``make long`` covers the rest."""
+"""The partitions that ``make slow`` runs. ``make long`` covers the rest."""
 
 
 async def elections(cluster: LocalCluster) -> int:

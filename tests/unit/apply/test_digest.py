@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import msgspec
 import pytest
 import xxhash
@@ -69,23 +66,3 @@ def test_an_empty_slot_changes_the_digest() -> None:
     one, other = RunningDigest(b""), RunningDigest(b"")
     one.close(Slot(1))
     assert one.close(Slot(2)) != other.close(Slot(2))
-
-
-@pytest.mark.parametrize("call", ["fold()", "close(7)"])
-def test_large_writes_without_memory_raise_memory_error_and_do_not_crash(call: str) -> None:
-    """Running out of memory raises a ``MemoryError`` that the node can report, and does not cause a SIGSEGV."""
-    program = f"""
-import resource
-from replog.apply.digest import RunningDigest
-digest = RunningDigest(b"before")
-digest.writes.append((b"k", bytes(2**26)))
-with open("/proc/self/statm") as file:
-    used = int(file.read().split()[0]) * resource.getpagesize()
-resource.setrlimit(resource.RLIMIT_AS, (used + 2**22, -1))
-try:
-    digest.{call}
-except MemoryError:
-    print("told")
-"""
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
-    assert (done.returncode, done.stdout) == (0, "told\n"), done.stderr

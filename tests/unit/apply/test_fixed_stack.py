@@ -5,7 +5,6 @@ from __future__ import annotations
 import bisect
 import decimal
 import json
-import os
 import signal
 import sys
 import threading
@@ -157,37 +156,10 @@ def test_concurrent_calls_get_the_same_stack_depth(call: Callable[..., int]) -> 
     assert (len(found), len(set(found)), sys.getrecursionlimit()) == (200, 1, 1_234)
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
-def test_a_child_forked_during_a_call_has_the_limits_of_the_host() -> None:
-    """The limits are restored at the fork, because the thread that would restore them does not exist in the child."""
-    sys.setrecursionlimit(4_321)
-    has_begun, may_end = threading.Event(), threading.Event()
-    caller = threading.Thread(target=call_with_moved_limit, args=(lambda: has_begun.set() or may_end.wait(),))
-    caller.start()
-    has_begun.wait()
-    child = os.fork()
-    if child == 0:
-        os._exit(call_with_moved_limit(int, 7) if sys.getrecursionlimit() == 4_321 else 1)
-    may_end.set()
-    caller.join()
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-
-
 def test_a_call_ignores_the_hosts_decimal_context(call: Callable[..., int]) -> None:
     """A call does not see the decimal precision that the host program has set."""
     with decimal.localcontext(prec=3):
         assert call(lambda: str(decimal.Decimal(1) / 3)) == "0.3333333333333333333333333333"  # type: ignore[comparison-overlap]
-
-
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
-def test_a_forked_child_starts_its_own_worker_thread() -> None:
-    """The parent's worker thread does not exist in a forked child, so the child starts its own."""
-    assert call_in_thread(lambda: 1) == 1
-    child = os.fork()
-    if child == 0:
-        os._exit(call_in_thread(lambda: 7))
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-    assert fixed_stack._thread is not None
 
 
 def test_an_interrupt_while_waiting_leaks_no_result_to_the_next_call() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,7 +23,6 @@ from replog.storage.log.interface import LogStore
 from replog.storage.state.backup_file import BackupFile
 from replog.storage.state.interface import GENESIS_KEY
 from replog.storage.state.lmdb_store import LmdbStateStore
-from tests.unit.storage.log.test_space import small_disk
 
 from .sample_backups import CLUSTER, SECOND_MS, sample_history, save
 
@@ -207,18 +205,3 @@ def test_a_backup_older_than_the_compaction_point_is_refused(quick_path: Path, b
         log.install_floor(Slot(5), ALONE)
     with pytest.raises(Refused, match="of slot 5 or later"):
         install_backup(backup, directory)
-
-
-@pytest.mark.parametrize("left_bytes", [0, 20_000, 100_000, 200_000])
-def test_a_full_disk_leaves_no_partial_state(quick_path: Path, backup: Path, left_bytes: int) -> None:
-    """If the disk fills up at any stage, the install is refused and leaves no partial state that would use space."""
-    with small_disk(quick_path / "disk", "16m") as disk:
-        directory = logged(disk / "n3")
-        life = sample_history(directory / "state", commands=9)
-        life.flush()
-        life.store.close()
-        free_bytes = shutil.disk_usage(disk).free
-        (disk / "ballast").write_bytes(bytes(free_bytes - left_bytes))
-        with pytest.raises(Refused, match="not enough free space"):
-            install_backup(backup, directory)
-        assert sorted(file.name for file in (directory / "state").iterdir()) == ["data.mdb", "lock.mdb"]

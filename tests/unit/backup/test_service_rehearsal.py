@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
 from decimal import Decimal
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,8 +17,6 @@ from . import billing
 from .billing import Billing, BillingV2, InCents, Invoice, Log, call, in_cents
 
 __all__ = ["replog"]
-
-ROOT = Path(__file__).parents[3]
 
 
 class Unique(library.Service, version=2, previous=Billing):
@@ -48,11 +44,6 @@ class Negating(library.Service, version=2, previous=Billing):
         return all(invoice.cents >= 0 for invoice in self.invoices.values())
 
 
-class Delaying(Billing):
-    def add_later(self, number: int, amount: Decimal) -> None:
-        self.after(timedelta(hours=1), self.add, number, amount)
-
-
 class Endless(Accounts, version=2):
     def migrate_step(self, state: Any, migration: library.Migration) -> bytes:
         return b"again"
@@ -71,32 +62,6 @@ def log(new_log: Callable[..., Log]) -> Log:
 def rehearse(replog: Replog, log: Log, machine: type, *more: object) -> CommandResult:
     name = f"{machine.__module__}:{machine.__name__}"
     return replog("upgrade", "rehearse", log.backup, "--archive", log.archive, "--state-machine", name, *more)
-
-
-def test_a_difference_names_the_method_and_shows_decoded_values(replog: Replog, log: Log) -> None:
-    assert "methods      add, create" in rehearse(replog, log, billing.Rounding).out
-    old = ("--old-state-machine", f"{billing.__name__}:Billing", "--old-path", ROOT)
-    done = rehearse(replog, log, billing.Rounding, *old)
-    assert (done.code, done.out.splitlines()[1:]) == (
-        1,
-        [
-            "DIFFERENT: add, in slot 4 at offset 1",
-            'call         add(number=1, amount="0.25")',
-            'old result   "10.75"',
-            'new result   "10.50"',
-            "key          invoices[1]",
-            '  old        {"customer": "ann", "amount": "10.75"}',
-            '  new        {"customer": "ann", "amount": "10.50"}',
-        ],
-    )
-
-
-def test_a_timer_with_another_time_is_shown_with_its_call(replog: Replog, log: Log) -> None:
-    log.submit(call(Billing.add_later, 1, Decimal(2)))
-    log.close_segment()
-    done = rehearse(replog, log, Delaying, "--old-state-machine", f"{billing.__name__}:Billing", "--old-path", ROOT)
-    assert (done.code, "DIFFERENT: add_later" in done.out) == (1, True)
-    assert '  new        add(number=1, amount="2") at 2023-11-14 23:13:24 UTC' in done.out
 
 
 def test_the_activation_runs_the_migration_and_shows_rows(replog: Replog, log: Log) -> None:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,15 +15,13 @@ from bench.load.latencies import Latencies
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement
 from bench.load_runner import measure_and_show
-from bench.partial_results import INTERRUPTED, exit_code, keep_partial_results
+from bench.partial_results import exit_code, keep_partial_results
 from bench.report.tables import print_facts
 from bench.rounds import Cell
 from bench.run_options import RunOptions
 from bench.scenarios.endurance import Endurance
 from bench.scenarios.membership_change import rate
 from bench.systems import Cluster, Host, System
-
-ROOT = Path(__file__).parents[3]
 
 
 def measurement(plan: LoadPlan) -> Measurement:
@@ -86,19 +81,6 @@ def measure(windows: int, folder: Path) -> int:
     return measure_and_show("reads", cells, options, columns=[])
 
 
-def test_an_interrupted_run_shows_and_writes_completed_measurements(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The exit code is that of an interrupt, and the result file records why it is incomplete."""
-    assert measure(3, tmp_path) == 130
-    said = capsys.readouterr()
-    rows = [json.loads(line) for line in said.out.splitlines()]
-    assert [(row["label"], row["rounds"]) for row in rows] == [("first", 2), ("second", 1)]
-    assert INTERRUPTED in said.err
-    (path,) = tmp_path.glob("*-reads.json")
-    assert json.loads(path.read_text())["failures"] == [INTERRUPTED]
-
-
 def test_an_interrupt_before_any_measurement_writes_no_result(tmp_path: Path) -> None:
     """Without any completed measurement, the interrupt propagates."""
     with pytest.raises(KeyboardInterrupt):
@@ -153,19 +135,3 @@ def test_an_interrupted_soak_test_reports_its_rate_over_the_elapsed_time() -> No
     assert run.summary()["ops_per_s"] == 100.0
     assert run.summary()["unread"] is None
     assert not run.is_right
-
-
-@pytest.mark.processes
-@pytest.mark.parametrize("command", ["codec --commands 1 --seconds 0.05", "fairness --rounds 1 --seconds 0.3"])
-def test_sigterm_keeps_the_result_and_removes_the_cluster_data(tmp_path: Path, command: str) -> None:
-    """SIGTERM from ``kill`` or ``timeout`` removes the clusters' data, which can be gigabytes."""
-    data, results = tmp_path / "data", tmp_path / "results"
-    data.mkdir()
-    words = [*command.split(), "--data", str(data), "--results", str(results)]
-    with subprocess.Popen([sys.executable, "-m", "bench", *words], cwd=ROOT, stderr=subprocess.PIPE) as run:
-        assert run.stderr is not None
-        assert any(b" 2/" in line for line in run.stderr)
-        run.terminate()
-    assert run.returncode == 130
-    assert not list(data.iterdir())
-    assert len(list(results.iterdir())) == 1

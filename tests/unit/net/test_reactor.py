@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import selectors
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -229,25 +228,6 @@ async def test_input_that_arrives_during_a_batch_is_read_at_once_but_starves_no_
         await has_begun.wait()
         reactor.remove_reader(near.fileno())
     assert len(batches) in (expected, 2 * expected)  # trio may run the reactor's task once more before this one
-
-
-async def test_a_forked_child_does_not_unregister_the_links_of_its_parent() -> None:
-    async with link_and_socket() as (link, far):
-        descriptor = link._sock.fileno()
-        kept = os.dup(descriptor)
-        with trio.fail_after(DEADLINE_S):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(link.serve, lambda _frames: link.pause())
-                await trio.testing.wait_all_tasks_blocked()
-                if not (child := os.fork()):
-                    try:
-                        os.dup2(kept, descriptor)
-                        trio_reactor().remove_reader(descriptor)
-                    finally:
-                        os._exit(0)
-                assert await trio.to_thread.run_sync(os.waitpid, child, 0) == (child, 0)
-                os.close(kept)
-                far.send(ping(1))
 
 
 async def test_a_cluster_runs_without_a_pollable_selector(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 
@@ -213,23 +211,6 @@ def test_closing_a_client_does_not_wait_for_a_lookup(resolver: FakeDns) -> None:
 
     asyncio.run(program())
     assert not resolver.may_answer.is_set()
-
-
-def test_a_hung_lookup_does_not_block_interpreter_exit() -> None:
-    """A hung lookup thread does not keep the interpreter from exiting."""
-    program = """
-import socket, threading, trio, replog
-socket.getaddrinfo = lambda *_, **__: threading.Event().wait()
-async def main():
-    async with replog.connect(["slow.name.test:9"]) as client:
-        await client.submit(b"x", timeout=0.1)
-try:
-    trio.run(main)
-except replog.Unavailable as error:
-    print(error)
-"""
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
-    assert "slow.name.test:9" in done.stdout
 
 
 def test_a_forked_child_starts_its_own_lookup(resolver: FakeDns) -> None:

@@ -6,8 +6,6 @@ import asyncio
 import errno
 import os
 import socket
-import subprocess
-import sys
 import threading
 from functools import partial
 from pathlib import Path
@@ -367,26 +365,6 @@ async def test_an_unresolvable_bind_name_raises_unavailable(
         await opened(config)
 
 
-async def test_a_second_open_of_the_data_directory_is_refused(tmp_path: Path, unused_ports: list[int]) -> None:
-    """A second open of the directory is refused, in this process or another, and the first replica keeps running."""
-    config = formatted(tmp_path, 1, unused_ports[:1])
-    elsewhere = attrs.evolve(config, bind=f"127.0.0.1:{unused_ports[1]}")
-    async with replog.open_replica(config, Ledger()) as replica:
-        with pytest.raises(Refused):
-            await opened(elsewhere)
-        program = (
-            "import sys; from replog.storage.datadir.layout import open_directory as o; from pathlib import Path as P; "
-        )
-        done = await trio.run_process(
-            [sys.executable, "-c", program + "o(P(sys.argv[1]))", str(config.data_dir)],
-            check=False,
-            capture_stderr=True,
-        )
-        assert done.returncode != 0
-        assert f"process (id {os.getpid()})".encode() in done.stderr
-        assert (await replica.submit(b"a")).reply == b"1"
-
-
 # --- the client under asyncio and in blocking programs ---
 
 
@@ -471,13 +449,6 @@ async def test_the_blocking_client_raises_unavailable_if_no_node_is_reachable(un
             client.submit(b"a", timeout=0.3)
 
     await trio.to_thread.run_sync(program)
-
-
-def test_importing_the_client_does_not_import_the_server() -> None:
-    """A program that uses only the client does not load ``lmdb``."""
-    program = "import sys, replog, replog.blocking; replog.connect; print('lmdb' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert done.stdout.strip() == "False"
 
 
 @pytest.mark.parametrize("endpoints", [[], ["nonsense"], ["127.0.0.1:"], [":7101"]])

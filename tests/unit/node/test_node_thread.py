@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import threading
 from functools import partial
 from pathlib import Path
@@ -13,11 +11,9 @@ import structlog
 import trio
 
 import replog
-from replog.apply.applier import Applier
 from replog.apply.execution.fixed_stack import in_place
 from replog.embedding.node_thread import run_in_node_thread
 from replog.state_machine import Command, State
-from tests.unit.apply.harness import Run
 from tests.unit.apply.test_fixed_stack import deepest_json, deepest_python
 
 from .in_process_cluster import DEADLINE_S
@@ -53,25 +49,6 @@ async def test_run_replica_never_applies_in_the_programs_thread(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_command_has_the_same_stack_on_every_kind_of_node(tmp_path: Path, unused_ports: list[int]) -> None:
-    """The recursion depth is the same offline, embedded and under ``replog serve``.
-
-    From Python 3.12 on, the depth available to C code depends on the thread.
-    """
-    offline = Run(Probe().apply)
-    offline.applier = Applier(Probe(), offline.store)  # avoids the stack frame that Run's wrapper machine adds
-    machine = f"{__name__}:Probe"
-    async with (
-        replog.open_replica(formatted(tmp_path, 1, unused_ports[:1]), Probe()) as replica,
-        replog.local_cluster(replicas=1, state_machine=machine, data_dir=tmp_path / "served") as cluster,
-        replog.connect(cluster.endpoints) as client,
-    ):
-        for _ in range(10):  # CPython specializes a function after eight calls, which can save a level
-            depths = [offline(b"depth")[0]]
-            depths += [(await node.submit(b"depth", timeout=DEADLINE_S)).reply for node in (replica, client)]
-    assert depths == [depths[0]] * 3
-
-
 async def test_a_replica_logs_with_the_programs_context_variables(tmp_path: Path, unused_ports: list[int]) -> None:
     """The program's context variables appear on log events from both a driver turn and a node task."""
     config = formatted(tmp_path, 1, unused_ports[:1])
@@ -93,22 +70,3 @@ async def test_results_and_errors_of_commands_return_to_the_loop() -> None:
 
     with pytest.raises(KeyError, match="missing"):
         await run_in_node_thread(main)
-
-
-ABANDONING = """
-import asyncio, sys, replog
-from tests.unit.node.machines import Ledger
-
-async def main():
-    config = replog.ReplicaConfig(data_dir=sys.argv[1], members={"n1": sys.argv[2]})
-    await replog.open_replica(config, Ledger()).__aenter__()
-
-asyncio.new_event_loop().run_until_complete(main())
-"""
-
-
-def test_a_program_may_exit_while_its_replica_runs(tmp_path: Path, unused_ports: list[int]) -> None:
-    config = formatted(tmp_path, 1, unused_ports[:1])
-    command = [sys.executable, "-c", ABANDONING, str(config.data_dir), *config.members.values()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
-    assert done.returncode == 0, done.stderr

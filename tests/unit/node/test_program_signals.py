@@ -3,59 +3,12 @@
 from __future__ import annotations
 
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from replog.errors import StorageError
 from replog.storage.files.fail_stop import Failure
-
-from .in_process_cluster import DEADLINE_S
-from .test_embedding import formatted
-
-PROGRAM = """
-import signal, sys
-import trio
-from replog import ReplicaConfig, StateMachine, open_replica
-
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
-folder, address, is_struck = sys.argv[1], sys.argv[2], len(sys.argv) > 3
-
-class Counter(StateMachine):
-    def apply(self, state, command):
-        total = int(state.get(b"total", b"0")) + 1
-        if is_struck and command.payload == b"strike":
-            signal.raise_signal(signal.SIGTERM)  # Python calls the handler before this returns
-        state.put(b"total", b"%d" % total)
-        return b"%d" % total
-
-    def query(self, view, request):
-        return view.get(b"total", b"0")
-
-async def main():
-    async with open_replica(ReplicaConfig(data_dir=folder, members={"n1": address}), Counter()) as replica:
-        for payload in (b"", b"strike", b"") if is_struck else (b"",):
-            print((await replica.submit(payload)).reply.decode(), flush=True)
-
-trio.run(main)
-"""
-
-
-def answers(ended: subprocess.CompletedProcess[str]) -> list[str]:
-    """Return the replies that the program printed, without the replica's log lines."""
-    return [line for line in ended.stdout.splitlines() if line.isdecimal()]
-
-
-def test_a_signal_handler_that_exits_does_not_fail_the_running_command(tmp_path: Path, unused_ports: list[int]) -> None:
-    """A signal handler that exits during a command does not fail it. The command is applied after the restart."""
-    config = formatted(tmp_path, 1, unused_ports[:1])
-    words = [sys.executable, "-c", PROGRAM, str(config.data_dir), *config.members.values()]
-    struck = subprocess.run([*words, "struck"], capture_output=True, text=True, timeout=DEADLINE_S)
-    assert (answers(struck), struck.returncode) == (["1"], 7), struck.stderr
-    after = subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S)
-    assert answers(after) == ["3"], after.stderr
 
 
 def test_a_write_interrupted_by_a_signal_handler_is_not_a_disk_error(tmp_path: Path) -> None:

@@ -3,8 +3,6 @@
 import enum
 import json
 import math
-import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field, make_dataclass
@@ -209,16 +207,6 @@ def test_any_scalar_survives_alone_and_in_a_union(classes: list[Any], data: st.D
         hint |= cls
     assert_survives(shape_of(hint), data.draw(SCALARS[classes[0]]))
     assert_survives(shape_of(Any), data.draw(UNTYPED))
-
-
-@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
-def test_values_survive_javascript() -> None:
-    cases = list(random_cases(200))
-    script = "process.stdout.write(JSON.stringify(JSON.parse(require('fs').readFileSync(0, 'utf8'))))"
-    sent = dumps([to_json(shape, value) for shape, value in cases]).encode()
-    received = subprocess.run(["node", "-e", script], input=sent, capture_output=True, check=True, timeout=60).stdout
-    for (shape, value), data in zip(cases, loads(received), strict=True):
-        assert_same(shape, from_json(shape, data), value)
 
 
 REPLACEMENTS = [None, True, 0, -1, 1.0, 1.5, 2**53, 1e300, "", "1", "0xf", "2030-02-29", "NaN", "READ", "RED", [], {}]

@@ -5,9 +5,6 @@ from __future__ import annotations
 import copy
 import dataclasses
 import enum
-import os
-import subprocess
-import sys
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -22,7 +19,6 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_10
 from replog.service.values.annotations import Resolver
 from replog.service.values.ordered_sets import OrderedFrozenSet, OrderedSet
 from replog.testing import Sandbox
-from tests.repository.imports import ROOT
 
 from .cluster_versions import unfinalized
 
@@ -89,16 +85,6 @@ def print_results() -> None:
     sandbox = Sandbox(Pantry())
     print(sandbox.call(Pantry.store, set(WORDS)), sandbox.call(Pantry.stored))
     print(sandbox.call(Pantry.describe, frozenset(ITEMS), {"nested": [SCALARS]}), sandbox.digest.hex())
-
-
-def test_results_do_not_depend_on_the_hash_seed() -> None:
-    command = [sys.executable, "-c", f"import {__name__} as module; module.print_results()"]
-    printed = {
-        subprocess.check_output(command, cwd=ROOT, env={**os.environ, "PYTHONHASHSEED": seed}, text=True)
-        for seed in ("1", "2", "3")
-    }
-    assert len(printed) == 1
-    assert printed.pop().startswith(f"{WORDS} {[WORDS, WORDS]}\n")
 
 
 @pytest.mark.parametrize(("built_in", "cls"), [(set, OrderedSet), (frozenset, OrderedFrozenSet)])

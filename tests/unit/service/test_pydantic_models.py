@@ -4,11 +4,8 @@ import dataclasses
 import enum
 import functools
 import json
-import subprocess
-import sys
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from pathlib import Path
 from random import Random
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
@@ -468,19 +465,3 @@ def test_the_simulator_generates_valid_models() -> None:
     ]
     assert any(order.lines for order in orders)
     assert orders == [Order.model_validate(order.model_dump(by_alias=True)) for order in orders]
-
-
-def test_the_fingerprint_of_a_service_with_models_is_sure() -> None:
-    program = (
-        "from tests.unit.service.model_service import App; from replog.apply.deploys import code_fingerprint; "
-        "assert not (doubt := code_fingerprint.fingerprint_doubt(App)), doubt"
-    )
-    subprocess.run([sys.executable, "-c", program], check=True, cwd=Path(__file__).parents[3])
-
-
-def test_replog_does_not_import_pydantic() -> None:
-    program = (
-        "import sys, replog.sim, replog.recipes, replog.testing; replog.testing.Sandbox(replog.recipes.Store()); "
-        "assert not {'pydantic', 'annotated_types'} & sys.modules.keys()"
-    )
-    subprocess.run([sys.executable, "-c", program], check=True)

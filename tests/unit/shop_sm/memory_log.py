@@ -1,7 +1,7 @@
 """An in-memory, single-replica fake for the methods of ``replog.Client`` that the shop uses.
 
 It follows the client's contract: after ``OutcomeUnknown`` a command may have been applied, and after ``Unavailable`` it
-was not. ``tests/unit/shop_sm/test_processes.py`` runs the same scenarios against real replicas.
+was not. ``tests/system/shop_sm/test_processes.py`` runs the same scenarios against real replicas.
 """
 
 from __future__ import annotations

@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-import sys
-
 import attrs
 import pytest
 
@@ -14,7 +9,6 @@ from shop_sm.cli.demo import Outcome, ReplicaSummary
 from shop_sm.tools.cdnow_dataset import KnownTotals, read_purchases, sample_file, totals_of
 
 KNOWN = KnownTotals(orders=6_919, customers=2_357, units=16_479, revenue_minor=24_409_194)
-DEADLINE_S = 120
 
 
 def replica_summary(node: str, *, slot: int = 40, digest: str = "a1", totals: KnownTotals = KNOWN) -> ReplicaSummary:
@@ -26,37 +20,6 @@ ONE, TWO, THREE = (replica_summary(node) for node in ("n1", "n2", "n3"))
 
 def outcome_of(*replicas: ReplicaSummary) -> Outcome:
     return Outcome(KNOWN, list(replicas), [120.0], orders_per_s=5_000.4, seconds=1.5)
-
-
-@pytest.mark.processes
-@pytest.mark.xdist_group("processes")
-@pytest.mark.parametrize("kills", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(5, marks=pytest.mark.long)])
-def test_the_demo_ends_with_the_known_totals_on_every_replica(kills: int) -> None:
-    """The demo kills leaders under load, and all three replicas end with exactly the sample's totals.
-
-    Each kill must interrupt the load. With five kills, the load would finish before the second kill if it did not wait
-    for the first failover to end.
-    """
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
-    done = subprocess.run(
-        [sys.executable, "-m", "shop_sm", "demo", "--json", "--kills", str(kills)],
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-        env=environment,
-    )
-    assert done.returncode == 0, done.stderr
-    fields = json.loads(done.stdout)
-    assert fields["ok"] is True
-    assert (fields["orders"], fields["customers"], fields["units"]) == (6_919, 2_357, 16_479)
-    assert fields["revenue_minor"] == 24_409_194
-    assert sorted(fields["digests"]) == ["n1", "n2", "n3"]
-    assert len(set(fields["digests"].values())) == 1
-    assert fields["leader_kills"] == len(fields["gaps_ms"]) == kills
-    assert all(gap_ms > 0 for gap_ms in fields["gaps_ms"])
-    assert fields["failover_ms"] == max(fields["gaps_ms"], default=None)
-    assert fields["orders_per_s"] > 0
 
 
 def test_the_sample_file_has_the_published_totals() -> None:

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import ast
-import os
 import random
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -138,24 +135,3 @@ def digest_of_history(seed: int, steps: int) -> str:
         shop.do(command)
     assert shop.applier.applied_through == Slot(shop.slot)
     return shop.applier.digest.hex()
-
-
-def test_three_hash_seeds_give_one_digest() -> None:
-    """The same log applied by three processes with different hash seeds leaves the same digest."""
-    digests = []
-    for hash_seed in ("0", "1", "4711"):
-        output = subprocess.run(
-            [
-                sys.executable,
-                "-c",
-                "from tests.unit.shop_sm.test_determinism import digest_of_history; print(digest_of_history(7, 300))",
-            ],
-            env={**os.environ, "PYTHONHASHSEED": hash_seed},
-            cwd=Path(__file__).parents[3],
-            capture_output=True,
-            check=True,
-            text=True,
-        )
-        digests.append(output.stdout.strip())
-    assert len(set(digests)) == 1
-    assert len(digests[0]) >= 32

@@ -6,9 +6,6 @@ directory in log format 4 (``format_4_directory.py``) is read and upgraded.
 
 from __future__ import annotations
 
-import re
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -30,7 +27,6 @@ from tests.system.faults.directories import adopt, unpack
 
 ARCHIVE = Path(__file__).parent / "old_directory.tar.xz"
 ARCHIVE_OF_FORMAT_4 = Path(__file__).parent / "format_4_directory.tar.xz"
-DEADLINE_S = 30
 
 
 @pytest.fixture
@@ -74,23 +70,6 @@ def test_a_state_of_format_2_is_read_but_not_opened_without_the_migration(old: P
     assert verify_state(old / STATE_FOLDER)[1] == []
     with pytest.raises(StorageError, match="format 2, from the first release"):
         LmdbStateStore.open(old / STATE_FOLDER)
-    assert contents(old) == before
-
-
-@pytest.mark.processes
-def test_serve_refuses_an_unknown_format_without_a_traceback(old: Path) -> None:
-    """``replog serve`` reports the unknown format without a traceback, and exits with the code of ``StorageError``."""
-    set_format(old, 2)
-    before = contents(old)
-    settings = old.parent / "replica.toml"
-    settings.write_text(f'data_dir = "{old.name}"\nstate_machine = "shop_sm:Shop"\nmembers = {{n1 = "127.0.0.1:1"}}\n')
-    words = [sys.executable, "-m", "replog", "serve", "--config", str(settings)]
-    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=DEADLINE_S)
-    assert done.returncode == StorageError.exit_code, done.stderr
-    assert re.search(
-        r"format version 2.*versions 3 to 5 only.*use the release that wrote it", " ".join(done.stderr.split())
-    )
-    assert "Traceback" not in done.stderr
     assert contents(old) == before
 
 

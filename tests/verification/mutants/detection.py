@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from .mutation import Mutant, apply_mutant
+from .mutation import ROOT, Mutant, apply_mutant
 
 SEEDS_MAX = 2_000
 SEEDS_FIRST = 25
@@ -92,7 +92,7 @@ def judge(
     """
     began_s = time.monotonic()
     seed, checker, scenario, test = None, "", "", ""
-    files = mutant.tests or (SCENARIOS,)
+    files = with_system_tests(mutant.tests) or (SCENARIOS,)
     known = (first,) if isinstance(first, str) and first.partition("::")[0] in files else ()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -119,6 +119,12 @@ def judge(
     return Verdict(
         mutant.name, area, mutant.pitfall, checker, seed, scenario, test, witness, is_caught, mutant.equivalent, seconds
     )
+
+
+def with_system_tests(files: tuple[str, ...]) -> tuple[str, ...]:
+    """Add to each file of unit tests the file of the same name that has its tests with processes, if there is one."""
+    twins = (file.replace("tests/unit/", "tests/system/") for file in files)
+    return tuple(dict.fromkeys([*files, *(twin for twin in twins if (ROOT / twin).is_file())]))
 
 
 @cache

@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import json
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
@@ -461,18 +460,6 @@ def test_an_error_in_the_code_is_not_a_missing_declaration(project: Project) -> 
 
 
 # --- the file ---
-
-
-def test_the_cluster_and_the_code_give_the_same_file_with_any_hash_seed(project: Project) -> None:
-    assert project.replog("schema", "dump").out == project.file.read_text()
-    project.edit({"    stock: int = 0\n": '    stock: int = 0\n    labels: frozenset[str] = frozenset("abcdef")\n'})
-    command = [sys.executable, "-m", "replog", "schema", "dump", "--state-machine", "store:Shop"]
-    other = subprocess.run(
-        command, cwd=project.folder, env={"PYTHONHASHSEED": "7"}, capture_output=True, text=True, check=True
-    )
-    assert other.stdout == project.replog("schema", "dump", "--state-machine", "store:Shop").out
-    added = set(other.stdout.splitlines()) - set(project.file.read_text().splitlines())
-    assert all("labels" in line or "checksum" in line for line in added)
 
 
 @pytest.mark.parametrize(

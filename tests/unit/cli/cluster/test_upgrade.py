@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -10,41 +9,10 @@ import trio
 
 from replog import blocking
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
-from replog.wire.version_negotiation import RELEASE
 from tests.ports import reserved_ports
 from tests.unit.apply.accounts import AccountsV2
-from tests.unit.cli.conftest import CommandResult, Replog
+from tests.unit.cli.conftest import Replog
 from tests.unit.node.in_process_cluster import running_cluster
-
-
-async def test_an_upgrade_from_the_command_line(tmp_path: Path) -> None:
-    async def run(*words: object) -> CommandResult:
-        """Run the command in its own process, because the node's log events go to this process's output."""
-        command = [sys.executable, "-m", "replog", *map(str, words), "--endpoints", cluster[1].address, "--timeout=30"]
-        done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-        return CommandResult(done.returncode, done.stdout.decode(), done.stderr.decode())
-
-    async with running_cluster(tmp_path, count=1, machine=lambda _: AccountsV2()) as cluster:
-        shown = (await run("upgrade", "status")).out
-        assert "in force: cluster version 9, state machine version 1" in shown
-        assert "run `replog upgrade finalize`" in " ".join(shown.split())
-        refused = await run("upgrade", "activate", 2)
-        assert (refused.code, "replog upgrade finalize" in " ".join(refused.err.split())) == (4, True)
-        assert (await run("upgrade", "finalize")).out == f"cluster version {NEWEST_CLUSTER_VERSION} is now in force\n"
-        again = await run("upgrade", "finalize", "--json")
-        assert (again.code, again.fields["has_changed"], again.fields["cluster_version"]) == (
-            0,
-            False,
-            NEWEST_CLUSTER_VERSION,
-        )
-        assert [(await run("upgrade", "activate", version)).code for version in (0, 3, 2)] == [2, 4, 0]
-
-        fields = (await run("upgrade", "status", "--json")).fields
-        (member,) = fields["members"]
-        assert (fields["machine_version"], fields["next_steps"], member["release"]) == (2, [], RELEASE)
-        line = "state machine: tests.unit.apply.accounts:AccountsV2 with versions 1 to 2; version 2 in force"
-        assert line in " ".join((await run("status")).out.split())
-        assert (await run("status", "--json")).fields["members"][0]["versions"] == member["versions"]
 
 
 async def test_the_blocking_client_has_the_same_methods(tmp_path: Path) -> None:

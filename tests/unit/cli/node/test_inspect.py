@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,7 +16,7 @@ from replog.storage.datadir.layout import IDENTITY_FILE, LOG_FOLDER, STATE_FOLDE
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.space import MIB, LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore
-from tests.system.faults.directories import ROOT, quick_path
+from tests.system.faults.directories import quick_path
 from tests.unit.cli.conftest import Replog
 
 __all__ = ["quick_path"]
@@ -219,52 +216,6 @@ def test_verify_reports_a_state_older_than_the_compaction_point(replog: Replog, 
 
 
 # --- beside a running node ---
-
-
-WRITE_WITHOUT_END = """
-import os, pathlib, sys, threading
-from replog.storage.datadir.layout import open_directory
-from replog.paxos.ballot import Slot
-from replog.paxos.effects import LogWrite
-from tests.unit.cli.node.test_inspect import record
-
-def end_with_the_test():
-    sys.stdin.read()
-    os._exit(0)
-
-threading.Thread(target=end_with_the_test, daemon=True).start()
-store = open_directory(pathlib.Path(sys.argv[1])).open_log()
-store.recover()
-slot = 31
-while True:
-    store.write([LogWrite(None, (record(slot),), Slot(slot - 3))])
-    store.compact(Slot(slot - 3000), slots_max=4)
-    if slot == 3000:
-        print("started", flush=True)
-    slot += 1
-"""
-LOOKS = 30
-
-
-def test_inspect_and_verify_work_with_a_concurrent_writer(replog: Replog, directory: Path) -> None:
-    """With a concurrent writer, both commands see a consistent log, and ``inspect`` reports the writer's pid."""
-    shutil.rmtree(directory / STATE_FOLDER)
-    command = [sys.executable, "-c", WRITE_WITHOUT_END, str(directory)]
-    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
-        try:
-            assert child.stdout is not None
-            assert child.stdout.readline() == "started\n"
-            chosen = []
-            for _look in range(LOOKS):
-                fields = replog("inspect", directory, "--json").fields
-                assert fields["holder"] == str(child.pid)
-                assert [slot["status"] for slot in fields["log"]["slots"][-4:]] == ["chosen", *["accepted"] * 3]
-                chosen.append(fields["log"]["chosen_through"])
-                assert replog("verify", directory, "--json").fields["findings"] == []
-        finally:
-            child.kill()
-    assert chosen == sorted(chosen)
-    assert chosen[-1] > chosen[0]
 
 
 def test_a_directory_name_that_is_not_valid_utf8_works(replog: Replog, tmp_path: Path) -> None:

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import pty
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-import replog
 from tests.unit.cli.conftest import Replog
 
 MACHINE = """
@@ -110,31 +106,3 @@ def test_an_invalid_state_machine_name_is_a_usage_error(replog: Replog, name: st
     done = replog("sim", "--state-machine", name, "--seeds", "0:2", "--jobs", 1)
     assert done.code == 2
     assert done.err.startswith(f"error: state machine {name}") or f"{name!r} is not module:Class" in done.err
-
-
-def test_the_simulator_runs_in_a_deleted_working_directory(tmp_path: Path) -> None:
-    """The simulator runs even if the shell's working directory has been deleted."""
-    gone = tmp_path / "gone"
-    gone.mkdir()
-    script = f"rmdir {gone} && exec {sys.executable} -m replog sim --seeds 0:1"
-    environment = {**os.environ, "PYTHONPATH": str(Path(replog.__file__).parent.parent)}
-    done = subprocess.run(["sh", "-c", script], cwd=gone, capture_output=True, text=True, check=False, env=environment)
-    assert (done.returncode, "defect" in done.stderr) == (0, False), done.stderr
-
-
-@pytest.mark.processes
-def test_a_violation_is_printed_before_the_run_ends(tmp_path: Path) -> None:
-    """A violation and its seed are printed immediately, because Ctrl-C would skip the final report."""
-    terminal, end = pty.openpty()
-    words = ["--state-machine", "module_of_mine:Broken", "--seeds", "7", "--steps", "200", "--jobs", "1"]
-    environment = {**os.environ, "PYTHONPATH": str(Path(replog.__file__).parent.parent), "TERM": "xterm"}
-    try:
-        command = [sys.executable, "-m", "replog", "sim", *words]
-        done = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=end, check=False, env=environment)
-        said = os.read(terminal, 65_536).decode()
-    finally:
-        os.close(terminal)
-        os.close(end)
-    assert done.returncode == 1
-    assert "seed 7" in said
-    assert "a word of mine" in said

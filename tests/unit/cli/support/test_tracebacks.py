@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import pytest
-
 from replog.cli.support.node_log_tracebacks import TracebackReader
-from tests.unit.cli.conftest import Replog
-from tests.unit.cli.node.test_dev import dev, free_ports, healthy
 
 
 def test_the_reader_skips_earlier_runs_and_other_lines_and_waits_for_a_whole_line(tmp_path: Path) -> None:
@@ -27,23 +23,3 @@ def test_the_reader_skips_earlier_runs_and_other_lines_and_waits_for_a_whole_lin
     assert list(reader.read_new([path])) == []
     path.write_bytes(line)
     assert list(reader.read_new([path])) == expected
-
-
-@pytest.mark.processes
-@pytest.mark.xdist_group("processes")
-def test_dev_prints_the_failing_source_line(replog: Replog) -> None:
-    words = ("--replicas", 1, "--base-port", free_ports(1), "--state-machine", "tests.unit.node.machines:Ledger")
-    with dev(*words, PYTHONPATH=str(Path(__file__).parents[4])) as cluster:
-        (endpoint,) = cluster.wait_until(healthy)["endpoints"]
-        assert replog("submit", "--endpoints", endpoint, "!secret").code != 0
-        assert cluster.process.stderr is not None
-        lines = []
-        for line in cluster.process.stderr:
-            lines.append(line.rstrip())
-            if lines[-1] == "ValueError":
-                break
-        assert cluster.stop() == 0
-    assert lines[-5].startswith("n1: apply raised ValueError in slot ")
-    assert lines[-3].endswith(", in apply")
-    assert lines[-2:] == ["    raise ValueError(payload.decode())", "ValueError"]
-    assert "secret" not in "".join(lines)

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -22,11 +21,9 @@ from replog.storage.log.journal.format import BLOCK_BYTES
 from replog.storage.log.journal.recovery import OpenedJournal, inspect_journal
 from replog.storage.log.read_only import open_pinned_log
 from tests.system.faults.acknowledged import RING_BYTES, ballot_of, record_of
-from tests.system.faults.directories import ROOT, formatted, workload
+from tests.system.faults.directories import formatted
 
 from .test_journal_opening import contents, journal, killed, mark, opened, recovered, stopped, write
-
-LOOKS = 40
 
 
 @pytest.fixture
@@ -115,25 +112,3 @@ def test_a_record_that_is_complete_on_reread_is_not_reported_as_corrupt(
     monkeypatch.setattr("replog.storage.log.read_only.inspect_journal", and_the_writer_goes_on)
     with open_pinned_log(directory / LOG_FOLDER) as log:
         assert (log.journal.damage, bool(log.journal.groups)) == ("", True)
-
-
-def test_a_reader_sees_no_corruption_during_concurrent_writes(directory: Path) -> None:
-    """A reader sees no corruption while another process wraps around the journal and checkpoints the log."""
-    words = [*workload(directory, 100_000), "--journal"]
-    with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
-        assert child.stdout is not None
-        try:
-            ahead = 0
-            last = Slot(0)
-            for _look in range(LOOKS):
-                for _line in range(30):
-                    assert child.stdout.readline()
-                with open_pinned_log(directory / LOG_FOLDER) as log:
-                    assert (log.journal.damage, log.journal.refusal) == ("", "")
-                    ahead += bool(log.journal.groups)
-                    now = log.last_slot() or Slot(0)
-                    assert now >= last
-                    last = now
-        finally:
-            child.kill()
-    assert ahead > 0

@@ -6,17 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from replog.errors import StorageFull
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.storage.log.journal import format
 from replog.storage.log.journal.store import CHECKPOINT_AGE_S, JournaledLogStore
-from replog.storage.log.space import MIB, LogLimits
 from tests.system.faults.acknowledged import RING_BYTES, record_of
 from tests.system.faults.directories import formatted
 
-from .test_journal_opening import JOURNALED, killed, mark, opened, recovered, write
-from .test_space import BALLOT, _fill, _fill_with_ballast, record, small_disk
+from .test_journal_opening import mark, opened, recovered, write
 
 
 @pytest.fixture
@@ -206,28 +203,6 @@ def test_an_oversized_group_goes_to_lmdb_after_the_pending_records(directory: Pa
 # --- space reservation ---
 
 
-def test_lmdb_space_is_reserved_before_a_group_is_journaled(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store reserves LMDB space before it journals a group, so a checkpoint succeeds on a full disk (J9).
-
-    A group that does not fit is refused before anything is written.
-    """
-    monkeypatch.setattr(format, "JOURNAL_BYTES", 2 * MIB)
-    with small_disk(quick_path / "disk", "8m") as disk:
-        path = formatted(disk / "node")
-        limits = LogLimits(map_step_bytes=MIB, reserve_bytes=0, journal=True)
-        with opened(path, limits) as store:
-            store.recover()
-            last, _early = _fill(store)
-            assert last > 200
-            with pytest.raises(StorageFull):
-                store.write([LogWrite(BALLOT, (record(last + 1, 4_000),), None)])
-            store.checkpoint()
-            store.write([LogWrite(BALLOT.next_for(BALLOT.node), (), None)])  # a promise may use the last pages
-        found = recovered(path, limits)
-        assert [one.slot for one in found.accepted] == [*range(1, last + 1)]
-        assert found.promise == BALLOT.next_for(BALLOT.node)
-
-
 def test_space_stays_reserved_for_pending_groups_until_the_checkpoint(directory: Path) -> None:
     """Space reserved for a pending group is unavailable to later groups until the checkpoint."""
     with opened(directory) as store:
@@ -242,13 +217,3 @@ def test_space_stays_reserved_for_pending_groups_until_the_checkpoint(directory:
         assert space._spare_bytes + space._reserved_bytes + space._last_page_bytes() == space.file_bytes
         store.checkpoint()
         assert space._reserved_bytes == 0
-
-
-def test_journal_replay_succeeds_on_a_full_disk(quick_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replay succeeds on a full disk, because the store reserved LMDB space before it journaled the records."""
-    monkeypatch.setattr(format, "JOURNAL_BYTES", RING_BYTES)
-    with small_disk(quick_path / "disk", "4m") as disk:
-        path = formatted(disk / "node")
-        killed(path)
-        _fill_with_ballast(disk / "ballast", leave_bytes=0)
-        assert [one.slot for one in recovered(path, JOURNALED).accepted] == [1, 2, 3, 4, 5]

@@ -10,10 +10,7 @@ import fcntl
 import os
 import re
 import shutil
-import signal
 import stat
-import subprocess
-import sys
 import threading
 from contextlib import closing
 from pathlib import Path
@@ -34,27 +31,7 @@ from replog.storage.datadir.layout import (
 from replog.storage.lmdb.environment import DATA_FILE
 from replog.storage.log.records import FORMAT_VERSION, IDENTITY_KEY, seal
 from tests.system.faults.acknowledged import CLUSTER, LIMITS, MEMBERSHIP, NODE, ballot_of, record_of
-from tests.system.faults.directories import ROOT, adopt
-
-HOLD = """
-import pathlib, sys
-from replog.storage.datadir.layout import open_directory
-held = open_directory(pathlib.Path(sys.argv[1]))
-print("held", flush=True)
-sys.stdin.read()
-"""
-
-KILLED = """
-import os, pathlib, signal, sys
-from replog.storage.datadir.layout import open_directory
-from replog.storage.log.space import LogLimits
-from replog.paxos.effects import LogWrite
-from tests.system.faults.acknowledged import ballot_of
-store = open_directory(pathlib.Path(sys.argv[1])).open_log(LogLimits(reserve_bytes=0, journal=sys.argv[3] == "True"))
-assert not store.recover().damaged_reason
-store.write([LogWrite(ballot_of(int(sys.argv[2])), (), None)])
-os.kill(os.getpid(), signal.SIGKILL)
-"""
+from tests.system.faults.directories import adopt
 
 
 @pytest.fixture
@@ -98,12 +75,6 @@ def run_and_stop(path: Path, promise: int = 1) -> str:
     store.close()
     held.close()
     return distrust
-
-
-def run_and_kill(path: Path, promise: int, *, is_journaled: bool) -> None:
-    """Run a process that opens the log, writes a promise and kills itself."""
-    arguments = [sys.executable, "-c", KILLED, path, str(promise), str(is_journaled)]
-    assert subprocess.run(arguments, cwd=ROOT, check=False).returncode == -signal.SIGKILL
 
 
 def overwrite_in_place(folder: Path, copy: Path) -> None:
@@ -286,38 +257,7 @@ def test_a_log_overwritten_with_an_older_copy_makes_the_node_abstain(directory: 
         assert "the log was rolled back" in run_and_stop(directory, 3)
 
 
-@pytest.mark.parametrize("is_journaled", [True, False])
-def test_a_log_rollback_is_detected_after_a_kill(directory: Path, tmp_path: Path, *, is_journaled: bool) -> None:
-    """The node detects the rollback whether the copy was made after a clean stop or after a kill.
-
-    The log that a killed process left is itself trusted.
-    """
-    run_and_stop(directory)
-    for promise in (2, 3):
-        older, newest = tmp_path / f"older-{promise}", tmp_path / f"newest-{promise}"
-        shutil.copytree(directory / LOG_FOLDER, older)
-        run_and_kill(directory, promise, is_journaled=is_journaled)
-        shutil.copytree(directory / LOG_FOLDER, newest)
-        overwrite_in_place(directory / LOG_FOLDER, older)
-        assert "the log was rolled back" in run_and_stop(directory)
-        overwrite_in_place(directory / LOG_FOLDER, newest)
-
-
 # --- in use ---
-
-
-def test_a_directory_in_use_names_the_process_that_uses_it(directory: Path) -> None:
-    """Two processes never share a directory, and the second one learns who the first is."""
-    held = open_directory(directory)
-    try:
-        done = subprocess.run(
-            [sys.executable, "-c", HOLD, directory], cwd=ROOT, capture_output=True, text=True, check=False
-        )
-    finally:
-        held.close()
-    assert done.returncode != 0
-    assert f"{directory / LOCK_FILE} is held by another process (id {os.getpid()})" in done.stderr
-    start(directory)
 
 
 def test_a_directory_locked_by_this_process_does_not_blame_another_process(directory: Path) -> None:
@@ -337,18 +277,6 @@ def test_a_starting_node_waits_while_inspect_holds_the_lock(directory: Path) -> 
         gone.start()
         open_directory(directory).close()
         gone.join()
-
-
-def test_the_lock_is_released_when_its_process_is_killed(directory: Path) -> None:
-    """The directory lock is released when its process exits, even after SIGKILL."""
-    with subprocess.Popen(
-        [sys.executable, "-c", HOLD, directory], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as child:
-        assert child.stdout is not None
-        assert child.stdout.readline() == "held\n"
-        assert "is held by another process" in refusal(directory, Refused)
-        child.send_signal(signal.SIGKILL)
-    start(directory)
 
 
 # --- lost and damaged ---

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 import os
-import random
 import resource
 import shutil
-import subprocess
-import sys
 import threading
 import tracemalloc
 from collections.abc import Iterator
@@ -24,9 +19,7 @@ from replog.paxos.ballot import Slot
 from replog.storage.lmdb.environment import locked_directory, replace_data_file
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.read_only import open_snapshot_read_only
-from tests.unit.storage.log.test_space import small_disk
 from tests.unit.storage.state_cases import STEP_BYTES, chunks, contents, fill, flush, transfer
-from tests.unit.storage.state_writer import Acknowledged, check
 
 ROOT = Path(__file__).parents[4]
 
@@ -630,141 +623,6 @@ def test_a_flipped_bit_in_any_part_of_a_snapshot_is_found(path: Path, tmp_path: 
 
 
 # --- processes ---
-
-
-def test_a_killed_process_keeps_all_acknowledged_flushes(path: Path) -> None:
-    """After each of ten kills, the state has all acknowledged flushes, and its rows, records and position agree."""
-    chance = random.Random(7)
-    command = [sys.executable, "-m", "tests.unit.storage.state_writer", str(path), "-", "100000"]
-    for _kill in range(10):
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as writer:
-            assert writer.stdout is not None
-            text = "".join(writer.stdout.readline() for _line in range(chance.randrange(1, 40)))
-            writer.kill()
-            text += writer.stdout.read()
-        assert check(path, Acknowledged.read(text)) > 0
-
-
-READ_BESIDE = """
-import hashlib, sys
-from pathlib import Path
-from replog.storage.state.read_only import open_snapshot_read_only
-with open_snapshot_read_only(Path(sys.argv[1])) as found:
-    print("held", flush=True)
-    sys.stdin.readline()
-    print(found.name.hex(), found.applied_through, hashlib.sha256(found.read(0, 2**30)[0]).hexdigest())
-"""
-
-
-@contextmanager
-def reader_process(path: Path) -> Iterator[subprocess.Popen[str]]:
-    """Start a process that holds a snapshot of the state open, and reads it after a line arrives on its stdin."""
-    command = [sys.executable, "-c", READ_BESIDE, str(path)]
-    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
-        assert child.stdout is not None
-        assert child.stdout.readline() == "held\n"
-        yield child
-
-
-def test_another_process_reads_the_same_snapshot_bytes_as_the_owner(path: Path) -> None:
-    """Another process reads the same snapshot bytes as the owner, while the owner keeps flushing.
-
-    Read-only access from the owner's own process is refused.
-    """
-    store = open_store(path)
-    fill(store, 3000, 1)
-    own = store.open_snapshot()
-    digest = hashlib.sha256(own.read(0, 2**30)[0]).hexdigest()
-    with reader_process(path) as child:
-        fill(store, 5000, 2)
-        assert child.communicate("\n")[0].split() == [own.name.hex(), "1", digest]
-    with pytest.raises(StorageError, match="from another process"), open_snapshot_read_only(path):
-        pass
-    store.close()
-
-
-def test_pages_pinned_by_a_killed_reader_are_reused(path: Path) -> None:
-    """The store reuses the pages that a killed reader, such as a backup, had pinned. It needs no restart for that."""
-    store = open_store(path)
-    fill(store, 500, 1)
-    with reader_process(path) as child:
-        for slot in range(2, 60):
-            fill(store, 500, slot)
-        held_bytes = store.file_bytes
-        child.kill()
-    for slot in range(60, 300):
-        fill(store, 500, slot)
-    assert store.file_bytes <= 1.2 * held_bytes
-    store.close()
-
-
-@pytest.mark.parametrize("flushes", [0, 1, 5])
-def test_an_install_succeeds_while_another_process_reads_the_old_state(
-    path: Path, tmp_path: Path, flushes: int
-) -> None:
-    """An install succeeds while another process holds the old reader table, which has another transaction number."""
-    sender, store = open_store(tmp_path / "sender"), open_store(path)
-    fill(sender, 100, 50)
-    for through in range(1, flushes + 1):
-        flush(store, through)
-    with reader_process(path) as child:
-        transfer(sender.open_snapshot(), store)
-        store.finish_install(Slot(50))
-        assert contents(store) == contents(sender)
-        flush(store, 51)
-        store.close()
-        store = open_store(path)
-        assert contents(store)[:2] == contents(sender)[:2]
-        assert store.durable_through == 51
-        child.communicate("\n")
-    store.close()
-    sender.close()
-
-
-def test_a_deleted_state_is_recreated_while_a_reader_holds_the_lock_file(path: Path) -> None:
-    """The store creates a new state when only ``data.mdb`` was deleted and a reader still holds ``lock.mdb`` open."""
-    store = open_store(path)
-    for through in range(1, 6):
-        flush(store, through)
-    store.close()
-    with reader_process(path) as child:
-        (path / "data.mdb").unlink()
-        store = open_store(path)
-        assert contents(store) == ({}, {}, 0)
-        store.close()
-        child.communicate("\n")
-
-
-def test_pages_pinned_by_a_reader_do_not_count_as_available_space(tmp_path: Path) -> None:
-    """Free pages that another process's reader pins do not count as available space."""
-    with small_disk(tmp_path / "disk", "12m") as disk:
-        store = open_store(disk / "state")
-        for slot in range(1, 10):
-            fill(store, 5000, slot)
-        with reader_process(disk / "state") as child:
-            with pytest.raises(StorageFull):  # noqa: PT012 - the first ones find room yet
-                for slot in range(10, 200):
-                    fill(store, 5000, slot)
-            assert store.get(b"row/00000001") is not None
-            child.communicate("\n")
-        store.flush()
-        store.end_flush()
-        store.close()
-
-
-def test_a_transfer_takes_a_bounded_amount_of_memory(tmp_path: Path) -> None:
-    """Sender and receiver together stay within the memory bound for a state that is several times larger."""
-    done = subprocess.run(
-        [sys.executable, "-m", "tests.unit.storage.state_transfer", "--rows", "120000", "--folder", str(tmp_path)],
-        capture_output=True,
-        text=True,
-        check=True,
-        cwd=ROOT,
-    )
-    figures = json.loads(done.stdout)
-    assert figures["rows"] == 120_000
-    assert figures["snapshot_bytes"] > 120_000_000
-    assert figures["memory_growth_bytes"] < 32 * 2**20
 
 
 def test_free_bytes_grows_after_rows_are_deleted(path: Path) -> None:

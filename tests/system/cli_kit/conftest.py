@@ -1,0 +1,5 @@
+"""The fixtures of the unit tests of the same code."""
+
+from tests.unit.cli_kit.conftest import replog
+
+__all__ = ["replog"]

@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit long sim sim-shop sim-recipes sim-migration sim-keys sim-leases fuzz fuzz-decoders coverage model edges web openapi gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
+.PHONY: help env demo test lint quick unit slow long sim sim-shop sim-recipes sim-migration sim-keys sim-leases fuzz fuzz-decoders coverage model edges web openapi etcd-example etcd-example-patroni gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -24,13 +24,19 @@ demo: env  ## load 6,919 real orders into three replicas while the leader is kil
 lint: env  ## check formatting, lint and types, the types also for macOS and Windows
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(MAKE) --no-print-directory --jobs 3 types-linux types-darwin types-win32
+
+.PHONY: types-linux types-darwin types-win32
+types-linux:
 	$(BIN)/mypy
+types-darwin:
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+types-win32:
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 --config-file tests/repository/typing/windows.ini
 
-QUICK := tests/unit/paxos tests/unit/wire tests/unit/apply tests/unit/client tests/verification/scenarios
-quick: env  ## run the protocol, codec, applier and client tests, for the edit loop
-	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not processes"
+QUICK := $(addprefix tests/unit/,paxos wire apply client service recipes gateway) tests/verification/scenarios
+quick: env  ## run the tests of the protocol, applier, client, services, recipes and gateway, for the edit loop
+	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not slow"
 
 TESTS := $(BIN)/python -m pytest -n 3 --dist loadgroup tests
 unit: env  ## run all tests except the long ones, including real processes and power cuts
@@ -40,14 +46,16 @@ long: env  ## run the long tests
 	$(TESTS) -m long
 
 SEEDS := 0:2000
+SHOP := --state-machine shop_sm:Shop
+RECIPES := --state-machine tests.unit.recipes.audited:Audited
 sim: env  ## run the simulator on 2,000 seeds
 	$(BIN)/replog sim --seeds $(SEEDS)
 
 sim-shop: env  ## run the shop in the simulator on 200 seeds
-	$(BIN)/replog sim --seeds 0:200 --state-machine shop_sm:Shop
+	$(BIN)/replog sim --seeds 0:200 $(SHOP)
 
 sim-recipes: env  ## check the promises of the locks and the queue in the simulator on 40 seeds
-	$(BIN)/replog sim --seeds 0:40 --state-machine tests.unit.recipes.audited:Audited
+	$(BIN)/replog sim --seeds 0:40 $(RECIPES)
 
 sim-migration: env  ## migrate a service with indexes in the simulator on 200 seeds
 	$(BIN)/replog sim --seeds 0:200 --steps 10000 --state-machine tests.unit.service.migrating:Second
@@ -64,8 +72,17 @@ fuzz: env  ## fuzz running drivers and bare replicas (several minutes)
 fuzz-decoders: env  ## feed ten million inputs to every decoder of untrusted bytes (ten minutes)
 	$(BIN)/python -m tests.verification.fuzz.decoders
 
-test: SEEDS := 0:500
-test: lint unit sim sim-shop sim-recipes  ## run lint, unit, 500 simulator seeds, 200 of the shop and 40 of the recipes (about 20 minutes on two cores)
+test: lint  ## run lint, the tests of every part except the slow ones, and a few seeds of each simulation
+	$(TESTS) -m "not long and not slow"
+	$(BIN)/replog sim --seeds 0:40
+	$(BIN)/replog sim --seeds 0:10 $(SHOP)
+	$(BIN)/replog sim --seeds 0:2 $(RECIPES)
+
+slow: env  ## run the tests in tests/slow_tests.txt, and more seeds of each simulation; CI runs this after `make test`
+	$(TESTS) -m "slow and not long"
+	$(BIN)/replog sim --seeds 40:500
+	$(BIN)/replog sim --seeds 10:200 $(SHOP)
+	$(BIN)/replog sim --seeds 2:40 $(RECIPES)
 
 COVERING := tests/unit/paxos tests/unit/apply tests/unit/client tests/verification/scenarios tests/system/migration/test_replay.py \
 	tests/unit/backup/test_history.py tests/unit/cli/cluster/test_schema.py \
@@ -98,11 +115,15 @@ openapi: .venv/.typescript  ## run a generated TypeScript client and schemathesi
 	touch $@
 
 GATEWAY := tests/system/gateway
-gateway-test: .venv/.tooz .venv/.etcd  ## run tooz's tests and random requests against examples/etcd_gateway and against etcd; needs Debian
+etcd-example: .venv/.tooz .venv/.etcd  ## run tooz's tests and random requests against examples/etcd_gateway and against etcd; needs Debian
 	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_tooz.py $(GATEWAY)/check_differential.py
 
-gateway-patroni: .venv/.postgresql  ## fail over PostgreSQL with Patroni on examples/etcd_gateway; needs Debian
+etcd-example-patroni: .venv/.postgresql  ## fail over PostgreSQL with Patroni on examples/etcd_gateway; needs Debian
 	$(BIN)/python -m pytest -q -s --tb=short $(GATEWAY)/check_patroni.py
+
+# The earlier names of these two targets
+gateway-test: etcd-example
+gateway-patroni: etcd-example-patroni
 
 .venv/.tooz: constraints/tooz.txt | env
 	$(PYTHON) -m venv --clear .venv/tooz
@@ -117,7 +138,7 @@ mutants: env  ## insert known bugs and require that a check catches each
 	$(BIN)/python -m tests.verification.mutants --kept .mutants
 
 bench-smoke: env  ## check that every benchmark runs
-	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/unit/bench/test_smoke.py
+	BENCH_SMOKE=1 $(BIN)/python -m pytest -q tests/system/bench/test_smoke.py
 
 bench: env  ## measure throughput, latency, reads, failover and recovery on this machine
 	$(BIN)/python -m bench all
@@ -152,7 +173,7 @@ lowest: env  ## test the built wheel at the lowest allowed dependency versions; 
 	$(BIN)/python -m tests.repository.lowest
 
 compat: env  ## compare interfaces, open real data of every released commit, and roll releases and Pythons; needs the git history
-	$(BIN)/python -m pytest -n 2 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py --dist loadgroup
+	$(BIN)/python -m pytest -n 3 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py --dist loadgroup
 
 clean:  ## remove the environment, the site and the tools' caches
 	rm -rf .venv build .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

@@ -1,8 +1,8 @@
 """Runs a call with an idempotency key once, and answers its repeats from ``apply.idempotency_table``.
 
-A result and a rejection are recorded. A failure is not: it wrote nothing, and may pass after a deploy.
+A result and a rejection are recorded. A failure is not: it wrote nothing, and a retry may succeed after a deploy.
 
-A record identifies its call in two ways, and a repeat must match one. A hash of the request as it was sent needs no
+A record has two hashes of its call, and a repeat must match one of them. A hash of the request as it was sent needs no
 code, so it still matches after an upgrade has changed or removed the method. A hash of each argument's value matches
 however a caller spells it. Both are a stored format: no release may change them.
 
@@ -12,7 +12,8 @@ differ between the files of two hosts. A repeat is compared in both ways, so it 
 The digest covers these hashes, so they depend only on the request and on the parameters' types. They run no constructor
 and use no default, which a deploy may change without changing a result.
 
-A recorded result has the first caller's types. A repeat whose types may differ is refused, or it could misread that.
+A recorded result is encoded with the first caller's types. A caller of another version could misread it, for example
+cents as euros. So a repeat from a version whose types may differ is refused.
 """
 
 from __future__ import annotations

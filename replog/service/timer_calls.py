@@ -1,7 +1,8 @@
 """Encodes the call that a timer makes, and names the timer.
 
-A timer is a caller of the version that set it. From cluster version 11 on, its request says which one that was, so that
-it finds its form of the command after an activation. A request without a version gets the oldest form.
+A timer can fire after a newer version of the service was activated, in which its command has other parameters. So from
+cluster version 11 on, its request has the version that set it, and runs that version's form of the command. A request
+without a version runs the oldest form.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def _encoder(method: Method, active: Method) -> Method:
 
 
 def has_other_parameters(active: Method, method: Method) -> bool:
-    """Return whether a timer cannot name ``method`` while its earlier form ``active`` runs."""
+    """Return whether ``method`` has other parameters than its earlier form ``active``, so no timer may call it yet."""
     return bool(active.until) and active.function is not method.function and _types(active) != _types(method)
 
 
@@ -73,7 +74,11 @@ def _types(method: Method) -> dict[str, list[tuple[str, tuple[type, ...]]]]:
 def _cancel_earlier(
     frame: Frame, earlier: Method, args: tuple[Any, ...], kwargs: dict[str, Any], method: Method, name: bytes
 ) -> None:
-    """Cancel the timer that an earlier version set for the call that ``method`` now names ``name``."""
+    """Cancel the timer that an earlier version set for the same call, which it encoded and named differently.
+
+    Otherwise, setting the timer again after a migration would not move it, and the command would run twice. ``name`` is
+    the name that ``method`` gives the call now.
+    """
     try:
         earlier_name, payload = earlier.encode_timer(args, kwargs)
         earlier.structure(arguments := decode_request(payload).arguments)

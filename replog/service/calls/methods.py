@@ -216,8 +216,8 @@ class Method:
             ``internal`` hide it.
         earlier: The form that runs until version ``since`` is active, or None. It is an overridden method, or has
             ``until``.
-        declared_in: For each class that has the function, its version and a function that returns the oldest version
-            with compatible types. Subclasses share a function.
+        declared_in: One entry for the class that defines the function, and one for each subclass that inherits it. An
+            entry has the class's version, and a function that returns the oldest version with compatible types.
     """
 
     def __init__(self, name: str, function: Any, marker: Marker, resolver: Resolver, part: object = None) -> None:
@@ -241,7 +241,7 @@ class Method:
         self.required = {one.name for one in every if one.default is Parameter.empty and one.kind not in variadic}
         counts = range(len(self._positional) + 1) if self._is_simple else ()
         self._counts = {count for count in counts if self.required.issubset(self._positional[:count])}
-        """The numbers of positional arguments that make a valid call by themselves."""
+        """How many positional arguments a call without keywords may have. Such a call needs no further check."""
 
     @cached_property
     def parameters(self) -> dict[str, Shape]:

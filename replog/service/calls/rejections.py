@@ -111,7 +111,7 @@ def structure(plain: list[Any], scope: Mapping[str, Any], versions: Collection[i
 def _closest(namesakes: list[type[Rejected]], scope: Mapping[str, Any]) -> type[Rejected]:
     """Return the class that code with ``scope`` would raise: one that it names, defines, or whose module it imports.
 
-    Among equals the latest class wins, as after a module was reloaded.
+    If several classes match equally, the one that was defined last is chosen. A reloaded module leaves such copies.
 
     Raises:
         TypeError: The code imports several of the classes' modules.

@@ -64,10 +64,11 @@ class Unresolved(TypeError):
 
 
 class Replacement(NamedTuple):
-    """What a class or type variable stands for in an earlier version. Each function takes ``is_strict``.
+    """The type that a class or type variable had in an earlier version of the service, before a migration.
 
     Attributes:
-        converting: Returns a codec that encodes a value of the replaced type, such as a default, as ``shape`` would.
+        shape: Takes ``is_strict`` as ``Resolver`` does, and returns the codec of the earlier type.
+        converting: Like ``shape``, but its codec takes a value of the newest type, such as a default, and converts it.
         annotation: Returns the earlier type as ``Resolver.for_pydantic`` does. It takes no argument.
     """
 
@@ -110,7 +111,7 @@ class Resolver:
         return resolver
 
     def _converting(self) -> Resolver | None:
-        """Return the resolver whose shapes take values of the replaced types, if there is one."""
+        """Return a resolver that uses each ``Replacement.converting``, or None if no replacement has one."""
         found = {hint: Replacement(one.converting) for hint, one in self._replacements.items() if one.converting}
         return self.replacing(found) if found else None
 
@@ -351,7 +352,7 @@ class Resolver:
 
 
 def _identity(shape: Shape) -> tuple[Any, ...]:
-    """Return what tells a type argument from others, also from those of the same name."""
+    """Return a cache key for a type argument. It tells ``Box[int]`` from ``Box[PositiveInt]``, which share a name."""
     limits = [(one.keyword, one.limit) for one in shape.constraints]
     inner = (*shape.alternatives, *(shape.arguments if isinstance(shape, Record) else shape.parts))
     return shape.name, repr(limits), *map(_identity, inner)

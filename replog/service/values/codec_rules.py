@@ -1,7 +1,8 @@
-"""Which rules the codecs follow at the moment.
+"""Selects the rules that the codecs follow: those of the active cluster version, varied by a ``Mode``.
 
-Release 0.2 changed some values silently, where this release keeps or refuses them. That changes the results of
-commands, so replicas follow the current rules only from cluster version 11 on. Clients always follow them.
+Release 0.2 changed some values silently. For example, it rounded a large int that was passed for a float. Later
+releases keep or refuse such a value. That changes the results of commands, so replicas follow the new rules only from
+cluster version 11 on. Clients always follow the newest rules.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Mode(enum.Enum):
     INPUT = enum.auto()
     """Decode data that no program has validated yet, which comes from JSON."""
     NO_RESTORING = enum.auto()
-    """Let the error of a record's constructor through, also for stored data."""
+    """Raise the error of a constructor that refuses a stored record. Otherwise the record is built without it."""
     DISPLAY = enum.auto()
     """Encode a value only to show it. It may be a stored record that its constructor now refuses."""
 
@@ -45,6 +46,7 @@ def in_mode(wanted: Mode, convert: Callable[[Any], _T], value: Any) -> _T:
 
 
 def has_current_rules() -> bool:
+    """Return whether the codecs follow the rules of cluster version 11: in a client, or once it is active."""
     frame = running.get(None)
     return (frame is None or frame.state.versions.cluster >= CLUSTER_VERSION_11) and mode.get() is not Mode.RELEASED
 

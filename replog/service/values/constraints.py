@@ -63,7 +63,7 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any, Any], Any], str, type | tuple[ty
     "pattern": (lambda value, pattern: re.search(pattern, value), "match the pattern {}", str),
     "tz": (_has_zone, "have the time zone {}", (datetime, time)),
 }
-"""For each keyword: the test of a value and a limit, the demand in words, and the classes that it is meant for."""
+"""For each keyword: the test of a value against a limit, the error's text, and the classes that it applies to."""
 
 
 def _test(keyword: str, limit: Any, value: Any) -> None:
@@ -119,7 +119,7 @@ def _limits(annotation: Any) -> Iterator[tuple[str, Any]]:
 def constrained(shape: Shape, metadata: Iterable[Any], *, is_member: bool = False) -> Shape:
     """Return ``shape`` with the constraints among the items of an ``Annotated``. Other items are ignored.
 
-    The constraints of a union go to the members that they are meant for.
+    In a union, a constraint goes to the members that it can apply to: ``Gt`` to ``int``, and ``MinLen`` to ``str``.
     """
     metadata = list(metadata)
     if not metadata or shape is NONE:

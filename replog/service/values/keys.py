@@ -162,7 +162,7 @@ def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
 
 
 def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:
-    """Return a function that gives a decoded key its declared type, such as an enum or a named tuple.
+    """Return a function that converts the result of ``decode`` to a key's declared type, such as an enum.
 
     Raises:
         TypeError: The shape cannot be a key.

@@ -65,7 +65,7 @@ class Record(Shape):
     arguments: Sequence[Shape] = ()
     validator: Any
     _twins: Sequence[Record] = ()
-    """The copies with constraints that were made before ``define``."""
+    """The copies that ``with_constraints`` made of a recursive record while it was empty. ``define`` completes them."""
     is_complete = False
 
     def __init__(self, cls: type, construct: Callable[..., Any], *, is_frozen: bool) -> None:
@@ -236,9 +236,10 @@ class Record(Shape):
         ]
 
     def _restored(self, arguments: Mapping[str, Any], error: Exception) -> Any:
-        """Return a stored record that its constructor has refused. A stricter validator must not lock old rows in.
+        """Build a stored record without its constructor, which has raised ``error``.
 
-        An argument counts as stored only if it comes from a timer.
+        Otherwise, a deploy with a stricter validator would make old rows unreadable. A timer's argument counts as
+        stored too. For any other argument, this raises ``error``.
         """
         if self._allowed is not None and not ((frame := running.get(None)) and frame.is_timer):
             raise error
@@ -257,7 +258,7 @@ class Record(Shape):
 
 
 class _Stored(NamedTuple):
-    """A record from stored data. The reference keeps its identity from being reused."""
+    """A record that was decoded from stored data. Holding it prevents another object from getting its ``id``."""
 
     record: Any
     was_refused: bool
@@ -288,7 +289,7 @@ def _references(stored: _Stored) -> int:
 
 
 def _remembered(record: Any, *, was_refused: bool = False) -> Any:
-    """Note that a record comes from stored data, and return it."""
+    """Note that a record comes from stored data, so that the running call may return or store it again."""
     if (frame := running.get(None)) is not None:
         if not isinstance(frame.stored_records, _StoredRecords):
             frame.stored_records = _StoredRecords()
@@ -398,7 +399,7 @@ class Keyed(Record):
     """The codec for a ``TypedDict``, which is stored as a map from field names to values.
 
     Attributes:
-        once_required: The optional keys that release 0.2 takes for required, and so does cluster version 10.
+        once_required: The optional keys that release 0.2 wrongly requires. They stay required in cluster version 10.
     """
 
     once_required: frozenset[str] = frozenset()

@@ -47,8 +47,8 @@ class RecordKind(NamedTuple):
 
     Attributes:
         fields: Yields the constructor's arguments. Other fields are not stored, because it computes them again.
-        unstored: Yields the fields with ``init=False`` that count for equality. One is required if a factory gives it
-            a default that may vary.
+        unstored: Yields the fields with ``init=False`` that count for equality. For these, ``is_required`` means that
+            the default comes from a factory whose result may vary, such as ``uuid4``.
     """
 
     includes: Callable[[Any], bool]

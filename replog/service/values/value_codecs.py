@@ -45,7 +45,10 @@ def pack(plain: object) -> bytes:
 
 
 def representative(value: Any) -> Any:
-    """Return the same value for all equal times, decimals and floats, also inside tuples and lists."""
+    """Return one spelling for all equal values: a time in UTC, ``Decimal("1.5")`` for 1.50, and 0.0 for -0.0.
+
+    This also applies inside tuples and lists. Timer names and idempotency hashes use it, so that equal calls match.
+    """
     if isinstance(value, enum.Enum):
         return value
     if type(value) in (tuple, list):
@@ -67,7 +70,7 @@ class Mismatch(TypeError):
     """
 
     decoded_path = ""
-    """The fields that were being decoded. Below cluster version 11 it stays empty, because replicas compare errors."""
+    """The path of the field that failed to decode. It is empty below cluster version 11, as in release 0.2."""
 
     def __init__(self, expected: str, value: object, classes: Iterable[type] = ()) -> None:
         found = "None" if value is None else type(value).__name__
@@ -122,7 +125,7 @@ class Constraint(NamedTuple):
 
 
 def _check_conversion(shape: Shape, value: object) -> None:
-    """Raise ``Mismatch`` if a value of another class than the shape's is not allowed at the moment."""
+    """In ``Mode.EXACT``, raise ``Mismatch`` for a value that would decode to another class, such as a subclass."""
     if mode.get() is Mode.EXACT and BUILT_IN.get(type(value), type(value)) not in shape.classes:
         raise Mismatch(shape.name, value)
 
@@ -177,10 +180,10 @@ class Shape(ABC):
 
     @property
     def leads_to_cycle(self) -> bool:
-        """Whether the type contains a record that is still being defined, which is so for a record inside itself.
+        """Whether the type is part of a recursive record, and so contains a record that is still being defined.
 
-        Generated code saves no calls for such a type. The number of calls for each level of nesting decides which
-        values raise ``RecursionError``, and that must be the same in every release.
+        Generated code must not inline the conversions of such a type. The number of calls for each level of nesting
+        decides which values raise ``RecursionError``, and that must be the same in every release.
         """
         return not all(shape.is_complete for shape in self.walk())
 
@@ -285,7 +288,7 @@ class Converted(Shape):
         return self._stored.unstructure(stored)
 
     def _check_unchanged(self, value: Any, decoded: Any) -> None:
-        """Refuse an unusual value that decodes to another one: of a subclass, or with an unusual time zone."""
+        """Raise ``Invalid`` if storing would change a value, as it can for a subclass or an unusual time zone."""
         _check_conversion(self, value)
         if getattr(value, "tzinfo", None) is not None:
             if value.utcoffset() is None or value.utcoffset() != decoded.utcoffset():

@@ -166,7 +166,7 @@ class PairList(Form):
         return self._distinct([read_part(self._pair, item, index) for index, item in items])
 
     def _distinct(self, pairs: list[Any]) -> list[Any]:
-        """Return ``pairs``, unless a dict would drop one of them."""
+        """Return ``pairs``. Raise ``JsonError`` if two keys are equal, because a dict would keep only one of them."""
         _check_hashes(self._key, [key for key, _ in pairs])
         seen = set()
         for plain, _ in () if self._key.plain_class is str else pairs:
@@ -282,7 +282,7 @@ class Alternatives(Form):
         }
         others = {name: form_of(part) for name, part in self._members.items() if name not in self._records}
         self._bare: dict[str, str] = {}
-        """For each JSON type, the member whose values of that type need no tag."""
+        """For each JSON type, the member that an untagged value belongs to. In ``int | str``, a string is a ``str``."""
         for kind in ("boolean", "integer", "number", "string", "array", "object"):
             names = [name for name, form in others.items() if kind in form.usual_types]
             names = [name for name in _PREFERRED if name in names][:1] or names

@@ -104,7 +104,7 @@ class Schemas:
 
 
 def _identity(shape: Shape) -> tuple[Any, ...]:
-    """Return what tells a shape from others, apart from the shapes inside it."""
+    """Return a key for a shape's own name, class, constraints and fields. Equal types share one definition."""
     fields = [(field.name, field.shape.name, field.is_required) for field in getattr(shape, "fields", ())]
     return shape.name, shape.classes, repr(_limits(shape)), *fields
 
@@ -156,7 +156,7 @@ def _tightened(branch: Schema, name: str, number: float) -> Schema:
 
 
 def _signed(cls: type, branch: Schema, keyword: str, bound: float) -> Schema | None:
-    """Restrict the sign of a number that is written as a string, which is all that its pattern says of a bound."""
+    """Apply a bound to a number that is written as a string. A pattern can express only the sign, as for ``gt=0``."""
     is_lower, pattern = keyword in ("gt", "ge"), branch.get("pattern", "")
     if cls is Decimal and is_lower and bound >= 0:
         return branch | text_schema(f"{_POSITIVE}|{_ZERO}" if (keyword, bound) == ("ge", 0) else _POSITIVE)

@@ -108,6 +108,8 @@ def test_stored_rows_become_json() -> None:
         (Any, '{"rate": 5,}', "NAME:="),
         (Any, " ['a']", "NAME:="),
         (Any, '"open', "NAME:="),
+        (Any, "\ufeff{}", "NAME:="),
+        (Any, "// limits\n{}", "NAME:="),
         (list[str] | str, "[a, b]", "NAME:="),
         (Any, "True", "write true"),
         (Any, "None", "write null"),

@@ -43,6 +43,8 @@ _ISO_FORMS: Final = {
     datetime: (rf"[0-9]{{4}}-?([0-9]{{2}}-?[0-9]{{2}}|W[0-9]{{2}}(-?[0-9])?)([^0-9+.,:-]{_TIME})?", "2030-01-31T09:30"),
 }
 """The texts that ``fromisoformat`` reads correctly, with an example. It would read 09.30 as 0.3 seconds after nine."""
+_JSON_START: Final = re.compile(r'[\s\ufeff]*((```|//).*\n\s*)*[{\["]')
+"""The start of text that is meant as JSON, also after a byte order mark, a comment or a Markdown fence."""
 _JSON_WORDS: Final = {"True": "true", "False": "false", "None": "null"}
 
 
@@ -121,7 +123,7 @@ def _from_text(shape: Shape, text: str) -> Any:
             raise
         first: JsonError | None = error
     except (ValueError, ArithmeticError) as error:
-        if _has_containers(shape) and "string" in types and text.lstrip().startswith(("{", "[", '"')):
+        if _has_containers(shape) and "string" in types and _JSON_START.match(text):
             raise _Ambiguous(f"is not valid JSON: {error}{advice}") from None
         first = JsonError(f"is not valid JSON: {error}") if is_container else None
     try:

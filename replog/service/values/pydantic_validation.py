@@ -39,6 +39,8 @@ _CONFIG: Final = {
     "validate_by_alias": False,
     "validate_by_name": True,
 }
+_LIBRARIES: Final = ("replog.", "pydantic.", "functools")
+"""The modules in a traceback that come before the validator which has raised."""
 _RAW_MODES: Final = ("before", "wrap", "plain")
 """The modes of the validators that get their input before pydantic has checked its type."""
 _NOT_BUILDING: Final = ("InstanceOf", "SkipValidation")
@@ -400,7 +402,7 @@ def refusing_on_error(validate: Callable[[Any], Any], value: Any) -> Any:
         raise
     except Exception as error:
         frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-        own = (one for one in frames if not one.f_globals.get("__name__", "").startswith(("replog.", "pydantic.")))
+        own = (one for one in frames if not one.f_globals.get("__name__", "").startswith(_LIBRARIES))
         raiser = next((f"the validator {one.f_code.co_name}" for one in own), "pydantic")
         raise _Refused(f"is invalid: {raiser} raised {type(error).__name__}: {error!s:.300}") from error
 

@@ -52,6 +52,7 @@ _HINTS = {
         "shop order place o-1001 tea-250=2 --customer c-1",
     )
 }
+_SERVICE_HINTS = ("replog call", "replog table list")
 
 
 def dev(
@@ -87,6 +88,7 @@ def dev(
     import trio
 
     from replog.local_cluster.workdir import machine_in, members_in
+    from replog.service.service import Service
 
     if not 1 <= replicas <= REPLICAS_MAX:
         raise ConfigError(f"--replicas {replicas} is out of range; choose 1 to {REPLICAS_MAX} (3 or 5 is usual).")
@@ -101,7 +103,7 @@ def dev(
             f"between 1 and {PORT_MAX}."
         )
     obstacle = "--no-gateway is given" if no_gateway else gateway_obstacle(machine, is_secured=tls)
-    trio.run(_dev, _Plan(replicas, base_port, folder, state_machine, tls, obstacle), json)
+    trio.run(_dev, _Plan(replicas, base_port, folder, state_machine, tls, obstacle, isinstance(machine, Service)), json)
 
 
 @attrs.frozen
@@ -115,6 +117,7 @@ class _Plan:
     is_secured: bool = False
     gateway_obstacle: str = ""
     """Why no gateway is started, or ""."""
+    is_service: bool = False
 
 
 async def _dev(plan: _Plan, is_json: bool) -> None:
@@ -316,9 +319,17 @@ class _Screen:
             lines.append(typed("export", **{FOLDER_VARIABLE: self.cluster.variables[FOLDER_VARIABLE]}))
         return lines
 
+    def addresses(self, report: ClusterReport) -> list[tuple[str, str, str]]:
+        """Return the label, the URL and the purpose of each HTTP address. Without a URL, the third item says why."""
+        found = [("page", page, " (the status of the cluster)") for page in pages(report)[:1]]
+        if not (url := self.gateway.url):
+            return [*found, ("gateway", "", self.gateway.text)]
+        return [("console", f"{url}/console/", " (browse tables, call methods)"), *found, ("gateway", url, "")]
+
     def hints(self) -> list[str]:
         """Return example commands to try against this cluster."""
-        lines = [*_HINTS.get(self.plan.state_machine, ()), "replog status --watch", "replog log tail --follow"]
+        first = _SERVICE_HINTS if self.plan.is_service else _HINTS.get(self.plan.state_machine, ())
+        lines = [*first, "replog status --watch", "replog log tail --follow"]
         if self.plan.replicas > 2:
             lines.append("replog leader transfer")
         return lines
@@ -353,8 +364,7 @@ class _Screen:
             lines.append(Text(f"keys      {_KEYS_HELP}"))
         lines.append(Text(f"commands  {self.rate:,.0f} a second"))
         lines += [Text(f"note      {remark}", style="yellow") for remark in remarks]
-        lines += [Text.assemble("page      ", (page, "cyan")) for page in pages(report)[:1]]
-        lines.append(Text.assemble("gateway   ", (self.gateway.text, "cyan" if self.gateway.url else "")))
+        lines += [Text.assemble(f"{label:10}", (url, "cyan"), text) for label, url, text in self.addresses(report)]
         pids = "  ".join(f"{name} {pid}" for name, pid in sorted(self.cluster.pids.items()))
         lines.append(Text(f"data      {self.data_text}"))
         lines.append(Text(f"pids      {pids}"))
@@ -402,9 +412,8 @@ async def _show_lines(screen: _Screen) -> None:
     print_line(f"data       {screen.data_text}")
     for hint in (*screen.exports(), *screen.hints()):
         print_line(f"try it     {hint}")
-    for page in pages(await screen.keeper.poll())[:1]:
-        print_line(f"page       {page}")
-    print_line(f"gateway    {screen.gateway.text}")
+    for label, url, text in screen.addresses(await screen.keeper.poll()):
+        print_line(f"{label:11}{url}{text}")
     printed: list[str] = []
     while True:
         report = await screen.keeper.poll()

@@ -1,0 +1,30 @@
+"""What ``replog dev`` tells its user, without a cluster."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from replog.cli.node.dev import _Plan, _Screen
+from replog.cli.node.dev_gateway import DevGateway
+
+REPORT: Any = SimpleNamespace(members=[SimpleNamespace(admin_address="127.0.0.1:9")])
+
+
+def screen_of(gateway: DevGateway, *, is_service: bool) -> _Screen:
+    unused: Any = None
+    return _Screen(_Plan(3, 7101, None, "app:App", is_service=is_service), unused, unused, unused, gateway)
+
+
+def test_a_service_gets_the_console_and_a_hint_to_call_it() -> None:
+    gateway = DevGateway("")
+    gateway.url = "http://127.0.0.1:8"
+    screen = screen_of(gateway, is_service=True)
+    assert screen.addresses(REPORT)[0][:2] == ("console", "http://127.0.0.1:8/console/")
+    assert screen.hints()[0] == "replog call"
+
+
+def test_a_plain_state_machine_gets_neither() -> None:
+    screen = screen_of(DevGateway("it is not a service"), is_service=False)
+    assert [label for label, _, _ in screen.addresses(REPORT)] == ["page", "gateway"]
+    assert "replog call" not in screen.hints()

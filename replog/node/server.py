@@ -211,7 +211,7 @@ class Node:
             options=attrs.evolve(config.node, verify_always=True) if self.code_doubt else config.node,
             recovered=recovered,
             seed=random.SystemRandom().getrandbits(64),
-            now_s=self._began_s,
+            now_s=trio.current_time(),  # at the same moment as the wall clock, however long the start has taken
             time_ms=_wall_ms(),
         )
         return assemble_driver(origin, dependencies, recorder)

@@ -59,6 +59,27 @@ class SlowLedger(Ledger):
         return super().apply(state, command)
 
 
+async def test_a_slow_start_is_not_taken_for_a_step_of_the_clock(
+    tmp_path: Path, unused_ports: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = trio.lowlevel.current_clock()
+    assert isinstance(clock, LoopClock)
+
+    def slow_fingerprint(machine: type, release: str) -> str:
+        clock.jump(30)
+        return "code"
+
+    monkeypatch.setattr("replog.node.server.fingerprint_of", slow_fingerprint)
+    monkeypatch.setattr("time.time_ns", lambda: 10**18 + int(clock.current_time() * 1e9))
+    config = formatted(tmp_path, 1, unused_ports[:1])
+    async with trio.open_nursery() as nursery:
+        await nursery.start(replog.run_replica, config, Ledger())
+        async with replog.connect([config.members[NodeId(1)]]) as client:
+            await client.submit(b"a")
+        assert (await replog.ask_status(config.members[NodeId(1)])).is_clock_right
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_recording_with_a_mid_slot_query_replays_identically(tmp_path: Path, unused_ports: list[int]) -> None:
     """A recording replays identically if the program queried in the middle of a slot.
 

@@ -67,6 +67,7 @@ _HOMES = {
     "NodeOptions": "config",
     "BootstrapOptions": "config",
     "NodeStatus": "wire.status",
+    "NondeterminismWarning": "errors",
     "NotAllowed": "errors",
     "OutcomeUnknown": "errors",
     "Overloaded": "errors",
@@ -168,6 +169,7 @@ if TYPE_CHECKING:
     from .errors import DiskRolledBack as DiskRolledBack
     from .errors import IdempotencyConflict as IdempotencyConflict
     from .errors import MemberRemoved as MemberRemoved
+    from .errors import NondeterminismWarning as NondeterminismWarning
     from .errors import NotAllowed as NotAllowed
     from .errors import OutcomeUnknown as OutcomeUnknown
     from .errors import Overloaded as Overloaded

@@ -286,6 +286,13 @@ class MemberRemoved(ReplogError):
     exit_code = 4
 
 
+class NondeterminismWarning(RuntimeWarning):
+    """A command, timer or migration made a call whose result can differ between replicas, such as ``time.time()``.
+
+    ``Sandbox`` issues it after the command has run, for the file and line of the application that made the call.
+    """
+
+
 PermissionDenied = NotAllowed
 ResourceExhausted = Lacking
 DataCorrupted = Damaged

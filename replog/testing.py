@@ -6,6 +6,7 @@ It uses the production applier, so encodings, rollback, limits, timers and versi
 from __future__ import annotations
 
 import logging
+import warnings
 from contextvars import Context
 from datetime import UTC, datetime, timedelta
 from itertools import starmap
@@ -28,7 +29,8 @@ from .client.core.reads import Answer
 from .client.pending_submits import Receipt
 from .client.typed_calls import BlockingCalls
 from .client.watch import Watchable
-from .errors import CommandFailed, SchemaChanged, error_text
+from .determinism.detector import Detector, Finding
+from .errors import CommandFailed, NondeterminismWarning, SchemaChanged, error_text
 from .node.clients.queries import checked as answer_checked
 from .node.settings import NodeOptions
 from .paxos.ballot import Slot
@@ -48,7 +50,12 @@ _SESSION_KEY: Final = b"replog's sandbox"
 _COMMAND_BYTES_MAX: Final = NodeOptions().command_bytes_max
 _TIMER_CHAIN_MAX: Final = 100_000
 _CHECKED_CHAIN_MAX: Final = 1_000
-"""Further into a chain of timers, invariants are checked once a slot. Scans of a growing table would hide a loop."""
+"""Further into a chain of timers, invariants are checked once a slot. Scans of a growing table would hide a loop.
+
+Those timers are not watched for nondeterministic calls either, which would delay ``TimerLoop``.
+"""
+_WARNING_REGISTRIES: Final[dict[str, dict[Any, Any]]] = {}
+"""For each file, the record with which ``warnings`` shows the warning about a line only once."""
 
 
 class InvariantViolated(AssertionError):
@@ -62,8 +69,9 @@ class TimerLoop(RuntimeError):
 class _Observed(MachineWrapper):
     """Wraps a state machine and keeps its exceptions, of which the applier keeps only the text."""
 
-    def __init__(self, machine: StateMachine) -> None:
+    def __init__(self, machine: StateMachine, detector: Detector) -> None:
         super().__init__(machine)
+        self.detector = detector
         self.failures: dict[tuple[int, int], tuple[BaseException, TracebackType | None]] = {}
         """The exceptions of the current slot, by session and offset. A migration step has the session -1."""
         self.chained = 0
@@ -74,8 +82,10 @@ class _Observed(MachineWrapper):
         """The first exception of each method that has failed as a timer."""
 
     def apply(self, state: Any, command: Command) -> bytes:
+        is_watched = command.session or self.chained <= _CHECKED_CHAIN_MAX
+        apply = self.detector.watching(self.machine.apply) if is_watched else self.machine.apply
         try:
-            reply = self.machine.apply(state, command)
+            reply = apply(state, command)
         except BaseException as error:
             self.failures[command.session, command.offset] = error, error.__traceback__
             if not command.session:
@@ -92,7 +102,7 @@ class _Observed(MachineWrapper):
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
         try:
-            return self.machine.migrate_step(state, migration)
+            return self.detector.watching(self.machine.migrate_step)(state, migration)
         except BaseException as error:
             self.failures[-1, 0] = error, error.__traceback__
             raise
@@ -110,6 +120,10 @@ class Sandbox(BlockingCalls):
 
     The invariants are checked after every command and timer. If a method raises an exception other than ``Rejected``,
     the caller gets ``CommandFailed``, whose ``__cause__`` is that exception with its traceback.
+
+    A command, timer or migration that uses a clock, unseeded randomness, the environment, a file, a socket, a process
+    or a sleep causes a ``NondeterminismWarning``. If a filter turns it into an error, the sandbox's method raises it
+    after the command has run.
 
     Args:
         machine: An instance of a ``Service`` or of any other ``StateMachine``.
@@ -148,8 +162,11 @@ class Sandbox(BlockingCalls):
     def _start(self, machine: StateMachine) -> None:
         if not isinstance(machine, StateMachine):
             raise TypeError(f"machine must be an instance of a state machine, as in Flags(), not {machine!r:.100}")
-        observed = _Observed(machine)
+        observed = _Observed(machine, self._new_detector(machine))
         self._applier, self._observed = Applier(observed, self._store), observed
+
+    def _new_detector(self, machine: StateMachine) -> Detector:
+        return Detector(machine)
 
     @property
     def now(self) -> datetime:
@@ -314,10 +331,17 @@ class Sandbox(BlockingCalls):
             if applier.is_inside_slot and not applier.has_failed:  # keep the sandbox usable after a violation
                 applier.run(never)
             self._record_timer_failures()
+            for finding in self._observed.detector.take():
+                self._report(finding)
         if applier.timers_fired > checked:
             self._check_invariants()
         self._check_timer_chain()
         return outcomes
+
+    def _report(self, finding: Finding) -> None:
+        site = finding.site
+        registry = _WARNING_REGISTRIES.setdefault(site.path, {})
+        warnings.warn_explicit(finding.message, NondeterminismWarning, site.path, site.line, site.module, registry)
 
     def _check_timer_chain(self) -> None:
         observed, due_ms = self._observed, self._applier.next_timer_ms

@@ -26,16 +26,17 @@ from replog.apply.applier import Applier
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.machine_wrapper import MachineWrapper
 from replog.apply.sessions.session_table import SessionOptions
+from replog.determinism.detector import Detector, Finding
 from replog.errors import CommandFailed, error_text
 from replog.paxos.ballot import Slot
 from replog.service.calls.methods import Method, decode_request
 from replog.service.service import Service
 from replog.service.values.record_codecs import Keyed, Record
 from replog.service.values.value_codecs import pack
-from replog.state_machine import Command
+from replog.state_machine import Command, StateMachine
 from replog.storage.state.memory_store import MemoryStateStore
 
-from .checkers.violations import Violation
+from .checkers.violations import Violation, ViolationFound
 from .service_workload import SIMULATION_START
 from .workload import COMMAND_BYTES_MAX, Findings, Workload
 
@@ -94,11 +95,16 @@ def check_service(
     new_service = cast("Callable[[], Service]", workload.machine)
     replay = _Replay(new_service(), options, log)
     shrinker = _Shrinker(new_service, replay.start, findings)
-    violation = Violation("state machine", replay.violation) if replay.violation else found
+    names_a_line = found is not None and found.checker == "determinism"
+    violation = Violation("state machine", replay.violation) if replay.violation and not names_a_line else found
     if violation is not None:
         example = shrinker.first_shrunk(_variants(replay.steps))[1]
     else:
-        failure, example = shrinker.first_shrunk(_extra_runs(workload, random, shrinker.sandbox))
+        try:
+            runs = _extra_runs(workload, random, partial(shrinker.sandbox, is_watched=True))
+            failure, example = shrinker.first_shrunk(runs, is_first_watched=True)
+        except ViolationFound as nondeterministic:
+            return nondeterministic.violation
         violation = Violation("state machine", failure) if failure else None
     return _with_example(violation, example) if violation else None
 
@@ -161,12 +167,26 @@ class _TooManyTimers(Exception):
 
 
 class _StepSandbox(testing.Sandbox):
-    """A sandbox that runs steps, and raises ``_TooManyTimers`` to bound the work of a pause."""
+    """A sandbox that runs steps, and raises ``_TooManyTimers`` to bound the work of a pause.
 
-    def __init__(self, new_service: Callable[[], Service], start: datetime, chain_max: int, findings: Findings) -> None:
+    With ``is_watched``, a nondeterministic call raises ``ViolationFound``. Watching is slow, so it is optional.
+    """
+
+    def __init__(
+        self, new_service: Callable[[], Service], start: datetime, chain_max: int, findings: Findings, is_watched: bool
+    ) -> None:
+        self._is_watched = is_watched
         self._new_service, self._findings, self._last_slot_ms = new_service, findings, 0
         self.timers_fired = 0
         super().__init__(new_service(), now=start, command_bytes_max=COMMAND_BYTES_MAX, timer_chain_max=chain_max)
+
+    def _new_detector(self, machine: StateMachine) -> Detector:
+        detector = Detector(machine)
+        detector.is_enabled &= self._is_watched
+        return detector
+
+    def _report(self, finding: Finding) -> None:
+        raise ViolationFound(Violation("determinism", finding.message))
 
     def run(self, step: Step) -> None:
         if isinstance(step, bytes):
@@ -304,14 +324,18 @@ class _Shrinker:
         self._class = type(new_service())
         self._steps_run, self._chain_max = 0, SHRINKING_CHAIN_MAX
 
-    def sandbox(self) -> _StepSandbox:
-        return _StepSandbox(self._new_service, self._start, self._chain_max, self._findings)
+    def sandbox(self, is_watched: bool = False) -> _StepSandbox:
+        return _StepSandbox(self._new_service, self._start, self._chain_max, self._findings, is_watched)
 
-    def first_shrunk(self, runs: Iterable[list[Step]]) -> tuple[str, str]:
-        """Minimize the first run that fails. Return the failure and a program that shows it, or two empty strings."""
+    def first_shrunk(self, runs: Iterable[list[Step]], *, is_first_watched: bool = False) -> tuple[str, str]:
+        """Minimize the first run that fails. Return the failure and a program that shows it, or two empty strings.
+
+        Raises:
+            ViolationFound: ``is_first_watched`` is set, and the first run has made a nondeterministic call.
+        """
         with _timer_failures_unlogged():
-            for steps in runs:
-                while failure := self._failure(steps):
+            for number, steps in enumerate(runs):
+                while failure := self._failure(steps, is_watched=is_first_watched and not number):
                     self._steps_run = 0
                     shrunk = self._shrink(steps)
                     was_final, self._chain_max = self._chain_max == CHAIN_MAX, CHAIN_MAX
@@ -340,17 +364,17 @@ class _Shrinker:
         arguments = _arguments(method, given)
         return f"sandbox.call({', '.join([f'{self._class.__name__}.{method.name}', *arguments])})"
 
-    def _failure(self, steps: Sequence[Step]) -> str:
+    def _failure(self, steps: Sequence[Step], is_watched: bool = False) -> str:
         """Run the steps, and again without restarts. Return the violation, timer loop or divergence, or ""."""
         try:
-            digests = {self._digest(steps), self._digest([step for step in steps if step != RESTART])}
+            digests = {self._digest(steps, is_watched), self._digest([step for step in steps if step != RESTART])}
         except (testing.InvariantViolated, testing.TimerLoop) as violation:
             return str(violation)
         other = "a replica that does not restart" if RESTART in steps else "another replica"
         return f"{other} gets different writes or replies" if len(digests) > 1 else ""
 
-    def _digest(self, steps: Sequence[Step]) -> bytes:
-        sandbox = self.sandbox()
+    def _digest(self, steps: Sequence[Step], is_watched: bool = False) -> bytes:
+        sandbox = self.sandbox(is_watched)
         try:
             with suppress(_TooManyTimers):
                 for step in steps:

@@ -14,14 +14,16 @@ import importlib
 import json
 import random as random_module
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from replog.apply.execution.fixed_stack import FRAMES
+from replog.apply.execution.state_access import StagedState
 from replog.apply.loader import call_user_code, load_state_machine
 from replog.apply.machine_hooks import HookedMachine, MachineHooks
 from replog.apply.machine_wrapper import MachineWrapper
+from replog.determinism.detector import Detector
 from replog.errors import ConfigError
 from replog.service.service import Service
 from replog.state_machine import Command, Migration, State, StateMachine, StateView, TimerState
@@ -233,22 +235,29 @@ class FlakyMemoryMachine(MachineWrapper):
         self._rate = rate
         self._is_again = False
         self.errors_injected = 0
+        self.detector: Detector | None = None
+        """Watches the next commands and migration steps for nondeterministic calls."""
 
-    def apply(self, state: State, command: Command) -> bytes:
+    def apply(self, state: StagedState, command: Command) -> bytes:
         if self._rate and not self._is_again and self._random.random() < self._rate:
             self._is_again = True
             self.errors_injected += 1
             state.put(b"spoiled", b"before the memory was gone")
             raise MemoryError("transient out-of-memory error injected by the simulator")
         self._is_again = False
+        apply = self.machine.apply if self.detector is None else self.detector.watching(self.machine.apply)
         try:
-            reply = self.machine.apply(state, command)
+            reply = apply(state, command)
         except Exception as error:
             self._findings.failure = self._findings.failure or f"{type(error).__name__}: {error}"
             raise
         if type(reply) is not bytes:
             self.misuse = f"returns a {type(reply).__name__}, not bytes"
         return reply
+
+    def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
+        step = self.machine.migrate_step
+        return (step if self.detector is None else self.detector.watching(step))(state, migration)
 
     def query(self, view: StateView, request: bytes) -> bytes:
         try:

@@ -20,7 +20,7 @@ LAYERS = (
     ("storage", "ports"),
     ("apply",),
     ("wire",),
-    ("net", "cli_kit", "service"),
+    ("net", "cli_kit", "service", "determinism"),
     ("client", "node", "pki"),
     ("testing", "gateway"),
     ("backup", "config", "joining"),

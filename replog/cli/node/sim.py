@@ -46,7 +46,8 @@ def sim(
     also add, promote and remove members and witnesses, and half deploy and roll back code.
 
     Exits with code 0 if there is no violation. Otherwise it prints a replay command for each violation and exits with
-    code 1.
+    code 1. A nondeterministic call in a command, such as time.time(), is a violation. If no command has succeeded, the
+    verdict is INCONCLUSIVE instead of CLEAN.
 
     Example: `replog sim --seeds 0:100 --state-machine shop_sm:Shop`
 
@@ -146,12 +147,18 @@ def _print_report(report: SimulationReport, again: str) -> None:
     if report.violations:
         print_text(("VIOLATED", "bold red"), f": {len(report.violations)} of {seeds}")
     else:
-        print_text(("CLEAN", "bold green"), f": {seeds}, no violation")
+        print_text(_verdict(report), f": {seeds}, no violation")
     for seed, checker, sentence in report.violations:
         _print_violation(sentence, f"seed {seed}  ", (checker, "bold"), ": ")
         print_text(f"  replay: {again} {seed}")
-    _print_untested(report)
+    if report.commands_applied or not report.violations:
+        _print_untested(report)
     _print_timer_failures(report.findings.timer_failures)
+
+
+def _verdict(run: SimulationReport | SeedResult) -> tuple[str, str]:
+    """Return the word and the style for a run without a violation. It is clean only if a command has succeeded."""
+    return ("CLEAN", "bold green") if run.commands_applied > run.commands_failed else ("INCONCLUSIVE", "bold yellow")
 
 
 def _print_timer_failures(failures: dict[str, str]) -> None:
@@ -182,10 +189,10 @@ def _print_deploy(report: SimulationReport, deploy: str) -> None:
         )
 
 
-def _print_untested(report: SimulationReport) -> None:
+def _print_untested(report: SimulationReport | SeedResult) -> None:
     """Warn if no command was applied or all commands or queries failed, because such a run tests very little."""
     found, reads = report.findings, report.reads_linearizable + report.reads_stale
-    if not (report.commands_applied or report.violations):
+    if not report.commands_applied:
         print_text(("no command was applied", "bold yellow"), ": nothing was tested")
     elif 0 < report.commands_applied == report.commands_failed:
         print_text(
@@ -303,9 +310,8 @@ def _replay(
         found = None if violation is None else {"checker": violation[0], "sentence": violation[1]}
         print_json({"seed": seed, "violation": found, "steps": result.steps, "story": trace})
     elif violation is None:
-        print_text(
-            ("CLEAN", "bold green"), f": seed {seed}, {result.steps:,} events, {result.slots_chosen:,} slots chosen"
-        )
+        print_text(_verdict(result), f": seed {seed}, {result.steps:,} events, {result.slots_chosen:,} slots chosen")
+        _print_untested(result)
         _print_timer_failures(result.findings.timer_failures)
     else:
         _print_violation(violation[1], ("VIOLATED", "bold red"), f": seed {seed}, {violation[0]}: ")

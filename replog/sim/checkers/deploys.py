@@ -62,6 +62,10 @@ class DeployChecker:
                 "but got different state digests",
             )
 
+    def is_first_run(self, slot: Slot, behaviour: Behaviour) -> bool:
+        """Return whether this code is not known to have computed ``slot`` on any node."""
+        return all(origin.behaviour != behaviour for origin in self._origins.get(slot, {}).values())
+
     def on_hold_lost(self, held_through: Slot) -> None:
         """Excuse the results up to ``held_through`` that a node had promised to hold back before it lost its record."""
         self._hold_lost_through = max(self._hold_lost_through, held_through)

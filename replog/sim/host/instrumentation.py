@@ -10,6 +10,7 @@ from typing import Any
 from replog.apply.applier import Applier
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.submission_format import ActivateCluster, PrepareCluster, first_bytes_of
+from replog.determinism.detector import Detector
 from replog.node.driver.driver import Driver
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
@@ -122,6 +123,7 @@ class WatchedApplier(Applier):
         self._flaky_machine._replog_versions = host.release.machine_range
         self._stack_random, self._cut_random = stack, cuts
         self._host, self._code, self._machine_of_code = host, code, machine
+        self._detector = Detector(machine)
         options = host.options
         super().__init__(
             self._flaky_machine,
@@ -152,6 +154,9 @@ class WatchedApplier(Applier):
         self._cluster_version_before = self.versions.cluster
         behaviour = self._code.by_slot.get(slot)
         self._flaky_machine.machine = self._machine_of_code if behaviour is None else behaviour()
+        if self._detector.is_enabled:  # watching is slow, so only the first replica that runs a slot does it
+            is_first = self._host.checker.deploys.is_first_run(slot, self._code.behaviour)
+            self._flaky_machine.detector = self._detector if is_first else None
 
     def _check_release(self, slot: Slot, value: bytes) -> None:
         """Check that the node's code may apply ``slot``: it has the versions in force, and knows every activation."""
@@ -200,6 +205,8 @@ class WatchedApplier(Applier):
         before, failed_before, fired_before = self.commands_applied, self.commands_failed, self.timers_fired
         depth = int(self._stack_random.random() * STACK_DEPTH_MAX)
         outcomes: list[Outcome] | None = _from_deeper(depth, super().run, self._cut(is_over))
+        if self._flaky_machine.detector is not None and (found := self._detector.take()):
+            raise violation("determinism", found[0].message)
         if self.misuse:
             raise ViolationFound(Violation("state machine", f"apply uses its state wrongly: {self.misuse}"))
         if self._flaky_machine.misuse:

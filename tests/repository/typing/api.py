@@ -156,6 +156,9 @@ def advice(error: replog.ReplogError) -> str:
     return ""
 
 
+STRICT_WARNINGS: list[type[Warning]] = [replog.NondeterminismWarning]
+
+
 class Stock(replog.Part):
     counts = replog.Table[str, int]()
     by_count: replog.Index[str, int, int] = counts.index(lambda count: count, unique=True)

@@ -7,12 +7,14 @@ import signal
 
 from replog.state_machine import Command, State, StateMachine, StateView
 
+_GENERATOR = random.Random()
+
 
 class StoresRandom(StateMachine):
-    """A nondeterministic state machine: each replica stores its own random number."""
+    """Each replica stores its own random number. The generator exists before the command, so only digests show it."""
 
     def apply(self, state: State, command: Command) -> bytes:
-        state.put(b"eyes", b"%d" % random.SystemRandom().randrange(1 << 30))
+        state.put(b"eyes", b"%d" % _GENERATOR.randrange(1 << 30))
         return b""
 
     def query(self, view: StateView, request: bytes) -> bytes:

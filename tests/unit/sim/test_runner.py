@@ -159,6 +159,8 @@ def test_failed_commands_are_reported_but_are_not_a_violation(capsys: pytest.Cap
     code, out = sim("--seeds", "1:3", *words, capsys=capsys)
     assert code == 0
     assert "commands failed" in out
+    for printed in (out, sim("--replay", "1", *words, capsys=capsys)[1]):
+        assert ("INCONCLUSIVE" in printed, "CLEAN" in printed) == (True, False)
 
 
 def test_a_custom_state_machine_without_a_workload_gets_random_commands() -> None:

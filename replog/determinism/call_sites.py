@@ -1,0 +1,133 @@
+"""Finds the line of the application that is responsible for a nondeterministic call, by walking up the stack."""
+
+from __future__ import annotations
+
+import gc
+import os
+from collections.abc import Sequence
+from itertools import takewhile
+from pathlib import PurePath
+from types import FrameType
+from typing import Final, NamedTuple
+
+from .sources import ENVIRON, Kind, Source
+
+_REPLOG: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_STANDARD: Final = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
+_HARMLESS_PACKAGES: Final = frozenset({
+    *("logging", "structlog", "loguru", "warnings", "_py_warnings", "traceback", "linecache"),
+    *("opentelemetry", "prometheus_client", "sentry_sdk"),
+    *("pdb", "bdb", "ipdb", "pudb", "IPython", "debugpy", "pydevd", "_pydevd_bundle", "coverage", "_pytest"),
+    *("_strptime", "weakref"),
+})  # fmt: skip
+"""Logging, telemetry, debuggers and Python's own housekeeping. What they read does not reach a command's result."""
+_HARMLESS_MODULES: Final = frozenset({"importlib._bootstrap", "_frozen_importlib", "pydantic.plugin._loader"})
+"""The code that runs a first import, and pydantic's search for its plugins."""
+_RECORD_PACKAGES: Final = frozenset({"pydantic", "pydantic_core", "attr", "attrs", "msgspec", "tzdata"})
+"""The installed packages that replog itself calls during a command."""
+
+
+class CallSite(NamedTuple):
+    """A line of the application that makes a nondeterministic call.
+
+    Attributes:
+        path: The file's full path.
+        module: The module's name.
+        action: What the line does, such as ``calls uuid4()``.
+    """
+
+    path: str
+    line: int
+    module: str
+    action: str
+    kind: Kind
+
+    @property
+    def place(self) -> str:
+        """The file, relative to the import path, and the line: ``app/billing.py:41``."""
+        parts = PurePath(self.path).parts
+        count = self.module.count(".") + 1 + self.path.endswith("__init__.py")
+        return f"{PurePath(*parts[-count:])}:{self.line}"
+
+
+def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
+    """Return the line that is responsible for a use of ``source``, or None if the use is harmless or replog's own.
+
+    Args:
+        stack: The frames of the command, innermost first.
+    """
+    if any(map(_is_harmless, stack)):
+        return None
+    frames = list(takewhile(lambda frame: not frame.f_code.co_filename.startswith(_REPLOG), stack))
+    own = _application_frame(frames)
+    if own is None:
+        return None
+    called = frames[: frames.index(own)]
+    is_zone_file = any(_package(frame) == "zoneinfo" for frame in called)
+    if is_zone_file:
+        action, kind = "calls ZoneInfo()", Kind.TIME_ZONE
+    else:
+        action, kind = _action(called, source), source.kind
+    return CallSite(own.f_code.co_filename, own.f_lineno or 0, _module(own), action, kind)
+
+
+def is_application_file(path: str) -> bool:
+    """Return whether a file belongs neither to Python, nor to replog, nor to an installed package."""
+    return not path.startswith((_REPLOG, *_STANDARD)) and not _is_installed(path)
+
+
+def _is_harmless(frame: FrameType) -> bool:
+    """Return whether everything that this frame calls is harmless. A garbage collection can interrupt any line."""
+    return (
+        _package(frame) in _HARMLESS_PACKAGES
+        or _module(frame) in _HARMLESS_MODULES
+        or frame.f_code.co_name == "__del__"
+        or any(getattr(callback, "__code__", None) is frame.f_code for callback in gc.callbacks)
+    )
+
+
+def _application_frame(frames: Sequence[FrameType]) -> FrameType | None:
+    """Return the innermost frame outside of libraries. An installed application is the package that replog called."""
+    written = [frame for frame in frames if not _is_standard(frame) and not _is_generated(frame)]
+    if local := [frame for frame in written if is_application_file(frame.f_code.co_filename)]:
+        return local[0]
+    packages = [_package(frame) for frame in written if _package(frame) not in _RECORD_PACKAGES]
+    return next((frame for frame in written if _package(frame) in packages[-1:]), None)
+
+
+def _action(called: Sequence[FrameType], source: Source) -> str:
+    """Describe what the application called. If that is not in the standard library, add what it called in turn."""
+    standard = list(takewhile(_is_standard, called))
+    if source is ENVIRON and all(_module(frame) in ("os", "collections.abc", "_collections_abc") for frame in standard):
+        inner = "reads os.environ"
+    else:
+        inner = f"calls {_function_name(standard[-1]) if standard else source.name}()"
+    return inner if len(standard) == len(called) else f"calls {_function_name(called[-1])}(), which {inner},"
+
+
+def _function_name(frame: FrameType) -> str:
+    code = frame.f_code
+    if code.co_name == "__init__" and code.co_argcount:
+        return type(frame.f_locals.get(code.co_varnames[0])).__name__
+    return code.co_qualname.partition(".<locals>")[0] if code.co_name[0] in "_<" else code.co_name
+
+
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__", ""))
+
+
+def _package(frame: FrameType) -> str:
+    return _module(frame).partition(".")[0]
+
+
+def _is_installed(path: str) -> bool:
+    return any(f"{os.sep}{name}-packages{os.sep}" in path for name in ("site", "dist"))
+
+
+def _is_standard(frame: FrameType) -> bool:
+    return frame.f_code.co_filename.startswith(_STANDARD) and not _is_installed(frame.f_code.co_filename)
+
+
+def _is_generated(frame: FrameType) -> bool:
+    """Return whether this is the constructor that ``dataclasses`` or ``attrs`` has written for a class."""
+    return frame.f_code.co_name == "__init__" and frame.f_code.co_filename.startswith(("<string>", "<attrs "))

@@ -1,0 +1,175 @@
+"""``Detector`` runs commands under a profile hook, and records their nondeterministic calls.
+
+A profile hook (``sys.setprofile``) sees every call that Python code makes in one thread, under whatever name the
+function was imported. Coverage tools and debuggers use other hooks, and Python does not profile their callbacks. The
+hook is set only during a command. An audit hook would miss clocks and randomness, and could never be removed.
+
+The detector only records. A warning that was raised inside a command would change its result, and the command could
+catch it. The caller therefore reports the findings after the slot.
+
+The hook needs stack of its own, so it overflows shortly before the command would. Python then removes the hook. The
+detector discards that run and repeats the command without the hook, so the command overflows where it does on a node.
+One difference remains. From Python 3.13 on, a profiled call can use more of the C stack. A command that catches the
+``RecursionError`` of compiled code, such as ``json.loads``, may therefore get it a few levels earlier.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections.abc import Callable
+from types import BuiltinFunctionType, FrameType, MethodType
+from typing import Any, Final, NamedTuple, TypeVar
+
+from replog.apply.execution.fixed_stack import get_limit, set_limit
+from replog.apply.execution.state_access import StagedState
+from replog.apply.machine_hooks import hooks_of
+from replog.state_machine import Command, Migration, StateMachine
+
+from .call_sites import CallSite, call_site
+from .sources import (
+    BUILT_INS,
+    MODEL_CONSTRUCTORS,
+    PYTHON_FUNCTIONS,
+    Kind,
+    Source,
+    built_in_source,
+    default_factory_source,
+)
+
+_Step = TypeVar("_Step", Command, Migration)
+_Result = TypeVar("_Result")
+_SEEDING: Final = frozenset({"seed", "setstate"})
+_C_NAMES: Final = frozenset(BUILT_INS) | _SEEDING
+_PYTHON_NAMES: Final = frozenset(PYTHON_FUNCTIONS) | MODEL_CONSTRUCTORS
+_SHARED_GENERATOR: Final = next(one.__self__ for one in vars(random).values() if isinstance(one, MethodType))
+"""The generator behind ``random.random``. The whole process draws from it, so a seed does not make it safe."""
+_ADVICE: Final = {
+    Kind.ENVIRONMENT: "pass the value as an argument",
+    Kind.TIME_ZONE: "use UTC, or pass the time zone as an argument",
+    Kind.CLOCK: "use {now}",
+    Kind.RANDOMNESS: "pass it as an argument",
+    Kind.SLEEP: "set a timer with {after}",
+    Kind.FILE: "pass the data as an argument, and leave writing to a job",
+    Kind.NETWORK: "pass the answer as an argument, or leave the request to a job",
+    Kind.PROCESS: "pass the result as an argument, or leave the work to a job",
+}
+_SERVICE_WORDS: Final = {"now": "self.now", "after": "self.after"}
+_PLAIN_WORDS: Final = {"now": "command.time_ms", "after": "state.schedule"}
+
+
+class Finding(NamedTuple):
+    """A nondeterministic call, with the message for the application's author."""
+
+    site: CallSite
+    message: str
+
+
+class Detector:
+    """Records the nondeterministic calls of one state machine. Only one thread at a time may use it.
+
+    It detects nothing while another profile hook is set, because a profiler's hook cannot be restored from Python.
+
+    Args:
+        calls_max: How many function calls of each command are examined. The rest of the command runs at full speed.
+    """
+
+    def __init__(self, machine: StateMachine, calls_max: int = sys.maxsize) -> None:
+        self._words = _SERVICE_WORDS if hooks_of(machine).is_service else _PLAIN_WORDS
+        self.is_enabled = not type(machine).__module__.startswith("replog.")
+        """Whether commands are watched. replog's own state machines need not be."""
+        self._calls_max = self._calls_left = calls_max
+        self._findings: dict[tuple[str, int, str], Finding] = {}
+        self._step: Command | Migration | None = None
+        self._unseeded: set[int] = set()
+        """The ids of the generators that the running command has created or reseeded without a seed."""
+
+    def take(self) -> list[Finding]:
+        """Return the findings since the last call, one for each line and function."""
+        found, self._findings = self._findings, {}
+        return list(found.values())
+
+    def watching(self, function: Callable[[Any, _Step], _Result]) -> Callable[[StagedState, _Step], _Result]:
+        """Wrap ``apply`` or ``migrate_step``. The function keeps exactly the stack that it had without the wrapper."""
+
+        def watched(state: StagedState, step: _Step) -> _Result:
+            limit = get_limit()
+            set_limit(limit + 1)  # for this frame
+            try:
+                if sys.getprofile() is None:
+                    self._step, self._calls_left = step, self._calls_max
+                    self._unseeded.clear()
+                    try:
+                        sys.setprofile(self._on_event)
+                        result = function(state, step)
+                    except RecursionError:
+                        pass
+                    except Exception:
+                        if sys.getprofile() is not None or self._calls_left <= 0:
+                            raise
+                    else:
+                        if sys.getprofile() is not None or self._calls_left <= 0:
+                            return result
+                    finally:
+                        sys.setprofile(None)
+                    set_limit(limit + 1)  # the stack has overflowed, perhaps because the command lowered the limit
+                    state.discard_writes()
+                return function(state, step)
+            finally:
+                if get_limit() == limit + 1:
+                    set_limit(limit)
+
+        return watched if self.is_enabled else function
+
+    def _on_event(self, frame: FrameType, event: str, argument: Any) -> None:
+        """Handle an event of the profile hook. This runs twice for each function call, so it must be short."""
+        if event == "c_call":
+            if argument.__name__ in _C_NAMES:
+                self._on_built_in(frame, argument)
+        elif event == "return":
+            if frame.f_code.co_qualname in _PYTHON_NAMES:
+                self._on_python_function(frame, argument)
+        else:
+            self._calls_left -= 1
+            if not self._calls_left:
+                sys.setprofile(None)
+
+    def _on_built_in(self, caller: FrameType, function: BuiltinFunctionType) -> None:
+        bound = function.__self__
+        if issubclass(type(bound), random.Random):
+            if function.__name__ in _SEEDING:  # ``Random.seed(a)`` calls it
+                is_seeded = function.__name__ == "setstate" or caller.f_locals.get("a", 0) is not None
+                (self._unseeded.discard if is_seeded else self._unseeded.add)(id(bound))
+            if bound is not _SHARED_GENERATOR and id(bound) not in self._unseeded:
+                return
+        self._record(caller, built_in_source(function, caller))
+
+    def _on_python_function(self, frame: FrameType, result: object) -> None:
+        name, module = frame.f_code.co_qualname, frame.f_globals.get("__name__")
+        if name not in MODEL_CONSTRUCTORS:
+            home, source = PYTHON_FUNCTIONS[name]
+            self._record(frame, source if module == home else None)
+        elif module == "pydantic.main":
+            model = frame.f_locals.get("self") if name.endswith("__init__") else result
+            self._record(frame, default_factory_source(model, frame))
+
+    def _record(self, innermost: FrameType, source: Source | None) -> None:
+        if source is None:
+            return
+        if source.name.startswith("file.") and any(one.site.kind >= Kind.FILE for one in self._findings.values()):
+            return  # the call that opened the file has been reported
+        stack: list[FrameType] = []
+        frame: FrameType | None = innermost
+        while frame is not None and frame.f_globals is not globals():  # up to ``watched``
+            stack.append(frame)
+            frame = frame.f_back
+        if (site := call_site(stack, source)) is not None:
+            key = site.path, site.line, site.action.partition(",")[0]
+            if key not in self._findings or self._findings[key].site.kind < site.kind:
+                self._findings[key] = Finding(site, self._message(site))
+
+    def _message(self, site: CallSite) -> str:
+        if not isinstance(self._step, Command):
+            return f"{site.place} {site.action} in a migration; use a constant, or compute it from the stored data"
+        where = "a command" if self._step.session else "a timer"
+        return f"{site.place} {site.action} in {where}; {_ADVICE[site.kind].format_map(self._words)}"

@@ -6,13 +6,14 @@ them exits. If this process is killed, the kernel kills them too.
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import signal as signals
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -89,6 +90,21 @@ async def local_cluster(
         Unavailable: The replicas did not start in time, or one exited. The message ends with their last log lines.
         RuntimeError: The caller is itself a replica of a local cluster, so clusters would start recursively.
     """
+    async with spawned_cluster(replicas, state_machine, data_dir, base_port, settings, tls) as cluster:
+        await cluster.wait_until_serving()
+        yield cluster
+
+
+@asynccontextmanager
+async def spawned_cluster(
+    replicas: int,
+    state_machine: str,
+    data_dir: str | Path | None,
+    base_port: int | None,
+    settings: Mapping[str, object],
+    tls: bool,
+) -> AsyncIterator[LocalCluster]:
+    """Start replica processes like ``local_cluster``, but leave it to the caller to wait for them."""
     if _INSIDE in os.environ:
         raise RuntimeError(
             "a replica tried to start another cluster, because importing the state machine's module calls "
@@ -115,8 +131,20 @@ async def local_cluster(
         cluster._format()
         for name in cluster.nodes:
             cluster._spawn(name)
-        await cluster.wait_until_serving()
         yield cluster
+
+
+async def wait_while_starting(cluster: LocalCluster) -> None:
+    """Wait without a time limit until every node answers, and then some seconds for a leader, which may not come.
+
+    Raises:
+        Unavailable: A node exited.
+    """
+    await cluster._wait_until_answering(*cluster.nodes, timeout_s=math.inf)
+    with suppress(Unavailable):
+        await cluster.leader()
+    for name in cluster.nodes:
+        cluster._check_alive(name)
 
 
 class LocalCluster:
@@ -413,7 +441,7 @@ class LocalCluster:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=log_file,
-                env=_environment(),
+                env=replica_environment(),
                 start_new_session=True,
             )
 
@@ -442,7 +470,7 @@ def _check(replicas: object, state_machine: object, base_port: object, settings:
     toml(settings)
 
 
-def _environment() -> dict[str, str]:
+def replica_environment() -> dict[str, str]:
     """Return a replica's environment, without the variables that would give all replicas one directory or address."""
     own = {variable for variable, key in environment_variables().items() if "." not in key}
     kept = {name: value for name, value in os.environ.items() if name not in own}

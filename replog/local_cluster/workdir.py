@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import stat
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.ports import free_ports, held, is_free
-from replog.storage.datadir.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, read_identity
+from replog.storage.datadir.layout import IDENTITY_FILE, LOCK_FILE, REJOIN_FILE, DirectoryLock, read_identity
 from replog.text_file_decoding import TextError, read_text
 from replog.wire.addresses import split_address
 
@@ -154,6 +156,20 @@ def check_folder(folder: Path, replicas: int) -> None:
     links = [name for name in names if (folder / name).is_symlink()]
     if links:
         raise ConfigError(f"{folder / links[0]} is a symbolic link; remove it, or choose another directory.")
+
+
+def set_aside(folder: Path) -> Path:
+    """Move the files of the stopped cluster in ``folder`` to a new subdirectory, and return that. Other files stay."""
+    lock = DirectoryLock(folder)
+    try:
+        target = next(path for number in count(1) if not os.path.lexists(path := folder / f"previous-{number}"))
+        target.mkdir()
+        for path in list(folder.iterdir()):
+            if path.name == CLUSTER_ID_FILE or re.fullmatch(r"n\d+(\.toml|\.log)?", path.name):
+                path.rename(target / path.name)
+        return target
+    finally:
+        lock.release()
 
 
 def log_tails(folder: Path, names: Iterable[str]) -> str:

@@ -7,8 +7,11 @@ while the cluster serves clients, and ``replog member`` works as on any cluster.
 
 from __future__ import annotations
 
+import math
 import os
 import signal
+from collections.abc import AsyncIterable
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -26,18 +29,25 @@ from replog.net.tls.credentials import FOLDER_VARIABLE
 from replog.wire.addresses import PORT_MAX
 
 from .dev_gateway import DevGateway, gateway_obstacle
+from .serve import DEV_NODE_VARIABLE
 
 if TYPE_CHECKING:
-    from rich.console import Group
+    from rich.console import Console, Group
 
     from replog.client.admin.cluster_report import ClusterReport
+    from replog.client.admin.upgrade import UpgradeStatus
     from replog.local_cluster import LocalCluster
+
+    from .dev_reload import Reloader
 
 REPLICAS_MAX = 9
 LOOK_INTERVAL_S = 0.5
 POLL_TIMEOUT_S = 1.0
 RESTART_AFTER_S = 5.0
 RATE_WINDOW_POLLS = 4
+SLOW_START_S = 20.0
+"""After this long, the command says that the nodes are still starting."""
+ACTIVATION_TIMEOUT_S = 30.0
 _AGAIN = f"it restarts after {RESTART_AFTER_S:.0f} s"
 
 _KEYS_HELP = "+ add a replica   - remove one   k kill the leader"
@@ -63,13 +73,15 @@ def dev(
     state_machine: Annotated[str, Parameter(metavar="MODULE:CLASS", show_default=False)] = "",
     tls: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     no_gateway: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
+    reload: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     json: AsJson = False,
 ) -> None:
     """Run a local development cluster with a live status view, until Ctrl-C.
 
     Press + to add a replica, - to remove one, and k to kill the leader. The keys can also come through a pipe. If the
-    state machine's apply or query raises an exception, the traceback is printed. With --json, one object is printed per
-    line whenever the cluster changes.
+    state machine's apply or query raises an exception, the traceback is printed. So is a warning about a command that
+    is slow or makes a nondeterministic call. If the code has a newer version than the data, press a to activate it.
+    With --json, one object is printed per line whenever the cluster changes.
 
     For a typed service, the HTTP gateway also runs if the extra `web` is installed, except with --tls. It listens on
     127.0.0.1:7100, or on a free port if that is taken or --base-port is changed.
@@ -84,6 +96,8 @@ def dev(
             shop.
         tls: Use mutual TLS with generated certificates, and print the variable that other commands need.
         no_gateway: Do not start the HTTP gateway.
+        reload: Restart the replicas when the state machine's source changes, and keep the data. Press e to start again
+            with empty data.
     """
     import trio
 
@@ -103,7 +117,12 @@ def dev(
             f"between 1 and {PORT_MAX}."
         )
     obstacle = "--no-gateway is given" if no_gateway else gateway_obstacle(machine, is_secured=tls)
-    trio.run(_dev, _Plan(replicas, base_port, folder, state_machine, tls, obstacle, isinstance(machine, Service)), json)
+    plan = _Plan(replicas, base_port, folder, state_machine, tls, obstacle, isinstance(machine, Service), reload)
+    os.environ[DEV_NODE_VARIABLE] = "1"
+    try:
+        trio.run(_dev, plan, json)
+    finally:
+        del os.environ[DEV_NODE_VARIABLE]
 
 
 @attrs.frozen
@@ -118,33 +137,113 @@ class _Plan:
     gateway_obstacle: str = ""
     """Why no gateway is started, or ""."""
     is_service: bool = False
+    is_reloading: bool = False
 
 
 async def _dev(plan: _Plan, is_json: bool) -> None:
     import trio
 
     from replog.cli_kit.signals import stopped_by_signals
-    from replog.local_cluster import local_cluster
+    from replog.local_cluster.cleanup import CleanupStack
+    from replog.storage.datadir.layout import DirectoryLock
 
-    tracebacks = TracebackReader(plan.data_dir)
     with stopped_by_signals():
-        async with trio.open_nursery() as nursery:
-            if not is_json:
-                note(f"starting {plan.replicas} {'replica' if plan.replicas == 1 else 'replicas'} ...")
-            async with local_cluster(
-                replicas=plan.replicas,
-                state_machine=plan.state_machine,
-                data_dir=plan.data_dir,
-                base_port=plan.base_port,
-                tls=plan.is_secured,
-                settings={"admin": {"address": "127.0.0.1:0"}},
-            ) as cluster:
+        async with CleanupStack() as cleanup, trio.open_nursery() as nursery:
+            folder = plan.data_dir
+            if folder is None and plan.is_reloading:  # the data must outlast each run of the cluster
+                temporary = Path(cleanup.temporary_folder())
+                cleanup.callback(DirectoryLock(temporary).release)  # or another cluster would delete it as abandoned
+                folder = temporary / "cluster"
+            session = _Session(plan, folder, is_json=is_json)
+            nursery.start_soon(session.read_keys)
+            await session.run()
+
+
+class _Session:
+    """Runs the cluster in ``folder`` with its gateway and its view: once, or with ``--reload`` after each change."""
+
+    def __init__(self, plan: _Plan, folder: Path | None, *, is_json: bool) -> None:
+        import trio
+
+        from .dev_reload import Reloader
+
+        self._plan, self._folder, self._is_json = plan, folder, is_json
+        self._gateway = DevGateway(plan.gateway_obstacle)
+        self._reloader = Reloader(plan.state_machine, folder, self._say) if plan.is_reloading and folder else None
+        self._pressed, self._keys = trio.open_memory_channel[str](math.inf)
+        self._has_spawned = False
+        self._console = stdout_console()
+        """The console of the live view. The view would overwrite what another console prints."""
+
+    async def run(self) -> None:
+        await (self._reloader.run(self._run_cluster) if self._reloader else self._run_cluster())
+
+    async def read_keys(self) -> None:
+        from replog.cli.support.keyboard import typed_keys
+
+        async for key in typed_keys():
+            if key == "e" and self._reloader:
+                self._reloader.request_empty_data()
+            else:
+                self._pressed.send_nowait(key)
+
+    def _say(self, text: str) -> None:
+        for line in text.splitlines():
+            if self._is_json:
+                note(line)
+            else:
+                _print_above(self._console, line, "yellow")
+
+    async def _run_cluster(self) -> None:
+        import trio
+
+        from replog.local_cluster.cluster import spawned_cluster
+
+        plan, tracebacks = self._plan, TracebackReader(self._folder)
+        if not self._is_json:
+            note(f"starting {plan.replicas} {'replica' if plan.replicas == 1 else 'replicas'} ...")
+        settings = {"admin": {"address": "127.0.0.1:0"}}
+        spawned = spawned_cluster(
+            plan.replicas, plan.state_machine, self._folder, plan.base_port, settings, plan.is_secured
+        )
+        async with AsyncExitStack() as stack:
+            cluster = None
+            try:
+                cluster = await stack.enter_async_context(spawned)
+                self._has_spawned = True
+                await _wait_for_start(cluster)
+            except ReplogError as error:
+                if self._reloader is None or not self._has_spawned:  # an option is wrong, which no edit corrects
+                    raise
+                self._say(f"the replicas cannot start: {(cluster and _first_failure(cluster)) or error}")
+                self._say("waiting for the next change; press e to start again with empty data")
+                return
+            async with trio.open_nursery() as nursery:
                 keeper = _Keeper(cluster)
                 nursery.start_soon(keeper.run)
-                nursery.start_soon(keeper.obey)
-                gateway = DevGateway(plan.gateway_obstacle)
-                await nursery.start(gateway.run, cluster.endpoints, plan.base_port == _BASE_PORT)
-                await _show(_Screen(plan, cluster, keeper, tracebacks, gateway), is_json=is_json)
+                nursery.start_soon(keeper.obey, self._keys)
+                await nursery.start(self._gateway.run, cluster.endpoints, plan.base_port == _BASE_PORT)
+                screen = _Screen(plan, cluster, keeper, tracebacks, self._gateway, self._reloader)
+                await _show(screen, self._console, is_json=self._is_json)
+
+
+async def _wait_for_start(cluster: LocalCluster) -> None:
+    """Wait for as long as the nodes are starting, and say so if that is long. Raise ``Unavailable`` if one exits."""
+    import trio
+
+    from replog.local_cluster.cluster import wait_while_starting
+
+    with trio.move_on_after(SLOW_START_S):
+        await wait_while_starting(cluster)
+        return
+    note(f"the replicas are still starting; their logs are in {cluster.folder}")
+    await wait_while_starting(cluster)
+
+
+def _first_failure(cluster: LocalCluster) -> str:
+    """Return the reason that an exited node has logged, or ""."""
+    reasons = (last_failure(cluster.log_path(name)) for name in cluster.nodes if name not in cluster.pids)
+    return next(filter(None, reasons), "")
 
 
 class _Keeper:
@@ -160,6 +259,9 @@ class _Keeper:
         self._given_up: set[str] = set()
         self._action_status = ""
         """The progress message of the current key action, or the error of the last one."""
+        self._offered_version = 0
+        """The version of the state machine that the key ``a`` activates, or 0."""
+        self._offer = ""
 
     def remarks(self) -> list[str]:
         """Return status lines about stopped replicas and about the action that a key press started, if any."""
@@ -167,7 +269,7 @@ class _Keeper:
             f"{name} {self._describe_exit(name)}; its log: {self._cluster.log_path(name)}"
             for name in {*self._ended_at_s, *self._given_up}
         )
-        return [*ended, *filter(None, [self._action_status])]
+        return [*ended, *filter(None, [self._action_status, self._offer])]
 
     def _describe_exit(self, name: str) -> str:
         code = self._cluster.exit_code(name)
@@ -202,8 +304,10 @@ class _Keeper:
     async def poll(self) -> ClusterReport:
         """Poll the cluster's status. Stop any replica that another command has removed, and delete its directory."""
         from replog.client.admin.status_poll import is_removed, survey
+        from replog.client.admin.upgrade import upgrade_status_of
 
         report = await survey(self._cluster.endpoints, timeout_s=POLL_TIMEOUT_S, tls=self._cluster.tls)
+        self._offered_version, self._offer = activation_offer(upgrade_status_of(report))
         membership = report.membership
         if membership.may_wipe_removed:
             for name in self._cluster.nodes:
@@ -216,12 +320,10 @@ class _Keeper:
         self._given_up.discard(name)
         await self._cluster.forget(name)
 
-    async def obey(self) -> None:
-        """Read key presses and run their actions, one at a time."""
-        from replog.cli.support.keyboard import typed_keys
-
-        actions = {"+": self._add, "-": self._remove, "k": self._kill}
-        async for key in typed_keys():
+    async def obey(self, keys: AsyncIterable[str]) -> None:
+        """Run the actions of key presses, one at a time."""
+        actions = {"+": self._add, "-": self._remove, "k": self._kill, "a": self._activate}
+        async for key in keys:
             if key in actions:
                 try:
                     await actions[key]()
@@ -246,6 +348,27 @@ class _Keeper:
 
     async def _kill(self) -> None:
         self._cluster.kill(await self._cluster.leader())
+
+    async def _activate(self) -> None:
+        from replog.client.admin.upgrade import request_upgrade
+
+        if version := self._offered_version:
+            self._action_status = f"activating version {version}"
+            cluster = self._cluster
+            await request_upgrade(cluster.endpoints, version, timeout_s=ACTIVATION_TIMEOUT_S, tls=cluster.tls)
+
+
+def activation_offer(status: UpgradeStatus | None) -> tuple[int, str]:
+    """Return the version of the state machine that waits for its activation and a line that offers it, or 0 and ""."""
+    if status is None:
+        return 0, ""
+    if status.migration_error:
+        version = status.activating_version or status.machine_version
+        return version, f"the migration to version {version} failed ({status.migration_error}); correct it and press a"
+    version = status.machine_version_available or 0
+    if version <= status.machine_version or status.activating_version or status.is_migrating:
+        return 0, ""
+    return version, f"version {version} is not active yet; press a, or run `replog upgrade activate {version}`"
 
 
 def how_it_ended(code: int) -> str:
@@ -297,10 +420,15 @@ class _Screen:
     keeper: _Keeper
     tracebacks: TracebackReader
     gateway: DevGateway
+    reloader: Reloader | None = None
     rate: float = 0.0
 
+    def remarks(self) -> list[str]:
+        """Return the status lines that need the user's attention."""
+        return [*self.keeper.remarks(), *filter(None, [self.reloader.remark if self.reloader else ""])]
+
     def new_tracebacks(self) -> list[str]:
-        """Return the lines of the tracebacks that the replicas have logged since the last call."""
+        """Return the lines of the tracebacks and warnings that the replicas have logged since the last call."""
         texts = self.tracebacks.read_new(self.cluster.log_path(name) for name in self.cluster.nodes)
         return [line for text in texts for line in (*text.splitlines(), "")]
 
@@ -346,7 +474,7 @@ class _Screen:
             "pids": dict(self.cluster.pids),
             "data_dir": folder,
             "folder": str(self.cluster.folder),
-            "remarks": self.keeper.remarks(),
+            "remarks": self.remarks(),
             **report_fields(report),
         }
 
@@ -361,7 +489,7 @@ class _Screen:
         lines: list[Any] = [render_cluster(report, width=width), ""]
         lines.append(Text("stop      Ctrl-C"))
         if can_be_steered():
-            lines.append(Text(f"keys      {_KEYS_HELP}"))
+            lines.append(Text(f"keys      {_KEYS_HELP}{'   e empty the data' if self.reloader else ''}"))
         lines.append(Text(f"commands  {self.rate:,.0f} a second"))
         lines += [Text(f"note      {remark}", style="yellow") for remark in remarks]
         lines += [Text.assemble(f"{label:10}", (url, "cyan"), text) for label, url, text in self.addresses(report)]
@@ -373,32 +501,43 @@ class _Screen:
         return Group(*lines)
 
 
-async def _show(screen: _Screen, *, is_json: bool) -> None:
+async def _show(screen: _Screen, console: Console, *, is_json: bool) -> None:
     """Poll the cluster forever, and display it as JSON, as a live view, or as plain lines if stdout is a pipe."""
     if is_json:
         await _show_json(screen)
-    elif stdout_console().is_terminal:
-        await _show_live(screen)
+    elif console.is_terminal:
+        await _show_live(screen, console)
     else:
         await _show_lines(screen)
 
 
-async def _show_live(screen: _Screen) -> None:
-    import trio
-    from rich.live import Live
+def _print_above(console: Console, line: str, style: str) -> None:
+    """Print a line that stays in the scrollback, above the live view if there is one."""
     from rich.text import Text
 
-    console, rate = stdout_console(), _Rate()
+    if console.is_terminal:
+        console.print(Text(shown(line), style=style), soft_wrap=True)
+    else:
+        print_line(line)
+
+
+async def _show_live(screen: _Screen, console: Console) -> None:
+    import trio
+    from rich.live import Live
+
+    rate = _Rate()
     for line in screen.exports():
         print_text((line, "cyan"))
-    with Live(console=console, auto_refresh=False, vertical_overflow="crop") as live:
+    with Live(
+        console=console, auto_refresh=False, vertical_overflow="crop", transient=screen.plan.is_reloading
+    ) as live:
         while True:
             report = await screen.keeper.poll()
             now_s = trio.current_time()
             screen.rate = rate.add(now_s, report)
-            if lines := screen.new_tracebacks():  # above the live view, where they stay in the scrollback
-                console.print(Text("\n".join(map(shown, lines)), style="red"), soft_wrap=True)
-            live.update(screen.picture(report, screen.keeper.remarks(), console.width), refresh=True)
+            for line in screen.new_tracebacks():
+                _print_above(console, line, "red")
+            live.update(screen.picture(report, screen.remarks(), console.width), refresh=True)
             await trio.sleep(LOOK_INTERVAL_S)
 
 
@@ -417,7 +556,7 @@ async def _show_lines(screen: _Screen) -> None:
     printed: list[str] = []
     while True:
         report = await screen.keeper.poll()
-        lines = [verdict_line(report).plain, *(f"note       {one}" for one in screen.keeper.remarks())]
+        lines = [verdict_line(report).plain, *(f"note       {one}" for one in screen.remarks())]
         if lines != printed:
             printed = lines
             for line in lines:
@@ -433,7 +572,7 @@ async def _show_json(screen: _Screen) -> None:
     printed: object = None
     while True:
         report = await screen.keeper.poll()
-        change = (report.verdict, report.leader, report.membership, dict(screen.cluster.pids), screen.keeper.remarks())
+        change = (report.verdict, report.leader, report.membership, dict(screen.cluster.pids), screen.remarks())
         if change != printed:
             printed = change
             print_json(screen.fields(report), is_line=True)

@@ -32,6 +32,8 @@ class DevGateway:
     def __init__(self, obstacle: str) -> None:
         self._obstacle = obstacle
         self.url: str | None = None
+        self._port = 0
+        """The port of the last run, which the next one keeps."""
 
     @property
     def text(self) -> str:
@@ -47,9 +49,10 @@ class DevGateway:
             self._obstacle = f"cannot import {error.name}; run: pip install 'replog[web]'"
         except Exception as error:
             self._obstacle = f"it failed with {error!r}"
-        if self.url is None:
+        finally:
+            has_started, self.url = self.url is not None, None
+        if not has_started:
             task_status.started()
-        self.url = None
 
     async def _serve(
         self, endpoints: Sequence[str], wants_usual_port: bool, task_status: trio.TaskStatus[None]
@@ -58,10 +61,10 @@ class DevGateway:
 
         app = Gateway(endpoints, authenticate=local_caller)
         try:  # any other fixed port could be one that another development cluster needs
-            listener = server.listening_socket(("127.0.0.1", GATEWAY_PORT if wants_usual_port else 0))
+            listener = server.listening_socket(("127.0.0.1", GATEWAY_PORT if wants_usual_port else self._port))
         except OSError:
             listener = server.listening_socket(("127.0.0.1", 0))
         with listener:
-            self.url = server.url_of(listener)
+            self.url, self._port = server.url_of(listener), listener.getsockname()[1]
             task_status.started()
             await server.serve(app, listener)

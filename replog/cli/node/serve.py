@@ -7,6 +7,7 @@ a terminal, SIGHUP reloads the TLS certificates.
 
 from __future__ import annotations
 
+import os
 import sys
 from contextlib import closing, suppress
 from functools import partial
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from replog.state_machine import StateMachine
 
 RECORD_BYTES_MAX = 64 * 2**20
+DEV_NODE_VARIABLE = "_REPLOG_DEV_NODE"
+"""``replog dev`` sets this environment variable for its nodes."""
 
 
 def serve(
@@ -85,6 +88,10 @@ def serve(
         raise ConfigError("--record-contents requires --record FILE; give both.")
     recorder = _recorder(record, record_bytes_max, is_with_contents=record_contents)
     machine = configured_machine(config, settings.state_machine)
+    if DEV_NODE_VARIABLE in os.environ:
+        from .dev_node import watch_commands
+
+        watch_commands(machine)
     is_log_json = configure_logging(log_level, log_format, **_facts(settings))
     sys.setswitchinterval(settings.node.switch_interval_s)
     run_until_signal(settings, machine, recorder, is_log_json=is_log_json)

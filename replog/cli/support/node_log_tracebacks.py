@@ -1,4 +1,4 @@
-"""Reads the state machine's tracebacks from the log files of a local cluster, for ``replog dev`` to print."""
+"""Reads the state machine's tracebacks and warnings from the log files of a local cluster, for ``replog dev``."""
 
 from __future__ import annotations
 
@@ -16,18 +16,41 @@ class TracebackReader:
     """Follows the log files in a directory, skipping what they already contain when the reader is created."""
 
     def __init__(self, folder: Path | None) -> None:
+        linecache.checkcache()  # the source may have changed since an earlier reader quoted it
         self._offsets = {path.name: path.lstat().st_size for path in folder.glob("*.log")} if folder else {}
+        self._warned: set[object] = set()
 
     def read_new(self, paths: Iterable[Path]) -> Iterator[str]:
-        """Yield a text for each ``apply_failed`` or ``query_failed`` event that was logged since the last call."""
+        """Yield a text for each failure that was logged since the last call, and for each warning that is new."""
         for path in paths:
             for line in self._new_lines(path):
                 try:
                     event = json.loads(line)
                 except ValueError:
                     continue  # the state machine may print to the same file
-                if isinstance(event, dict) and event.get("event") in ("apply_failed", "query_failed"):
-                    yield _describe(event)
+                match event:
+                    case {"event": "apply_failed" | "query_failed"}:
+                        yield _describe(event)
+                    case {
+                        "event": "nondeterminism_detected",
+                        "reason": str(reason),
+                        "file": str(file),
+                        "line": int(number),
+                    }:
+                        source = linecache.getline(file, number).strip()
+                        yield from self._once(reason, f"NondeterminismWarning: {reason}\n    {source}")
+                    case {"event": "command_took_long", "method": str(method), "seconds": seconds}:
+                        yield from self._once(
+                            method,
+                            f"slow command: {method} took {seconds} s. A node sends no heartbeats meanwhile, so this "
+                            "can cause an election; split the work into several commands",
+                        )
+
+    def _once(self, subject: str, text: str) -> Iterator[str]:
+        """Yield a warning, unless another node has logged the same."""
+        if subject not in self._warned:
+            self._warned.add(subject)
+            yield text
 
     def _new_lines(self, path: Path) -> list[bytes]:
         offset = self._offsets.get(path.name, 0)

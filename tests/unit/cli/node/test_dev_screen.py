@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, ClassVar
 
-from replog.cli.node.dev import _Plan, _Screen
+import trio
+
+from replog import LocalCluster, NodeId
+from replog.cli.node.dev import _Plan, _Screen, _wait_for_start
 from replog.cli.node.dev_gateway import DevGateway
 
 REPORT: Any = SimpleNamespace(members=[SimpleNamespace(admin_address="127.0.0.1:9")])
@@ -28,3 +32,18 @@ def test_a_plain_state_machine_gets_neither() -> None:
     screen = screen_of(DevGateway("it is not a service"), is_service=False)
     assert [label for label, _, _ in screen.addresses(REPORT)] == ["page", "gateway"]
     assert "replog call" not in screen.hints()
+
+
+async def test_the_start_has_no_time_limit(tmp_path: Path, autojump_clock: object) -> None:
+    class Slow(LocalCluster):
+        pids: ClassVar[dict[str, int]] = {"n1": 1}
+
+        async def _role(self, name: str) -> str:
+            await trio.sleep(1)
+            return "leader" if trio.current_time() > 600 else ""
+
+        def _check_alive(self, name: str) -> None:
+            pass
+
+    await _wait_for_start(Slow(tmp_path, {NodeId(1): "127.0.0.1:1"}, "app:App", {}))
+    assert trio.current_time() > 600

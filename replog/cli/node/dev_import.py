@@ -1,0 +1,74 @@
+"""Imports a state machine in a new process, to tell ``replog dev --reload`` whether it loads and which files it uses.
+
+``python -m replog.cli.node.dev_import MODULE:CLASS`` is that process. It prints an ``ImportResult`` as JSON.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import traceback
+from contextlib import closing, suppress
+
+import msgspec
+
+from replog.apply.deploys.loaded_code.files import FileReader
+from replog.apply.deploys.loaded_code.survey import Survey
+from replog.cli.support.machine_loader import load_machine
+from replog.determinism.call_sites import is_application_file
+from replog.errors import ConfigError
+
+
+class ImportResult(msgspec.Struct, frozen=True):
+    """The source files of a state machine, as far as they are known, and why it cannot be loaded, or ""."""
+
+    files: list[str]
+    problem: str = ""
+
+
+async def try_import(state_machine: str) -> ImportResult:
+    """Load the current source of ``module:Class`` in a new process. Cancellation ends the process."""
+    import trio
+
+    from replog.local_cluster.cluster import replica_environment
+
+    done = await trio.run_process(
+        [sys.executable, "-P", "-m", __name__, state_machine],
+        stdin=subprocess.DEVNULL,
+        capture_stdout=True,
+        stderr=subprocess.DEVNULL,
+        env=replica_environment(),
+        check=False,
+    )
+    try:
+        return msgspec.json.decode(done.stdout, type=ImportResult)
+    except msgspec.DecodeError:
+        return ImportResult([], f"importing {state_machine} ended the process with exit code {done.returncode}.")
+
+
+def _load(state_machine: str) -> ImportResult:
+    files: list[object] = []
+    problem = ""
+    try:
+        load_machine(state_machine)
+    except ConfigError as error:
+        problem, cause = str(error), error.__cause__ or error
+        files += [frame.f_code.co_filename for frame, _ in traceback.walk_tb(cause.__traceback__)]
+        files.append(cause.filename if isinstance(cause, SyntaxError) else None)
+    files += [vars(module).get("__file__") for module in list(sys.modules.values()) if hasattr(module, "__dict__")]
+    files = [file for file in files if isinstance(file, str) and is_application_file(file)]
+    with suppress(Exception), closing(FileReader()) as reader:  # it adds the modules that only a command imports
+        files += [file.path for file in Survey([state_machine.partition(":")[0]], reader).all_files() if file.is_own]
+    return ImportResult(sorted({os.path.abspath(str(file)) for file in files}), problem)
+
+
+def _main() -> None:
+    with os.fdopen(os.dup(1), "wb") as answer:
+        os.dup2(2, 1)  # the module may print
+        answer.write(msgspec.json.encode(_load(sys.argv[1])))
+    os._exit(0)  # the module may have started a thread
+
+
+if __name__ == "__main__":
+    _main()

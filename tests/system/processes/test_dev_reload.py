@@ -1,0 +1,96 @@
+"""``replog dev --reload`` follows a developer through an editing session, and prints its nodes' warnings."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import replog.blocking
+from replog.ports import free_ports
+from tests.polling import wait_until
+
+pytestmark = pytest.mark.processes
+
+APP = """\
+import os, time
+import replog
+
+class App(replog.Service{version}):
+    totals = replog.Table[str, {row}]()
+
+    @replog.command
+    def add(self) -> int:
+        from rules import STEP
+        self.totals["a"] = {row}(int(self.totals.get("a", 0)) + STEP)
+        return int(self.totals["a"])
+
+    @replog.command
+    def nap(self) -> None:
+        time.sleep(0.2)
+"""
+
+
+def test_an_editing_session(tmp_path: Path) -> None:
+    app, rules, screen = tmp_path / "app.py", tmp_path / "rules.py", tmp_path / "screen"
+    app.write_text(APP.format(version="", row="int"))
+    rules.write_text("STEP = 1")
+    position = 0
+
+    def expect(*texts: str) -> None:
+        nonlocal position
+        for text in texts:
+            wait_until(lambda: text in screen.read_text()[position:], f"{screen} shows {text!r}")  # noqa: B023
+            position = screen.read_text().index(text, position) + len(text)
+
+    def call(method: str) -> object:
+        done = subprocess.run([*command, "call", method, "--endpoints", endpoint], capture_output=True, check=True)
+        return json.loads(done.stdout or "null")
+
+    def press(key: bytes) -> None:
+        assert process.stdin is not None
+        process.stdin.write(key)
+        process.stdin.flush()
+
+    (port,) = free_ports(1)
+    command, endpoint = [sys.executable, "-m", "replog"], f"127.0.0.1:{port}"
+    options = ["--state-machine", "app:App", "--replicas", "1", "--base-port", str(port), "--no-gateway", "--reload"]
+    with (
+        screen.open("w") as out,
+        subprocess.Popen(
+            [*command, "dev", *options], cwd=tmp_path, stdin=subprocess.PIPE, stdout=out, stderr=out
+        ) as process,
+    ):
+        try:
+            expect("HEALTHY")
+            call("nap")
+            expect("NondeterminismWarning: app.py:15 calls time.sleep() in a command", "slow command: nap took")
+            assert call("add") == 1
+
+            rules.write_text("STEP = 5")  # only a command imports it
+            expect("rules.py changed", "starting", "HEALTHY")
+            assert call("add") == 6
+
+            app.write_text("class App(")
+            expect("syntax error", "waiting for the next change")
+            app.write_text(APP.format(version="", row="str"))
+            expect("cannot start", "totals", "press e")
+
+            app.write_text(APP.format(version=", version=2", row="int"))
+            expect("version 2 is not active yet")
+            press(b"a")
+            with replog.blocking.connect([endpoint]) as client:
+                wait_until(lambda: client.upgrade_status().machine_version == 2, "version 2 is active")
+            assert call("add") == 11
+
+            press(b"e")
+            expect("previous-1", "HEALTHY")
+            assert call("add") == 5
+            process.send_signal(signal.SIGTERM)
+            assert process.wait(60) == 0
+        finally:
+            process.kill()

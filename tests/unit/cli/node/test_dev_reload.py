@@ -1,0 +1,68 @@
+"""The parts of ``replog dev --reload`` and of its nodes' checks that need no process."""
+
+from __future__ import annotations
+
+import os
+import py_compile
+from pathlib import Path
+
+from replog import Command, State, StateMachine, StateView
+from replog.cli.node.dev_node import watch_commands
+from replog.cli.node.dev_reload import SourceFiles
+from replog.local_cluster.workdir import set_aside
+from tests.unit.determinism.test_detector import Unwatched, python_depth
+
+
+def test_a_replaced_or_deleted_file_is_a_change_and_its_neighbours_are_not(tmp_path: Path) -> None:
+    app, sources = tmp_path / "app.py", SourceFiles()
+    app.write_text("A = 1")
+    sources.watch([str(app)], is_complete=True)
+    for name in ("test_app.py", ".app.py.swp", "n1.log", "new"):
+        (tmp_path / name).write_text("A = 2")
+    assert sources.take_changes() == []
+    (tmp_path / "new").replace(app)
+    assert (sources.take_changes(), sources.take_changes()) == ([str(app)], [])
+    app.unlink()
+    assert sources.take_changes() == [str(app)]
+
+
+def test_an_edit_that_keeps_size_and_time_leaves_no_stale_bytecode(tmp_path: Path) -> None:
+    app, new, sources = tmp_path / "app.py", tmp_path / "new", SourceFiles()
+    app.write_text("A = 1")
+    bytecode = Path(py_compile.compile(str(app)))
+    sources.watch([str(app)], is_complete=True)
+    new.write_text("A = 2")
+    os.utime(new, ns=(0, app.stat().st_mtime_ns))
+    new.replace(app)
+    assert (sources.take_changes(), bytecode.exists()) == ([str(app)], False)
+
+
+def test_after_a_failed_import_a_new_module_is_a_change(tmp_path: Path) -> None:
+    sources = SourceFiles()
+    sources.watch([str(tmp_path / "app.py")], is_complete=True)
+    sources.watch([], is_complete=False)
+    (tmp_path / "missing.py").touch()
+    assert sources.take_changes() == [str(tmp_path / "missing.py")]
+
+
+def test_emptying_keeps_the_old_data_and_touches_no_other_file(tmp_path: Path) -> None:
+    (tmp_path / "notes.txt").touch()
+    for number in (1, 2):
+        (tmp_path / "n1").mkdir()
+        (tmp_path / "n1.toml").touch()
+        assert set_aside(tmp_path) == tmp_path / f"previous-{number}"
+        assert sorted(os.listdir(tmp_path / f"previous-{number}")) == ["n1", "n1.toml"]
+    assert (tmp_path / "notes.txt").exists()
+
+
+class Deep(StateMachine):
+    def apply(self, state: State, command: Command) -> bytes:
+        return b"%d" % python_depth()
+
+    def query(self, view: StateView, request: bytes) -> bytes:
+        return b""
+
+
+def test_a_command_has_the_same_stack_as_on_any_other_node() -> None:
+    watch_commands(watched := Deep())
+    assert Unwatched(watched).submit(b"").reply == Unwatched(Deep()).submit(b"").reply

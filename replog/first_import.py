@@ -11,8 +11,11 @@ import time
 
 
 def _running_modules() -> dict[str, object]:
+    try:
+        raise RuntimeError
+    except RuntimeError as error:  # ``inspect.currentframe`` takes too long to import
+        frame = error.__traceback__ and error.__traceback__.tb_frame
     running: dict[str, object] = {}
-    frame = sys._getframe(1).f_back  # ``inspect.currentframe`` takes too long to import
     while frame is not None:
         if frame.f_code.co_name == "<module>":
             running[frame.f_code.co_filename] = frame.f_code

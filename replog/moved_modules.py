@@ -61,5 +61,5 @@ def install(package_path: MutableSequence[str]) -> None:
     The importer becomes the last entry of that path. So it sees only imports from this package, and only those that
     match no file. An entry in ``sys.meta_path`` would see every failing import of the host program.
     """
-    sys.path_importer_cache[__file__] = _Importer  # type: ignore[assignment]
+    sys.path_importer_cache[__file__] = _Importer
     package_path.append(__file__)

@@ -47,7 +47,7 @@ def documented_imports(tree: Tree) -> tuple[str, ...]:
 
 
 def _describe(tree: Tree, *words: str) -> dict[str, dict[str, object]]:
-    return json.loads(tree.run(PROGRAMS / "describe.py", *words))
+    return json.loads(tree.run(PROGRAMS / "describe.py", *words, is_fresh=True))  # it examines imports
 
 
 @functools.cache

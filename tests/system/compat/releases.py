@@ -74,13 +74,16 @@ class Tree:
         command = [str(self.python), "-P", *map(str, arguments)]
         return subprocess.Popen(command, env=self._environment(), stdin=subprocess.DEVNULL, text=True, **options)
 
-    def run(self, *arguments: object, exit_codes: tuple[int, ...] = (0,), cwd: Path | None = None) -> str:
+    def run(
+        self, *arguments: object, exit_codes: tuple[int, ...] = (0,), cwd: Path | None = None, is_fresh: bool = False
+    ) -> str:
         """Run ``python ARGUMENTS``, check its exit code and return its standard output.
 
-        A program after ``-c`` gets a fresh interpreter. A module or script is forked from a server for this tree.
+        A module or script is forked from a server for this tree, unless ``is_fresh`` asks for a new interpreter. A
+        program after ``-c`` always gets one.
         """
         options = {"cwd": cwd, "env": self._environment()}
-        if arguments[0] == "-c":
+        if is_fresh or arguments[0] == "-c":
             command = [str(self.python), "-P", *map(str, arguments)]
             done = subprocess.run(command, input=b"", capture_output=True, timeout=COMMAND_TIMEOUT_S, **options)
         else:

@@ -93,8 +93,6 @@ def _serve() -> None:
         import_module(name)
     for name in _PACKAGES:
         _import_all(name)
-    # Importing the module ``replog.local_cluster`` hides the function of that name until its class is looked up.
-    getattr(sys.modules["replog"], "LocalCluster", None)
     gc.freeze()  # a child's collector would otherwise touch, and so copy, every page of the server
     gc.enable()
     for line in sys.stdin:

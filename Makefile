@@ -38,7 +38,7 @@ QUICK := $(addprefix tests/unit/,paxos wire apply client service recipes gateway
 quick: env  ## run the tests of the protocol, applier, client, services, recipes and gateway, for the edit loop
 	$(BIN)/python -m pytest -q -n 2 $(QUICK) -m "not long and not slow"
 
-TESTS := $(BIN)/python -m pytest -n 3 --dist loadgroup tests
+TESTS := $(BIN)/python -m pytest -n 3 tests
 unit: env  ## run all tests except the long ones, including real processes and power cuts
 	$(TESTS) -m "not long"
 
@@ -73,7 +73,7 @@ fuzz-decoders: env  ## feed ten million inputs to every decoder of untrusted byt
 	$(BIN)/python -m tests.verification.fuzz.decoders
 
 test: lint  ## run lint, the tests of every part except the slow ones, and a few seeds of each simulation
-	$(TESTS) -m "not long and not slow"
+	$(TESTS) --dist loadfile -m "not long and not slow"
 	$(BIN)/replog sim --seeds 0:40
 	$(BIN)/replog sim --seeds 0:10 $(SHOP)
 	$(BIN)/replog sim --seeds 0:2 $(RECIPES)
@@ -173,7 +173,7 @@ lowest: env  ## test the built wheel at the lowest allowed dependency versions; 
 	$(BIN)/python -m tests.repository.lowest
 
 compat: env  ## compare interfaces, open real data of every released commit, and roll releases and Pythons; needs the git history
-	$(BIN)/python -m pytest -n 3 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py --dist loadgroup
+	$(BIN)/python -m pytest -n 3 tests/system/compat/check_interface.py tests/system/compat/check_data.py tests/system/compat/check_upgrade.py tests/system/compat/check_shop_upgrade.py tests/system/compat/check_recipes_upgrade.py
 
 clean:  ## remove the environment, the site and the tools' caches
 	rm -rf .venv build .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage*

@@ -24,7 +24,7 @@ from tests.ports import reserved_ports
 from .imports import ROOT
 from .test_operate_pages import PAGES, blocks
 
-pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.timeout(900), pytest.mark.xdist_group("processes")]
+pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def section(page: str, heading: str) -> str:

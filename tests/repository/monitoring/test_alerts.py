@@ -209,7 +209,6 @@ def expected(minute: int, alerts: dict[str, int]) -> dict[str, object]:
 
 @needs_promtool
 @pytest.mark.processes
-@pytest.mark.xdist_group("processes")
 async def test_alerts_fire_when_the_leader_is_killed(tmp_path: Path) -> None:
     """What three real nodes say before, while and after the leader is dead, through the real rules."""
     settings = {"admin": {"address": "127.0.0.1:0"}}
@@ -236,7 +235,6 @@ async def test_alerts_fire_when_the_leader_is_killed(tmp_path: Path) -> None:
 @needs_promtool
 @pytest.mark.processes
 @pytest.mark.network_namespace
-@pytest.mark.xdist_group("processes")
 def test_alerts_fire_during_a_partition(tmp_path: Path, network: Network) -> None:
     """Nodes on machines of their own, which hear nobody for a while."""
 
@@ -267,7 +265,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @needs_promtool
 @pytest.mark.processes
-@pytest.mark.xdist_group("processes")
 async def test_alerts_fire_when_the_disk_is_full(tmp_path: Path, small_disk: Path) -> None:
     """Somebody else fills it, and leaves."""
     filler = small_disk / "filler"

@@ -28,7 +28,6 @@ def _can_isolate() -> bool:
 
 @pytest.mark.processes
 @pytest.mark.timeout(900)  # a person's first hour; on a machine that does something else besides, for long
-@pytest.mark.xdist_group("processes")
 @pytest.mark.parametrize("page", [*QUICK, *(pytest.param(page, marks=pytest.mark.long) for page in GUIDES)])
 def test_the_code_blocks_of_a_page_run_as_documented(page: str, tmp_path: Path) -> None:
     """From its first block to its last; what needs a package that is not here is compiled, and said."""

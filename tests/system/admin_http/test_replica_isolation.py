@@ -8,7 +8,7 @@ import trio
 from replog import ask_status, local_cluster
 from tests.system.processes.load import DEADLINE_S, STABLE_LEADER
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 SETTINGS = {**STABLE_LEADER, "admin": {"address": "127.0.0.1:0"}}
 GARBAGE = (b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 50, b"\xff" * 100_000, b"GET /" + b"x" * 9_000, b"")

@@ -28,7 +28,7 @@ from tests.unit.backup.sample_backups import CLUSTER
 from tests.unit.node.in_process_cluster import eventually
 from tests.unit.node.machines import Ledger
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 MACHINE = "tests.unit.node.machines:Ledger"
 FOUNDERS = (NodeId(1),)

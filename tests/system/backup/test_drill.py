@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.backup.drill import drill
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 async def test_the_drill_restores_the_exact_totals_of_a_slot(quick_path: Path) -> None:

@@ -19,7 +19,7 @@ from replog.ports import free_ports, is_free
 from tests.system.processes.load import CALLERS, DEADLINE_S, MACHINE, Load, check, load, settled, status_of
 from tests.unit.gateway.bank import Account, Bank, Overdrawn
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 FOUNDERS = (NodeId(1), NodeId(2), NodeId(3))
 

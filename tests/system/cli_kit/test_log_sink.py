@@ -51,7 +51,6 @@ def probe(file: Path, count: int) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.xdist_group("processes")
 @pytest.mark.parametrize(
     "where",
     [

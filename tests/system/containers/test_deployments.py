@@ -26,7 +26,6 @@ from .manifests import Container, admin_pod, compose_containers, health_command,
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.network_namespace,
-    pytest.mark.xdist_group("processes"),
     pytest.mark.timeout(1200),
 ]
 

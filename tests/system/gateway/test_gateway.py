@@ -33,7 +33,7 @@ from .servers import (
     running_gateways,
 )
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 @pytest.fixture(scope="module")

@@ -30,7 +30,7 @@ from tests.polling import DEADLINE_S, wait_until
 
 from .http_caller import HttpCaller
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("http gateway")]
+pytestmark = pytest.mark.processes
 Start = Callable[..., str]
 
 

@@ -25,7 +25,7 @@ from tests.polling import DEADLINE_S, wait_until
 
 from .http_caller import HttpCaller, gateway_process
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("http gateway")]
+pytestmark = pytest.mark.processes
 BANK = "tests.unit.gateway.bank:Bank"
 CALLERS = 8
 

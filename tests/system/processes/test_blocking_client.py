@@ -12,7 +12,7 @@ import pytest
 from replog.pytest_plugin import Cluster
 from replog.recipes import Store
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 def test_each_command_runs_at_most_once_and_in_order(replog_cluster: Callable[..., Cluster]) -> None:

@@ -22,7 +22,7 @@ from replog.wire.codec import Kind, decode_payload, encode_frame
 
 from .load import DEADLINE_S, MACHINE, Load, check, load, node_log_lines, settled, status_of, wait_for_log_event
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 STOP_LIMIT_S = 5.0
 QUESTION_LINKS = 16

@@ -24,7 +24,7 @@ from tests.unit.storage.log.test_corruption import flip, tamper
 
 from .load import DEADLINE_S, MACHINE
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 class Operator:

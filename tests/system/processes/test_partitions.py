@@ -11,7 +11,7 @@ from replog import LocalCluster
 from .load import check, load, status_of
 from .namespaces import Network, namespace_cluster, run_inside
 
-pytestmark = [pytest.mark.processes, pytest.mark.network_namespace, pytest.mark.xdist_group("processes")]
+pytestmark = [pytest.mark.processes, pytest.mark.network_namespace]
 
 COMMANDS_DURING_CUT = 3_000
 LEADER_CHANGES_MAX = 3

@@ -19,7 +19,7 @@ from tests.ports import reserved_ports
 
 from .load import DEADLINE_S, MACHINE, check, load, status_of
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 class RecordedCluster(LocalCluster):

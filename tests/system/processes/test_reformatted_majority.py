@@ -18,7 +18,7 @@ from replog.wire.status import NodeStatus
 
 from .load import DEADLINE_S, MACHINE, load
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 async def kill(cluster: LocalCluster, names: list[str]) -> None:

@@ -12,7 +12,7 @@ from replog.client import Consistency
 
 from .load import DEADLINE_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 @pytest.mark.parametrize("consistency", get_args(Consistency))

@@ -15,7 +15,7 @@ from tests.unit.cli.conftest import CommandResult, Replog
 from tests.unit.cli.conftest import replog as replog
 from tests.unit.service.billing import Billing, Invoice, State
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("tables")]
+pytestmark = pytest.mark.processes
 Run = Callable[..., CommandResult]
 
 

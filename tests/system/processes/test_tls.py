@@ -17,7 +17,7 @@ from replog.pki.ca import Authority
 
 from .load import DEADLINE_S, MACHINE, check, load, node_log_lines
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 
 async def restart_with(cluster: LocalCluster, mode: str) -> None:

@@ -14,7 +14,6 @@ from tests.unit.shop_sm.cost import measure_directory
 
 @pytest.mark.long
 @pytest.mark.processes
-@pytest.mark.xdist_group("processes")
 def test_the_benchmark_writes_a_data_directory_that_a_replica_can_serve(tmp_path: Path) -> None:
     """The benchmark writes a valid data directory: a real replica becomes leader on it and serves its orders."""
     costs = measure_directory(tmp_path, products=20, stored_orders=200, measured=100)

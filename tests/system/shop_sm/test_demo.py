@@ -16,7 +16,6 @@ DEADLINE_S = 120
 
 
 @pytest.mark.processes
-@pytest.mark.xdist_group("processes")
 @pytest.mark.parametrize("kills", [pytest.param(0, marks=pytest.mark.long), 1, pytest.param(5, marks=pytest.mark.long)])
 def test_the_demo_ends_with_the_known_totals_on_every_replica(kills: int) -> None:
     """The demo kills leaders under load, and all three replicas end with exactly the sample's totals.

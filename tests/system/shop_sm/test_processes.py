@@ -23,7 +23,7 @@ from shop_sm.commands import ShipOrder
 from shop_sm.tools.cdnow_dataset import Import, read_purchases, sample_file, totals_of
 from shop_sm.tools.cdnow_import import Loader
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 DEADLINE_S = 60
 

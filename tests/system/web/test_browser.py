@@ -34,7 +34,7 @@ CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", 
 SHOTS = os.environ.get("SHOP_SCREENSHOTS")
 """If set, the directory in which to save a screenshot of each page for manual review."""
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(autouse=True)

@@ -26,7 +26,7 @@ SHOTS = os.environ.get("REPLOG_SCREENSHOTS")
 """If set, the directory in which to save a screenshot of each state for manual review."""
 PHONE = {"viewport": {"width": 390, "height": 844}, "color_scheme": "dark"}
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
+pytestmark = pytest.mark.processes
 
 
 @pytest.fixture(autouse=True)

@@ -26,7 +26,7 @@ from tests.ports import reserved_ports
 
 from .processes import PATIENCE_S, Shopper, WebProcesses, captured, web_processes
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
+pytestmark = pytest.mark.processes
 
 PASSWORD = "correct horse"
 

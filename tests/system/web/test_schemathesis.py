@@ -17,7 +17,7 @@ from shop_sm.web.services.retrying_client import RetryingShop
 
 from .processes import Shopper, web_processes
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("web processes")]
+pytestmark = pytest.mark.processes
 
 LEFT_OUT = ("log_out", "log_in", "sign_up")
 """``log_out`` would end the shared session. The other two compute a slow password hash and are rate-limited."""

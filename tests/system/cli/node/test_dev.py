@@ -24,7 +24,7 @@ from replog.storage.datadir.layout import REJOIN_FILE, DirectoryLock, read_ident
 from tests.polling import wait_until
 from tests.unit.cli.conftest import Replog
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 DEADLINE_S = 60
 

@@ -29,7 +29,7 @@ from replog.storage.datadir.layout import format_directory
 from shop_sm import Shop
 from tests.ports import reserved_ports
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("processes")]
+pytestmark = pytest.mark.processes
 
 DEADLINE_S = 120
 

@@ -14,7 +14,6 @@ from tests.unit.cli.conftest import Replog
 
 
 @pytest.mark.processes
-@pytest.mark.xdist_group("processes")
 def test_dev_prints_the_failing_source_line(replog: Replog) -> None:
     words = ("--replicas", 1, "--base-port", free_ports(1), "--state-machine", "tests.unit.node.machines:Ledger")
     with dev(*words, PYTHONPATH=str(Path(__file__).parents[4])) as cluster:

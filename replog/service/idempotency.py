@@ -35,6 +35,7 @@ from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
 from .calls.methods import KeyedRequest
 from .class_members import Layout
 from .values import value_codecs
+from .values.codec_rules import NEEDS_VERSION_12
 from .values.record_codecs import Record
 from .values.time_zones import Zone
 from .values.value_codecs import ANY, Shape, pack, representative
@@ -110,6 +111,7 @@ def _argument_hashes(
         return {
             name: _argument_hash(shapes[name], request.arguments[name], has_zone_names)
             for name in sorted(request.arguments)
+            if not (has_zone_names and name == NEEDS_VERSION_12)
         }
     except (MemoryError, RecursionError):  # the cause may be local, so the command loop must see it
         raise

@@ -24,7 +24,13 @@ from replog.errors import Rejected
 from replog.service.context import running
 from replog.service.values import constraints
 from replog.service.values.annotations import Resolver, packed_default
-from replog.service.values.codec_rules import Mode, has_current_rules, in_mode
+from replog.service.values.codec_rules import (
+    NEEDS_VERSION_12,
+    Mode,
+    has_current_rules,
+    has_rules_of_version_12,
+    in_mode,
+)
 from replog.service.values.lazy_annotations import signature_of
 from replog.service.values.pydantic_validation import Declaration, Validator, uses_pydantic
 from replog.service.values.record_kinds import ABSENT, is_field_info
@@ -438,6 +444,8 @@ class Method:
     def structure(self, given: dict[str, Any]) -> None:
         """Convert a request's decoded MessagePack arguments to the parameters' declared types, in place."""
         parameters = self.parameters
+        if NEEDS_VERSION_12 in given and has_rules_of_version_12():
+            del given[NEEDS_VERSION_12]
         for name, value in given.items():
             if name not in parameters:
                 raise TypeError(f"{self._title} has no parameter {name:.60}")

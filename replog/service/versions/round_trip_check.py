@@ -18,6 +18,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.calls.methods import Method, decode_request
 from replog.service.context import Frame
 from replog.service.tables.table import Table
+from replog.service.values.codec_rules import NEEDS_VERSION_12
 from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.service.values.value_codecs import pack, unpack
 
@@ -57,7 +58,9 @@ def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
         if data is not None and round_trip(table, data, frame.version) == "changed":
             raise _refusal(frame, method, f"{table.name}[{table._key_of(stored_key)!r:.100}]")
     if isinstance(method, ConvertedMethod) and method.until > frame.version:
-        for name, plain in decode_request(request).arguments.items():
+        arguments = decode_request(request).arguments
+        arguments.pop(NEEDS_VERSION_12, None)
+        for name, plain in arguments.items():
             old, converting = method.parameters[name], method.converting.parameters[name]
             if pack(converting.unstructure(converting.structure(plain))) != pack(old.unstructure(old.structure(plain))):
                 raise _refusal(frame, method, f"its argument {name}")

@@ -319,6 +319,26 @@ def _seats(calls: list[str]) -> Any:
     return Seats, Hold
 
 
+@pytest.mark.parametrize("fields", [{"unitCount": 7}, {"note": "a"}], ids=["alias", "validator"])
+def test_a_dataclass_that_version_11_would_change_fails_until_the_upgrade_is_finalized(fields: dict[str, Any]) -> None:
+    @pydantic.dataclasses.dataclass(frozen=True, config=ConfigDict(alias_generator=to_camel))
+    class Line:
+        unit_count: int = 1
+        note: Annotated[str, pydantic.AfterValidator(lambda note: note + "!")] = ""
+
+    class Orders(replog.Service):
+        @replog.command
+        def show(self, lines: list[Line]) -> str:
+            return f"{lines[0].unit_count} {lines[0].note}"
+
+    orders, line = unfinalized(Orders(), 11), Line(**fields)
+    assert orders.call(Orders.show, [Line()]) == "1 "
+    with pytest.raises((replog.CommandFailed, TypeError), match="upgrade finalize"):
+        orders.call(Orders.show, [line])
+    finalize(orders, 12)
+    assert orders.call(Orders.show, [line]) == f"{line.unit_count} {line.note}"
+
+
 def test_a_pydantic_dataclass_is_decoded_without_validators_from_cluster_version_12_on() -> None:
     service, hold = _seats(calls := [])
     seats = unfinalized(service(), 11)

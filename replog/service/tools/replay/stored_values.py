@@ -19,6 +19,7 @@ from replog.service.class_members import Layout
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest
 from replog.service.values import keys
+from replog.service.values.codec_rules import NEEDS_VERSION_12
 from replog.service.values.value_codecs import ANY, BYTES, Shape, pack, unpack
 from replog.state_machine import KEY_BYTES_MAX, StateMachine
 
@@ -151,6 +152,7 @@ class StoredValues:
         if request is None:
             return "apply", {"payload": _first_of(payload)}
         shapes, given = {} if method is None else method.parameters, request.arguments
+        given.pop(NEEDS_VERSION_12, None)
 
         def argument(name: str) -> Any:
             typed = partial(_typed, shapes.get(name, ANY), given[name], self._is_exact)

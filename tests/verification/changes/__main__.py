@@ -12,8 +12,9 @@ def main(seeds: str = "0:500") -> int:
         for seed in range(*map(int, seeds.split(":"))):
             try:
                 outcomes[Deployment(seed).run()].append(seed)
-            except Violation as violation:
-                if not outcomes[kind := f"VIOLATION: {violation.args[0]}"]:
+            except Exception as violation:
+                what = violation.args[0] if isinstance(violation, Violation) else f"raised {type(violation).__name__}"
+                if not outcomes[kind := f"VIOLATION: {what}"]:
                     print(f"seed {seed}, {Deployment(seed).pair}: {violation!s:.600}")
                 outcomes[kind].append(seed)
     for outcome, found in sorted(outcomes.items()):

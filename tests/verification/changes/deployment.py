@@ -84,7 +84,8 @@ class Deployment:
             self._sandbox.restart(classes.new(has_spare_table=pair.style != "undeclared")())
         except replog.SchemaChanged as error:
             is_undeclared = pair.style != "previous" and not pair.changes.isdisjoint({"index_function", "timer"})
-            require(is_undeclared, "a declared change was refused", error)
+            is_unreadable = pair.style == "down" and self._model.bad_keys()
+            require(is_undeclared or is_unreadable, "a declared change was refused", error)
             return self._roll_back("refused at the deploy")
         self._is_deployed = True
         if pair.style != "previous" and "index_function" in pair.changes:
@@ -158,27 +159,19 @@ class Deployment:
         self._model.timers[key] = repr(change.meaning(value))
 
     def _repair(self) -> None:
-        for key in self._model.bad_keys():
-            self._repair_row(key)
-        for name in self._model.bad_settings():
-            self._repair_setting(name)
-
-    def _repair_row(self, key: int) -> None:
-        """Delete a row with the old code's layout, as ``replog table delete`` can for a row that ``up`` refuses."""
-        if not self._call(self._client.remove, key):
-            self._with_old_code(self._client.remove, key)
-        del self._model.rows[key]
-
-    def _repair_setting(self, name: str) -> None:
-        if not self._call(self._client.settings.put, name, "7"):
-            self._with_old_code(self._client.settings.put, name, "7")
-        self._model.settings[name] = "7"
-
-    def _with_old_code(self, method: Any, *arguments: Any) -> None:
-        self._abort()
-        self._sandbox.restart(self._classes.old())
-        self._sandbox.call(method, *arguments)
-        self._sandbox.restart(self._classes.new()())
+        """Delete the bad rows and correct the bad settings. With ``down``, only the old code can read them."""
+        sandbox, model, has_down = self._sandbox, self._model, self.pair.style == "down"
+        if has_down:
+            self._abort()
+            sandbox.restart(self._classes.old())
+        for key in model.bad_keys():
+            sandbox.call(self._client.remove, key)
+            del model.rows[key]
+        for name in model.bad_settings():
+            sandbox.call(self._client.settings.put, name, "7")
+            model.settings[name] = "7"
+        if has_down:
+            sandbox.restart(self._classes.new()())
 
     # --- the operator ---
 

@@ -215,6 +215,8 @@ def _check(shape: Shape, plain: Any, *, is_validated: bool, are_records_validate
         is_validated: Whether pydantic has validated this value. That says nothing about the records inside it.
         are_records_validated: Whether it has also validated every record inside it that uses pydantic.
     """
+    if any(type(one).__name__ == "InstanceOf" for one in pydantic_items(shape)):  # pydantic has checked only the class
+        are_records_validated = False
     if shape.alternatives:
         try:
             _check(shape.alternatives[0], plain, is_validated=is_validated, are_records_validated=are_records_validated)

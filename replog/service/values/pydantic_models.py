@@ -13,11 +13,14 @@ import dataclasses
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, datetime
+from importlib import import_module
+from types import SimpleNamespace
 from typing import Any, Final, get_args
 
 from replog.service.context import running
 
 from .codec_rules import Mode, has_rules_of_version_12, mode
+from .lazy_annotations import signature_of
 from .ordered_sets import OrderedSet
 from .record_codecs import Field, Record
 from .record_kinds import ABSENT, is_field_info, is_model, model_fields
@@ -177,8 +180,19 @@ class DataclassRecord(Record):
         if not all(field.init for field in fields):  # such a field is not stored, and a validator may compute it
             for validator in cls.__pydantic_decorators__.model_validators.values():
                 if validator.info.mode == "after":
-                    validator.func(record)
+                    _run_validator(validator.func, record)
+                elif validator.info.mode == "wrap":
+                    given = import_module("pydantic_core").ArgsKwargs((), arguments)
+                    _run_validator(validator.func, given, lambda *_: record)
         return record
+
+
+def _run_validator(function: Any, *arguments: Any) -> None:
+    """Call a model validator. If it has a further parameter, that gets a stand-in for pydantic's ``ValidationInfo``."""
+    further = list(signature_of(function).parameters.values())[len(arguments) :]
+    if further and further[0].default is further[0].empty and further[0].kind <= further[0].POSITIONAL_OR_KEYWORD:
+        arguments += (SimpleNamespace(context=None, config={}, mode="python", data=None, field_name=None),)
+    function(*arguments)
 
 
 def _default_of(field: dataclasses.Field[Any]) -> Any:

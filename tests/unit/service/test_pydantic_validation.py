@@ -366,3 +366,40 @@ def test_an_unstored_field_that_a_validator_computes_survives_decoding() -> None
             return self
 
     assert echoed(Word, Word("abc")).size == 3
+
+
+def test_a_validator_that_computes_an_unstored_field_may_wrap_or_take_the_info() -> None:
+    @pydantic.dataclasses.dataclass
+    class Word:
+        text: str
+        size: int = dataclasses.field(init=False, default=0)
+        initial: str = dataclasses.field(init=False, default="")
+
+        @model_validator(mode="after")
+        def measure(self, info: pydantic.ValidationInfo) -> "Word":
+            self.size = len(self.text) * (info.context or 1)
+            return self
+
+        @model_validator(mode="wrap")
+        @classmethod
+        def abbreviate(cls, data: Any, handler: Any) -> Any:
+            word = handler(data)
+            word.initial = word.text[0]
+            return word
+
+    assert vars(echoed(Word, Word("abc"))) == {"text": "abc", "size": 3, "initial": "a"}
+
+
+def test_an_instance_is_checked_although_pydantic_looks_only_at_its_class() -> None:
+    with pytest.raises(ValueError, match="the validator known raised"):
+        echoed(list[pydantic.InstanceOf[Payment] | None], [UNKNOWN])
+
+
+def test_skipping_a_parser_skips_no_other_before_validator() -> None:
+    class Priced(Tags):
+        currency: Annotated[str, pydantic.BeforeValidator(lambda code: DIGITS[code] and code)] = "EUR"
+
+    valid = Priced(words="a", currency="EUR")
+    assert echoed(Priced, valid) == valid
+    with pytest.raises(ValueError, match="KeyError"):
+        echoed(Priced, valid.model_copy(update={"currency": "XXX"}))

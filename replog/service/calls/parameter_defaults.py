@@ -47,6 +47,11 @@ def with_usable_defaults(function: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
+def as_written(function: Any) -> Any:
+    """Return a function without the wrapper of ``with_usable_defaults``, for a tool that reads its bytecode."""
+    return function.__wrapped__ if function.__globals__ is globals() else function
+
+
 def _supplier(function: Callable[..., Any], name: str, default: Any) -> Callable[[], Any]:
     """Return a function that returns the replaced default, or raises ``TypeError`` if only a caller can supply it."""
     if is_field_info(default) and not has_constant_default(default):

@@ -9,6 +9,7 @@ import textwrap
 from collections.abc import Mapping
 from typing import Any
 
+from replog.service.calls.parameter_defaults import as_written
 from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
 from replog.service.schema.rejection_finder import rejection_classes
@@ -277,7 +278,7 @@ def _timer_advice(comparison: Comparison, name: str, short_name: str, old: Facts
     setters = [
         attribute
         for attribute, function in members
-        if own in (names := function.__code__.co_names) and {"after", "at", "cancel"} & set(names)
+        if own in (names := as_written(function).__code__.co_names) and {"after", "at", "cancel"} & set(names)
     ]
     if not setters or not method.is_command or "previous" in comparison.keywords:
         return ""

@@ -15,6 +15,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final
 
 from replog.service.calls.methods import Method
+from replog.service.calls.parameter_defaults import as_written
 from replog.service.timer_calls import has_other_parameters
 
 from .comparison import Comparison, is_library
@@ -37,8 +38,8 @@ def report_undefined_names(comparison: Comparison) -> None:
             (f"{kind} {name}", one) for one in dict.fromkeys(form.function for form in method.forms() if form.until)
         ]
     for subject, function in used:
-        if inspect.isfunction(function) and (names := _undefined_names(function)):
-            code = function.__code__
+        if inspect.isfunction(function) and (names := _undefined_names(as_written(function))):
+            code = as_written(function).__code__
             advice = f"Complete the code at line {code.co_firstlineno} of {code.co_filename}."
             comparison.report("missing", subject, f"uses the undefined name {names[0]}", advice)
 
@@ -109,7 +110,8 @@ def _running(comparison: Comparison, method: Method) -> Iterator[FunctionType]:
 
 
 def _attributes(function: FunctionType) -> set[str]:
-    return {one.argval for one in _instructions(function.__code__) if one.opname in ("LOAD_ATTR", "LOAD_METHOD")}
+    instructions = _instructions(as_written(function).__code__)
+    return {one.argval for one in instructions if one.opname in ("LOAD_ATTR", "LOAD_METHOD")}
 
 
 def _timer_targets(function: FunctionType) -> set[str]:
@@ -119,7 +121,7 @@ def _timer_targets(function: FunctionType) -> set[str]:
     """
     if _TIMER_METHODS.isdisjoint(_attributes(function)):
         return set()
-    loads = (one for one in _instructions(function.__code__) if one.opname == "LOAD_ATTR")
+    loads = (one for one in _instructions(as_written(function).__code__) if one.opname == "LOAD_ATTR")
     # From Python 3.12 on, the lowest bit of the argument marks the load of a method for a call.
     return {one.argval for one in loads if sys.version_info < (3, 12) or not (one.arg or 0) & 1}
 

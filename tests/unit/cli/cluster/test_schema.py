@@ -382,6 +382,16 @@ def test_a_timer_cannot_take_its_new_form_before_the_activation(
     assert project.check(project.file).code == code
 
 
+def test_an_early_timer_is_found_in_a_command_that_has_a_set_as_a_default(project: Project) -> None:
+    release = "name: str) -> None:\n        del self.holds[name]"
+    hold = "def hold(self, name: str"
+    project.edit({release: release.replace("name", "key"), hold: f"{hold}, tags: frozenset[str] = frozenset()"})
+    printed = project.check().out
+    assert "In hold," in " ".join(printed.split())
+    project.follow(printed)
+    assert "hold would set or cancel" in " ".join(project.check(project.file).out.split())
+
+
 def test_a_method_is_retired_in_two_deploys(project: Project) -> None:
     project.edit({"    @replog.query\n    def held(self) -> list[str]:\n" + END: ""})
     printed = project.check().out

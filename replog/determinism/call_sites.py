@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 from collections.abc import Sequence
 from itertools import takewhile
@@ -23,6 +24,7 @@ _HARMLESS_PACKAGES: Final = frozenset({
 """Logging, telemetry, debuggers and Python's own housekeeping. What they read does not reach a command's result."""
 _HARMLESS_MODULES: Final = frozenset({"importlib._bootstrap", "_frozen_importlib", "pydantic.plugin._loader"})
 """The code that runs a first import, and pydantic's search for its plugins."""
+_ANY_ARGUMENTS: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
 _RECORD_PACKAGES: Final = frozenset({"pydantic", "pydantic_core", "attr", "attrs", "msgspec", "tzdata"})
 """The installed packages that replog itself calls during a command."""
 
@@ -56,13 +58,13 @@ def call_site(stack: Sequence[FrameType], source: Source) -> CallSite | None:
     Args:
         stack: The frames of the command, innermost first.
     """
-    if any(map(_is_harmless, stack)):
-        return None
     frames = list(takewhile(lambda frame: not frame.f_code.co_filename.startswith(_REPLOG), stack))
     own = _application_frame(frames)
     if own is None:
         return None
-    called = frames[: frames.index(own)]
+    called, callers = frames[: frames.index(own)], stack[frames.index(own) :]
+    if any(map(_is_harmless, called)) or any(_is_harmless(frame) and not _is_decorator(frame) for frame in callers):
+        return None
     is_zone_file = any(_package(frame) == "zoneinfo" for frame in called)
     if is_zone_file:
         action, kind = "calls ZoneInfo()", Kind.TIME_ZONE
@@ -84,6 +86,12 @@ def _is_harmless(frame: FrameType) -> bool:
         or frame.f_code.co_name == "__del__"
         or any(getattr(callback, "__code__", None) is frame.f_code for callback in gc.callbacks)
     )
+
+
+def _is_decorator(frame: FrameType) -> bool:
+    """Return whether this is the wrapper of a decorator such as ``@sentry_sdk.trace``, which passes a result on."""
+    code = frame.f_code
+    return "<locals>" in code.co_qualname and code.co_flags & _ANY_ARGUMENTS == _ANY_ARGUMENTS
 
 
 def _application_frame(frames: Sequence[FrameType]) -> FrameType | None:

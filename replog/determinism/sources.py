@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dis
 import enum
+import io
 from collections.abc import Callable
 from functools import partial
 from types import BuiltinFunctionType, FrameType, ModuleType
@@ -48,6 +49,12 @@ def _has_arguments_max(count: int, caller: FrameType, _: object) -> bool:
 
 def _is_naive(_: FrameType, moment: Any) -> bool:
     return moment.tzinfo is None
+
+
+def _has_descriptor(_: FrameType, stream: Any) -> bool:
+    """Return whether a stream wraps a file of the operating system, rather than bytes in memory."""
+    stream = stream.buffer if isinstance(stream, io.TextIOWrapper) else stream
+    return isinstance(stream.raw if isinstance(stream, (io.BufferedReader, io.BufferedRandom)) else stream, io.FileIO)
 
 
 _NO_ARGUMENT: Final = partial(_has_arguments_max, 0)
@@ -92,7 +99,7 @@ _add(Kind.SLEEP, "time", "time.", "sleep")
 _add(Kind.SLEEP, "select", "select.", "select")
 _add(Kind.FILE, "io _io", "", "open")
 _add(Kind.FILE, "builtins", "", "input")
-_add(Kind.FILE, _FILES, "file.", "read read1 readall readinto readline readlines")
+_add(Kind.FILE, _FILES, "file.", "read read1 readall readinto readline readlines", _has_descriptor)
 _add(Kind.FILE, _OS, "os.", "open read pread stat lstat statvfs access listdir scandir readlink")
 _add(Kind.FILE, _OS, "os.", "mkdir rmdir remove unlink rename replace link symlink chmod truncate utime")
 _add(Kind.FILE, "_sqlite3", "sqlite3.", "connect")

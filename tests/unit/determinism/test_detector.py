@@ -7,6 +7,7 @@ import cProfile
 import dataclasses
 import email.utils
 import gc
+import gzip
 import io
 import json
 import logging
@@ -196,6 +197,8 @@ HARMLESS = [
     lambda: (datetime.fromtimestamp(0, UTC), datetime.fromtimestamp(0, tz=UTC), MOMENT.astimezone(UTC)),
     lambda: (MOMENT.timestamp(), datetime.strptime("2030", "%Y")),
     lambda: (io.StringIO("a").read(), "a".replace("a", "b"), [1].remove(1), os.path.join("a", "b")),
+    lambda: (io.TextIOWrapper(io.BytesIO(b"a"), "utf-8").read(), io.BufferedReader(io.BytesIO(b"a")).readline()),
+    lambda: gzip.GzipFile(fileobj=io.BytesIO(gzip.compress(b"a", mtime=0))).read(),
     lambda: (Model(at=MOMENT), Stamped(0.0), pydantic.TypeAdapter(list[int]).validate_python(["1"])),
 ]
 
@@ -224,6 +227,14 @@ def test_an_installed_library_is_named_at_the_line_that_calls_it() -> None:
     (warning,) = act(lambda: new_id())[1]
     assert warning.filename == __file__
     assert "calls new_id(), which calls uuid4(), in a command" in str(warning.message)
+
+
+def test_a_decorator_for_telemetry_is_harmless_and_the_function_inside_it_is_not() -> None:
+    source = "def trace(f):\n def wrapper(*args, **kwargs): return clock(), f(*args, **kwargs)\n return wrapper"
+    trace = installed("sentry_sdk", source, clock=time.perf_counter)["trace"]
+    assert act(lambda: trace(int)())[1] == []
+    (warning,) = act(trace(lambda: uuid.uuid4()))[1]
+    assert "calls uuid4()" in str(warning.message)
 
 
 def test_an_installed_application_is_named_at_its_own_line() -> None:

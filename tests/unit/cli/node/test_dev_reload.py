@@ -6,9 +6,14 @@ import os
 import py_compile
 from pathlib import Path
 
+import pytest
+import trio
+import trio.testing
+
 from replog import Command, State, StateMachine, StateView
+from replog.cli.node.dev_import import ImportResult
 from replog.cli.node.dev_node import watch_commands
-from replog.cli.node.dev_reload import SourceFiles
+from replog.cli.node.dev_reload import Reloader, SourceFiles
 from replog.local_cluster.workdir import set_aside
 from tests.unit.determinism.test_detector import Unwatched, python_depth
 
@@ -53,6 +58,29 @@ def test_emptying_keeps_the_old_data_and_touches_no_other_file(tmp_path: Path) -
         assert set_aside(tmp_path) == tmp_path / f"previous-{number}"
         assert sorted(os.listdir(tmp_path / f"previous-{number}")) == ["n1", "n1.toml"]
     assert (tmp_path / "notes.txt").exists()
+
+
+def test_the_key_empties_the_data_once_and_later_edits_keep_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    app, data, found = tmp_path / "app.py", tmp_path / "n1", list[bool]()
+
+    async def try_import(_: str) -> ImportResult:
+        await trio.lowlevel.checkpoint()
+        return ImportResult([str(app)])
+
+    async def main() -> None:
+        async def run_cluster() -> None:
+            found.append(data.exists())
+            data.mkdir(exist_ok=True)
+            (reloader.request_empty_data, app.touch, scope.cancel)[len(found) - 1]()
+            await trio.sleep_forever()
+
+        reloader = Reloader("app:App", tmp_path, print)
+        with trio.fail_after(60), trio.CancelScope() as scope:
+            await reloader.run(run_cluster)
+
+    monkeypatch.setattr("replog.cli.node.dev_reload.try_import", try_import)
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert found == [False, False, True]
 
 
 class Deep(StateMachine):

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 from typing_extensions import ReadOnly, is_typeddict
 
 from . import constraints, pydantic_models, value_codecs
-from .codec_rules import Mode, in_mode
+from .codec_rules import Mode, in_mode, is_field_default
 from .lazy_annotations import annotations_of, unhide_types
 from .pydantic_validation import Declaration, IterableAsList, RecordValidator
 from .record_codecs import Field, Keyed, Record
@@ -299,10 +299,10 @@ class Resolver:
                     pydantic_models.check_field(cls, shape, place)
                     if self._is_strict:
                         pydantic_models.check_argument_field(hint, place)
-                packed = packed_default(shape, default)
+                packed = _packed_field_default(shape, default)
                 is_mutable = packed is not None and any(mutable_ids(default))
                 if packed is None and default is not ABSENT and (converting := inner._converting()):
-                    packed = packed_default(converting.shape(hint, place), default)
+                    packed = _packed_field_default(converting.shape(hint, place), default)
                     is_mutable = packed is not None  # the constructor's default has the replaced type
                 field = Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable)
                 fields.append(field._replace(has_input_default=is_field and has_constant_default(default)))
@@ -466,6 +466,15 @@ def _once_required(cls: Any, hints: Mapping[str, Any], fields: Sequence[Field]) 
     """Return the keys whose ``NotRequired`` release 0.2 overlooks, because it is inside ``Annotated`` in a string."""
     optional = (field.name for field in fields if not field.is_required and field.name in cls.__required_keys__)
     return frozenset(name for name in optional if typing.get_origin(hints[name]) is typing.Annotated)
+
+
+def _packed_field_default(shape: Shape, default: Any) -> bytes | None:
+    """Do what ``packed_default`` does, but return None for a value that only cluster version 12 can encode."""
+    token = is_field_default.set(True)
+    try:
+        return packed_default(shape, default)
+    finally:
+        is_field_default.reset(token)
 
 
 def packed_default(shape: Shape, default: Any) -> bytes | None:

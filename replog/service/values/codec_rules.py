@@ -42,6 +42,8 @@ class Mode(enum.Enum):
 
 
 mode: Final[ContextVar[Mode | None]] = ContextVar("replog.service.mode", default=None)
+is_field_default: Final[ContextVar[bool]] = ContextVar("replog.service.is_field_default", default=False)
+"""Whether a field's default is being encoded. The result makes the field optional in every cluster version."""
 
 
 def in_mode(wanted: Mode, convert: Callable[[Any], _T], value: Any) -> _T:

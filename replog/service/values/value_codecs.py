@@ -28,7 +28,7 @@ import msgspec
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.service.context import ITEMS_PER_CHECKPOINT, has_cluster_version, with_checkpoints
 
-from .codec_rules import Mode, has_current_rules, has_rules_of_version_12, in_mode, mode
+from .codec_rules import Mode, has_current_rules, has_rules_of_version_12, in_mode, is_field_default, mode
 from .ordered_sets import BUILT_IN, ORDERED
 from .source_code import SourceCode
 
@@ -426,7 +426,8 @@ class AliasedChoice(Choice):
         self.aliases = [one for one in self._released.values if one not in self.values]
 
     def unstructure(self, value: Any) -> Any:
-        return super().unstructure(value) if has_rules_of_version_12() else self._released.unstructure(value)
+        has_aliases = has_rules_of_version_12() and not is_field_default.get()
+        return super().unstructure(value) if has_aliases else self._released.unstructure(value)
 
     def structure(self, plain: Any) -> Any:
         return super().structure(plain) if has_rules_of_version_12() else self._released.structure(plain)

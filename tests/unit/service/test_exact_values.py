@@ -438,6 +438,15 @@ def test_a_literal_includes_the_values_of_a_type_alias_from_cluster_version_12_o
             shape.structure("new")
 
 
+def test_a_default_from_a_type_alias_is_stored_so_that_every_cluster_version_needs_the_field() -> None:
+    alias = TypeAliasType("alias", Literal["new"])
+    order: Any = dataclasses.make_dataclass("Order", [("state", Literal[alias, "closed"], "new")])
+    shape = Resolver({}).shape(order, "value")
+    assert shape.structure(shape.unstructure(order())) == order()
+    with in_command(11), pytest.raises(TypeError, match="lacks the required field state"):
+        shape.structure({})
+
+
 def test_a_scan_frees_the_rows_with_an_unstored_field_and_can_still_return_those_that_it_keeps() -> None:
     alive, numbers = weakref.WeakSet[Any](), itertools.count()
 

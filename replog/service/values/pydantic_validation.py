@@ -19,7 +19,7 @@ import dataclasses
 import sys
 import traceback
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required, get_args
 
@@ -385,7 +385,7 @@ class RecordValidator:
 
     @cached_property
     def _without_parsers(self) -> Any:
-        """pydantic's validator for the class, changed to skip a ``before`` validator that cannot take its own output.
+        """pydantic's validator for the class, changed to skip a validator of raw input that cannot take its own output.
 
         Such a validator parses raw input, as ``text.split()`` does, and the instance already has the parsed value. All
         other validators and constraints still apply. This is None for a pydantic that cannot build the validator.
@@ -398,20 +398,38 @@ class RecordValidator:
 
 
 def _skipping_parsers(schema: Any) -> Any:
-    """Copy a core schema. In the copy, a ``before`` validator passes on a value of a type that it cannot handle."""
+    """Copy a core schema. In the copy, a validator of raw input passes on a value of a type that it cannot handle."""
     if type(schema) is not dict:
         return list(map(_skipping_parsers, schema)) if type(schema) is list else schema
-    copy = {key: _skipping_parsers(value) for key, value in schema.items()}
-    if schema.get("type") == "function-before":
-
-        def parse(value: Any, *info: Any) -> Any:
-            try:
-                return schema["function"]["function"](value, *info)
-            except (TypeError, AttributeError):
-                return value
-
-        copy["function"]["function"] = parse
+    copy = {key: value if key == "serialization" else _skipping_parsers(value) for key, value in schema.items()}
+    if (kind := schema.get("type")) in ("function-before", "function-plain", "function-wrap"):
+        skipping = _skipping_wrap if kind == "function-wrap" else _skipping
+        copy["function"]["function"] = partial(skipping, schema["function"]["function"])
     return copy
+
+
+def _skipping(parse: Callable[..., Any], value: Any, *info: Any) -> Any:
+    try:
+        return parse(value, *info)
+    except (TypeError, AttributeError):
+        return value
+
+
+def _skipping_wrap(wrap: Callable[..., Any], value: Any, handler: Callable[..., Any], *info: Any) -> Any:
+    """Skip a ``wrap`` validator only if it fails before it calls its handler. What follows that call is a check."""
+    has_parsed = False
+
+    def handle(*arguments: Any) -> Any:
+        nonlocal has_parsed
+        has_parsed = True
+        return handler(*arguments)
+
+    try:
+        return wrap(value, handle, *info)
+    except (TypeError, AttributeError):
+        if has_parsed:
+            raise
+        return handler(value)
 
 
 # --- errors ---

@@ -88,6 +88,22 @@ def test_any_exception_in_a_validator_refuses_the_call(hint: Any, value: Any) ->
         echoed(hint, value)
 
 
+def test_an_instance_whose_wrap_or_plain_validator_parses_text_is_accepted() -> None:
+    def checked(text: Any, handler: Any) -> Any:
+        return None.missing if (words := handler(text)) == ["bad"] else words
+
+    class Words(BaseModel):
+        plain: Annotated[list[str], pydantic.PlainValidator(lambda text: text.split())] = []
+        wrapped: Annotated[list[str], Field(max_length=2), pydantic.WrapValidator(lambda text, up: up(text.split()))]
+        after: Annotated[list[str], pydantic.WrapValidator(checked)] = []
+
+    words = Words(plain="a b", wrapped="c d")
+    assert echoed(Words, words) == words
+    for update in ({"wrapped": ["a", "b", "c"]}, {"after": ["bad"]}):
+        with pytest.raises(ValueError, match="is invalid"):
+            echoed(Words, words.model_copy(update=update))
+
+
 class Counted(BaseModel):
     kind: Literal["counted"] = "counted"
     runs: list[int] = []

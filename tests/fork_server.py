@@ -21,6 +21,7 @@ import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 
@@ -84,7 +85,8 @@ def stop_servers() -> None:
 def _import_all(package: str) -> None:
     for found in pkgutil.iter_modules(import_module(package).__path__, f"{package}."):
         if not found.name.endswith(".__main__") and found.name not in _LEFT_OUT:
-            (_import_all if found.ispkg else import_module)(found.name)
+            with suppress(ModuleNotFoundError):  # the environment of another Python lacks the extras
+                (_import_all if found.ispkg else import_module)(found.name)
 
 
 def _serve() -> None:

@@ -84,13 +84,22 @@ def checked_step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes |
     A deploy between two steps can change the list of ranges, and a position in the old list would then skip keys. So
     the cursor starts with a checksum of the list, and the work starts again if that differs. Repeating work is safe.
     """
-    checksum = _CHECKED + zlib.crc32(pack([(one.prefix, one.start, one.stop) for one in ranges])).to_bytes(4)
+    checksum = _checksum(ranges)
     position = cursor[len(checksum) :] if cursor.startswith(checksum) else b""
     number, start = int.from_bytes(position[:2]), position[2:]
     while number < len(ranges) and (ranges[number].process is None or not any(ranges[number].scan(frame, start))):
         number, start = number + 1, b""  # an empty range does not cost a slot
     following = _step(frame, ranges, number.to_bytes(2) + start)
     return None if following is None else checksum + following
+
+
+def cursor_at(ranges: list[KeyRange], number: int) -> bytes:
+    """Return the cursor from which ``checked_step`` starts the range with this number."""
+    return _checksum(ranges) + number.to_bytes(2)
+
+
+def _checksum(ranges: list[KeyRange]) -> bytes:
+    return _CHECKED + zlib.crc32(pack([(one.prefix, one.start, one.stop) for one in ranges])).to_bytes(4)
 
 
 def _step(frame: Frame, ranges: list[KeyRange], cursor: bytes) -> bytes | None:

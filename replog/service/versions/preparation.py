@@ -75,7 +75,7 @@ class Preparation:
         Raises:
             SchemaChanged: Everything was tried, and the new version cannot use some rows or timers.
         """
-        position = migration.checked_step(frame, self._ranges(frame), cursor)
+        position = migration.checked_step(frame, ranges := self._ranges(frame), cursor)
         problems, are_all_checked = self._first_problems(frame) if position is None else ([], False)
         if self._indexes.take_restart(frame):
             return b""
@@ -83,7 +83,8 @@ class Preparation:
             raise _refusal(self._new, max(_problem_count(frame), len(problems)), problems) from problems[0].cause
         if position is not None:
             return position
-        return None if are_all_checked else cursor
+        frame.state.delete(_PROBLEM_COUNT)  # any suspects that are left are counted again
+        return None if are_all_checked else migration.cursor_at(ranges, len(ranges) - 1)
 
     def _ranges(self, frame: Frame) -> list[KeyRange]:
         ranges = _prepared_entries(frame, self._before, self._old)

@@ -58,8 +58,11 @@ def reindex_steps(sandbox, reindexes=0):
         sandbox._apply(MigrateStep(1, progress.steps))
 
 
-def test_an_unchanged_index_has_no_problem():
-    assert scrub(started_with(First)) is None
+def test_an_unchanged_index_is_compared_once_and_again_after_a_reindex():
+    sandbox = started_with(First)
+    assert (scrub(sandbox), sandbox._applier.scrub_indexes()) == (None, None)
+    list(reindex_steps(sandbox))
+    assert sandbox._applier.scrub_indexes() == ""
 
 
 def test_a_missing_entry_is_reported_until_a_reindex_has_corrected_it_between_writes():

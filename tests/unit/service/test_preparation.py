@@ -144,18 +144,21 @@ def test_duplicates_that_are_repaired_meanwhile_do_not_pause_the_preparation():
     assert versions(sandbox).machine == 2
 
 
-def test_more_suspects_than_one_step_checks_cannot_hide_a_bad_row():
-    new = numbers()
-    last = preparation_steps(deployed(new, *range(8))) - 1
-    sandbox = deployed(new, *range(8))
-    sandbox.call(Texts.put, 20, "x")
+@pytest.mark.parametrize("write", [(Texts.put, 4, "x"), (Texts.remind, 1)])
+def test_a_bad_write_behind_the_check_of_the_suspects_is_found(write):
+    def add_repaired_suspects(keys):
+        for key in keys:
+            sandbox.call(Texts.put, key, "x")
+            sandbox.call(Texts.put, key, "1")
+
+    sandbox = deployed(numbers(), *range(9))
     for progress in steps(sandbox):
-        if progress.steps == last + 1:
-            for key in (20, 0, 1, 2, 3):
-                sandbox.call(Texts.put, key, "x")
-                sandbox.call(Texts.put, key, "1")
-            sandbox.call(Texts.put, 7, "x")
-    assert versions(sandbox).machine == 1
+        if progress.steps == 3:  # the rows are done, and the next step checks the first three suspects
+            add_repaired_suspects(range(5, 9))
+        elif progress.steps == 4:
+            add_repaired_suspects(range(4))
+            sandbox.call(*write)
+    assert (versions(sandbox).machine, "1 row or timer" in versions(sandbox).migration.error) == (1, True)
 
 
 def test_none_may_repeat_in_a_unique_index():

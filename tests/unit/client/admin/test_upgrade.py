@@ -1,11 +1,15 @@
-"""How long a client waits for the activation of a version whose indexes are being built."""
+"""How long a client waits for the activation of a version, and which nodes get its requests."""
+
+from functools import partial
 
 import pytest
 import trio
 
 from replog.client.admin import upgrade
-from replog.errors import OutcomeUnknown
+from replog.errors import OutcomeUnknown, Unavailable
+from replog.net.rpc import RpcResult
 from replog.wire.upgrade_messages import UpgradeAnswer, UpgradeState
+from replog.wire.version_negotiation import WIRE_VERSION_5
 
 
 def answer_with(monkeypatch, steps_at):
@@ -30,3 +34,19 @@ async def test_the_wait_ends_when_the_steps_stop(monkeypatch, autojump_clock):
     answer_with(monkeypatch, lambda now_s: min(20, int(now_s)))
     with pytest.raises(OutcomeUnknown, match="20 steps are done"):
         await upgrade.request_upgrade(["127.0.0.1:1"], 2, timeout_s=5)
+
+
+@pytest.mark.parametrize(
+    "send", [partial(upgrade.request_dry_run, version=2), upgrade.request_abort, upgrade.request_reindex]
+)
+async def test_an_action_is_not_sent_to_a_node_that_would_take_it_for_an_activation(monkeypatch, autojump_clock, send):
+    needed = set()
+
+    async def ask(address, *_, wire_version, **__):
+        needed.add(wire_version)
+        return RpcResult(address=address, welcome=None, reply=None, problem="refused")
+
+    monkeypatch.setattr(upgrade, "ask", ask)
+    with pytest.raises(Unavailable):
+        await send(["127.0.0.1:1"], timeout_s=1)
+    assert needed == {WIRE_VERSION_5}

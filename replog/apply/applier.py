@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import Context
 from typing import Any
 
-from replog.errors import StorageError
+from replog.errors import StorageError, error_text
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.membership import Membership
 from replog.paxos.messages import CommandResult, DigestChain, Revealed
@@ -597,6 +597,9 @@ class Applier:
         Returns:
             None if there is nothing to do now, "" if there is more to compare, or the description of a problem. The
             next call compares the same row again, until it has been repaired.
+
+        Raises:
+            StorageError: The state could not be read.
         """
         versions = self.versions
         if self._scrubbed_versions != (versions.machine, versions.reindexes):
@@ -604,7 +607,11 @@ class Applier:
         is_usable = self.log_time_ms and not (self.is_stateless or self.is_refuted or self.has_failed)
         if self._scrub_cursor is None or not is_usable or (versions.migration and not versions.is_preparing):
             return None
-        self._scrub_cursor, problem = Context().run(self._reads.read, self._hooks.scrub_indexes, self._scrub_cursor)
+        try:
+            self._scrub_cursor, problem = Context().run(self._reads.read, self._hooks.scrub_indexes, self._scrub_cursor)
+        except (Exception, SystemExit) as error:  # from the application's code, which would stop every replica alike
+            problem = f"the indexes cannot be compared with their rows: {error_text(error, 200).decode()}"
+        self.raise_failure()
         return problem
 
     def violations(self) -> list[str]:

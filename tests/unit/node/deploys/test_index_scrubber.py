@@ -1,0 +1,52 @@
+"""A node compares its indexes with their rows by itself, and no error of the application's code stops it."""
+
+import msgspec
+import pytest
+
+import replog
+from replog.errors import StorageError
+from tests.unit.node.drivers import Drivers
+
+
+def node_with_one_row(value_of):
+    """Return a cluster and its node, whose index function becomes ``value_of`` once it has stored a row."""
+    functions = [abs]
+
+    class Numbers(replog.Service):
+        numbers = replog.Table[int, int]()
+        by_value = numbers.index(lambda number: functions[-1](number))
+
+        @replog.command
+        def put(self) -> None:
+            self.numbers[7] = -1
+
+    cluster = Drivers(1, machine=lambda _clock: Numbers())
+    node = cluster.leader()
+    node.submit(msgspec.msgpack.encode(("put", {})))
+    cluster.settle()
+    functions.append(value_of)
+    return cluster, node
+
+
+def test_a_node_finds_a_changed_index_function():
+    cluster, node = node_with_one_row(int)
+    cluster.until(lambda: "does not match numbers[7]" in node.driver.index_scrubber.problem)
+
+
+@pytest.mark.parametrize("error", [OSError, RecursionError, MemoryError, SystemExit])
+def test_an_error_of_an_index_function_is_reported_and_does_not_stop_the_node(error):
+    def fail(_number):
+        raise error
+
+    cluster, node = node_with_one_row(fail)
+    cluster.until(lambda: error.__name__ in node.driver.index_scrubber.problem)
+
+
+def test_a_state_that_cannot_be_read_stops_the_scrubbing(monkeypatch):
+    def fail(*_):
+        raise StorageError("a page is corrupt")
+
+    applier = node_with_one_row(abs)[1].driver.applier
+    monkeypatch.setattr(type(applier._store), "get", fail)
+    with pytest.raises(StorageError):
+        applier.scrub_indexes()

@@ -32,7 +32,6 @@ from replog.service.schema.deploy_check import ChangedCommands
 from replog.service.tables.index import CHANGED, COPY, Index, shortened
 from replog.service.tables.table import Table
 from replog.service.values import keys
-from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.state_machine import VALUE_BYTES_MAX
 
 from . import migration
@@ -46,6 +45,8 @@ _SUSPECT_TIMER: Final = REFUSED + b"timer/"
 """These precede the shortened key of a row or name of a timer. The value is the full key or name."""
 _PROBLEM_COUNT: Final = COPY + b"="
 """Holds the number of suspects that have failed their second check."""
+_TRANSIENT_ERRORS: Final = (MemoryError, RecursionError)
+"""The applier retries after these. An ``OSError`` counts against the row: ``datetime.fromtimestamp`` can raise one."""
 
 
 class _Problem(NamedTuple):
@@ -144,7 +145,7 @@ class Preparation:
             entries = [index._entry(key, row) for index in indexes]
             if name in self._converted:
                 _check_converted(table, key, table._encode_row(row, self._new), zip(indexes, entries, strict=True))
-        except LOCAL_ERRORS:
+        except _TRANSIENT_ERRORS:
             raise
         except Exception as error:
             return error
@@ -157,7 +158,7 @@ class Preparation:
         try:
             if data is not None and index._entry(key, table._decode_row(data)) == entry:
                 return
-        except LOCAL_ERRORS:
+        except _TRANSIENT_ERRORS:
             raise
         except Exception:
             return  # the row is a suspect already

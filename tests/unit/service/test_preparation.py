@@ -161,6 +161,18 @@ def test_a_bad_write_behind_the_check_of_the_suspects_is_found(write):
     assert (versions(sandbox).machine, "1 row or timer" in versions(sandbox).migration.error) == (1, True)
 
 
+def test_an_os_error_of_up_names_the_row_and_lets_a_command_repair_it():
+    def up(text):
+        if text == "x":
+            raise OSError("Value too large")  # as from datetime.fromtimestamp
+        return int(text)
+
+    sandbox = deployed(numbers(up=up, value_of=abs), "x")
+    assert "rows[0]: OSError" in run(sandbox)
+    sandbox.call(Texts.put, 0, "1")
+    assert (run(sandbox), versions(sandbox).machine) == ("", 2)
+
+
 def test_none_may_repeat_in_a_unique_index():
     assert run(deployed(numbers(value_of=lambda number: number or None, unique=True), 0, 0, 1)) == ""
 
@@ -239,6 +251,25 @@ def test_an_abort_deletes_the_index_of_code_that_was_replaced():
     assert sandbox.rows(b"") == before
 
 
+def test_an_abort_keeps_the_indexes_of_the_version_in_force():
+    class Before(Texts):
+        b = Texts.rows.index(len)
+        d = Texts.rows.index(str.lower)
+
+    class After(replog.Service, version=2, previous=Before):
+        rows = replog.Table[int, str]()
+        a, b, b0, e = map(rows.index, [str.upper] * 4)
+
+    sandbox = Sandbox(Before())
+    sandbox.call(Before.put, 1, "x")
+    before = sandbox.rows(b"")
+    sandbox.restart(After())
+    run(sandbox, BeginActivation(2, 1, 0, is_dry_run=True))
+    assert sandbox.rows(b"").keys() > before.keys()
+    run(sandbox, AbortActivation(2, 0))
+    assert sandbox.rows(b"") == before
+
+
 def test_an_abort_has_no_effect_once_the_version_is_in_force():
     sandbox = deployed(new := numbers(), *range(8))
     for _ in steps(sandbox):
@@ -283,6 +314,12 @@ def test_a_preparation_of_cluster_version_11_gets_the_full_check_and_an_abort_af
 # --- after the version has taken effect ---
 
 
+def test_cluster_version_11_keeps_its_cursors_which_the_digest_covers(monkeypatch):
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
+    cursors = [progress.cursor for progress in steps(deployed(numbers(), *range(4)))]
+    assert cursors == [b"", b"\0\0" + Texts.rows._stored_key(3)]
+
+
 def test_a_deploy_that_changes_the_list_of_ranges_makes_no_step_skip_rows():
     class WithSpare(replog.Service, version=2, previous=Texts):
         rows = replog.Table[int, int]()
@@ -298,7 +335,7 @@ def test_a_deploy_that_changes_the_list_of_ranges_makes_no_step_skip_rows():
 
 
 @pytest.mark.parametrize("row_version", [1, 3])
-def test_a_row_of_a_version_that_the_code_lacks_is_an_error(row_version):
+def test_a_row_of_a_version_that_the_code_lacks_is_an_error_from_cluster_version_12(monkeypatch, row_version):
     class Cleaned(replog.Service, version=2, min_version=2):
         rows = replog.Table[int, int](row_version=2)
 
@@ -306,8 +343,11 @@ def test_a_row_of_a_version_that_the_code_lacks_is_an_error(row_version):
         def read(self, is_scan: bool) -> int:
             return next(iter(self.rows.values())) if is_scan else self.rows[0]
 
+    monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
     sandbox = Sandbox(Cleaned())
     sandbox._store.write({Cleaned.rows._stored_key(0): bytes([0x92, row_version, 5])})
+    assert (sandbox.call(Cleaned.read, False), sandbox.call(Cleaned.read, True)) == (5, 5)
+    sandbox._apply(ActivateCluster(12))
     for is_scan in (False, True):
         with pytest.raises(replog.CommandFailed, match=f"row type of version {row_version}"):
             sandbox.call(Cleaned.read, is_scan)

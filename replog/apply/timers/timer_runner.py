@@ -43,6 +43,7 @@ class TimerRunner:
             if timer is None:
                 return
             run.digest.note(FIRED_TAG, timer.name, timer.at_ms)
+            self._timers.firing_name = timer.name
             session = Session(0, b"")  # no client has this key, and the session table never holds the reply
             run.timer = self._hooks.method_name(timer.payload)
             while not loop.run(session, [timer.payload], run, time_ms):

@@ -57,6 +57,8 @@ class TimerTable:
     """The pending timers of one state."""
 
     def __init__(self, store: StateStore) -> None:
+        self.firing_name = b""
+        """The name of the timer whose command is running, or that ran last."""
         self._store = store
         self.is_enabled = False
         """Whether the cluster version in force has timers."""

@@ -12,7 +12,7 @@ its arguments. A command that only reads or deletes is never refused.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.calls.methods import Method, decode_request
@@ -23,6 +23,9 @@ from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.service.values.value_codecs import pack, unpack
 
 from .converted_methods import ConvertedMethod
+
+TIMER_RETRY_MS: Final = 60_000
+"""How long a refused timer waits before it tries again. It succeeds after the activation or a rollback."""
 
 
 def round_trip(table: Table[Any, Any], data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
@@ -47,7 +50,21 @@ def round_trip(table: Table[Any, Any], data: bytes, version: int) -> Literal["ke
 
 
 def check_round_trips(frame: Frame, method: Method, request: bytes) -> None:
-    """Raise ``TypeError`` if the command that has just run may have stored a value that ``down`` did not restore."""
+    """Raise ``TypeError`` if the command that has just run may have stored a value that ``down`` did not restore.
+
+    A timer has no caller who could try again. So its writes are undone, and it is set again for a little later.
+    """
+    try:
+        _check(frame, method, request)
+    except TypeError:
+        state = frame.staged
+        if not frame.is_timer or state.timers is None:
+            raise
+        state.discard_writes()
+        state.schedule(state.timers.firing_name, (frame.time_ms or 0) + TIMER_RETRY_MS, request)
+
+
+def _check(frame: Frame, method: Method, request: bytes) -> None:
     if frame.state.versions.cluster < CLUSTER_VERSION_12:
         return
     written = list(_written_rows(frame))

@@ -109,6 +109,19 @@ def test_a_command_that_loses_nothing_runs(call):
     deployed().call(*call)
 
 
+def test_a_timer_that_would_lose_a_value_waits_and_runs_after_a_rollback():
+    sandbox = Sandbox(Old())
+    sandbox.call(Old.put, NOTED, Noted(1, "call first"))
+    sandbox.call(Old.put_later, NOTED, Noted(2, "called"))
+    sandbox.restart(New())
+    before = sandbox.rows(b"")
+    sandbox.advance(timedelta(1, minutes=3))
+    assert (sandbox.rows(b""), sandbox._applier.timers_pending) == (before, 1)
+    sandbox.restart(Old())
+    sandbox.advance(timedelta(minutes=1))
+    assert (dict(sandbox.rows(Old.rows)), sandbox._applier.timers_pending) == ({NOTED: Noted(2, "called")}, 0)
+
+
 def test_cluster_version_11_keeps_its_results(monkeypatch):
     monkeypatch.setattr(testing, "NEWEST_CLUSTER_VERSION", 11)
     deployed().call(New.visit, NOTED)

@@ -50,6 +50,7 @@ from .workdir import (
 
 REPLICAS_MAX = 9
 START_TIMEOUT_S = 20.0
+_FIRST_START_TIMEOUT_S = 120.0  # all nodes import their code at once, which is slow on a busy machine
 STOP_TIMEOUT_S = 10.0
 _STATUS_TIMEOUT_S = 0.5
 _POLL_INTERVAL_S = 0.02
@@ -91,7 +92,7 @@ async def local_cluster(
         RuntimeError: The caller is itself a replica of a local cluster, so clusters would start recursively.
     """
     async with spawned_cluster(replicas, state_machine, data_dir, base_port, settings, tls) as cluster:
-        await cluster.wait_until_serving()
+        await cluster.wait_until_serving(timeout_s=_FIRST_START_TIMEOUT_S)
         yield cluster
 
 

@@ -31,7 +31,7 @@ from shop_sm.results import OrderPlaced, Refusal
 TIMEOUT_S = 60.0
 CALLERS = 8
 PACED_CALLERS = 4
-PAUSE_S = 0.02
+PAUSE_S = 0.1
 
 
 def report(**event: object) -> None:

@@ -39,6 +39,7 @@ class EmptyNode:
 
     applied_through = verified_through = Slot(0)
     applier = Applier(Ledger(), MemoryStateStore())
+    is_halted = False
 
     def gone_through(self, _slot: Slot) -> Slot:
         return Slot(0)

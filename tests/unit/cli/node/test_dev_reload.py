@@ -15,7 +15,7 @@ from replog.cli.node.dev_import import ImportResult
 from replog.cli.node.dev_node import watch_commands
 from replog.cli.node.dev_reload import Reloader, SourceFiles
 from replog.local_cluster.workdir import set_aside
-from tests.unit.determinism.test_detector import Unwatched, python_depth
+from tests.system.determinism.test_detector import Unwatched, python_depth
 
 
 def test_a_replaced_or_deleted_file_is_a_change_and_its_neighbours_are_not(tmp_path: Path) -> None:

@@ -129,7 +129,7 @@ MISTAKES = [
     (lambda: tempfile.TemporaryFile().close(), "calls TemporaryFile()", FILE),
     (lambda: sqlite3.connect(":memory:").close(), "calls sqlite3.connect()", FILE),
     (lambda: socket.socket().close(), "calls socket()", NETWORK),
-    (lambda: socket.getaddrinfo("127.0.0.1", 1), "calls getaddrinfo()", NETWORK),
+    (lambda: socket.gethostbyname("127.0.0.1"), "calls socket.gethostbyname()", NETWORK),
     (lambda: subprocess.run(["true"]), "calls run()", PROCESS),
     (lambda: os.system("true"), "calls os.system()", PROCESS),
     (lambda: threading.Thread(target=int).start(), "calls start()", PROCESS),
@@ -143,7 +143,7 @@ def test_a_call_is_named_at_its_line_with_advice(action: Callable[[], object], w
     (warning,) = act(action)[1]
     line = action.__code__.co_firstlineno
     assert (warning.filename, warning.lineno) == (__file__, line)
-    assert str(warning.message).startswith(f"tests/unit/determinism/test_detector.py:{line} {what} in a command; ")
+    assert str(warning.message).startswith(f"tests/system/determinism/test_detector.py:{line} {what} in a command; ")
     assert advice in str(warning.message)
 
 

@@ -94,7 +94,7 @@ async def strike(
         network: The network namespaces to run the servers in. Required for a partition.
 
     Raises:
-        ChildFailed: A process exited, the fault was injected late, or no request completed before the fault.
+        ChildFailed: A process exited, the fault came too late to measure its gap, or no request completed before it.
     """
     hosts = network.hosts if network else [LOOPBACK] * REPLICAS
     async with system.running(folder, hosts) as cluster:
@@ -115,7 +115,9 @@ async def strike(
 
 def _check(found: FailoverTrial) -> None:
     """Raise ``ChildFailed`` if the measured gap cannot be attributed to the injected fault."""
-    if found.struck_at_s > FAULT_DELAY_S + _LATE_S_MAX:
+    gap_end_s = found.measurement.longest_gap_from_s + found.gap_ms / 1e3
+    has_whole_gap = found.is_over and gap_end_s > found.struck_at_s  # then a late fault has spoiled nothing
+    if found.struck_at_s > FAULT_DELAY_S + _LATE_S_MAX and not has_whole_gap:
         raise ChildFailed(
             f"the fault was injected {found.struck_at_s - FAULT_DELAY_S:.1f} s late, so the failover trial is invalid"
         )

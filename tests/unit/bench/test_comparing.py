@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 
 from bench.commands.compare_systems import _gaps, _ratios
+from bench.errors import ChildFailed
 from bench.load.latencies import Latencies
 from bench.load.plan import LoadPlan
 from bench.load.window_results import Measurement, Series
-from bench.scenarios.failover import FailoverTrial
+from bench.scenarios.failover import FailoverTrial, _check
 
 
 def measurement(system: str, operations: int = 1_000, connections: int = 16, gap_ms: float = 0.0) -> Measurement:
@@ -27,6 +29,18 @@ def test_ratios_use_the_replog_row_with_the_same_connection_count() -> None:
     found = [_ratios(series, everybody) for series in everybody]
     assert found[0] == found[1] == {}
     assert [(one["ours_connections"], one["ours_ops_ratio"]) for one in found[2:]] == [(16, 2.0), (1, 4.0)]
+
+
+def test_a_late_fault_counts_only_if_its_whole_gap_was_measured() -> None:
+    def late_trial(gap_from_s: float, gap_ms: float) -> FailoverTrial:
+        measured = measurement("replog", gap_ms=gap_ms)
+        measured = attrs.evolve(measured, longest_gap_from_s=gap_from_s, answers_per_10_ms=[1] * 500)
+        return FailoverTrial(kind="partition", struck_at_s=2.0, measurement=measured)
+
+    _check(late_trial(2.0, 500.0))
+    for trial in (late_trial(2.0, 3_000.0), late_trial(1.0, 500.0)):
+        with pytest.raises(ChildFailed, match="late"):
+            _check(trial)
 
 
 def test_no_ratio_is_computed_between_reads_and_puts() -> None:

@@ -431,7 +431,7 @@ class Simulation:
 def _has_migrated(leader: Host) -> bool:
     """Return whether the leader has no migration left that it could continue."""
     progress = leader.driver.applier.versions.migration
-    return progress is None or bool(progress.error) or leader.driver.replica.is_storage_full
+    return progress is None or progress.is_stopped or leader.driver.replica.is_storage_full
 
 
 def _is_verified(host: Host) -> bool:

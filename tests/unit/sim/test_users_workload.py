@@ -90,7 +90,9 @@ def test_an_invalid_workload_raises_config_error(parts: dict[str, str], said: st
     [
         ({"apply": "return None"}, "apply returns a NoneType, not bytes"),
         ({"violations": "return 'one sentence'"}, "iterable of strings, not a str"),
-        ({"apply": "state.put(b'k', str(datetime.date.today()).encode()); return b''"}, "the calendar"),
+        ({"apply": "state.put(b'k', str(datetime.date.today()).encode()); return b''"}, "calls date.today()"),
+        # ``iter`` makes the call from C, where only a replay on another date can see it.
+        ({"apply": "state.put(b'k', str(next(iter(datetime.date.today, 0))).encode()); return b''"}, "the calendar"),
         ({"apply": "return str({'a', 'b', 'c', 'd', 'e', 'f'}).encode()"}, "iterate over a set"),
     ],
 )

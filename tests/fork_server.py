@@ -95,6 +95,9 @@ def _serve() -> None:
         import_module(name)
     for name in _PACKAGES:
         _import_all(name)
+    library = sys.modules["replog"]
+    if not callable(library.local_cluster):  # in the first release, importing this module hides its function
+        library.local_cluster = library.local_cluster.local_cluster
     gc.freeze()  # a child's collector would otherwise touch, and so copy, every page of the server
     gc.enable()
     for line in sys.stdin:

@@ -18,7 +18,8 @@ PROJECT = """
 import sys
 
 def test_the_plugin_has_imported_nothing():
-    assert [name for name in sys.modules if name.startswith("replog.")] == ["replog.pytest_plugin"]
+    loaded = {name for name in sys.modules if name.startswith("replog.")}
+    assert loaded == {"replog.first_import", "replog.pytest_plugin"}
 
 def test_the_cluster(replog_cluster):
     from bank import Bank

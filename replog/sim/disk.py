@@ -353,6 +353,8 @@ class _JournalFile:
             raise OSError(errno.EIO, str(error)) from error
         self._data[offset : offset + len(data)] = data
         body, _crc = unframe(data)
+        if not body:  # old records were erased
+            return
         writes = decode_body(body)
         self._disk.on_durable(writes)
         self.records_pending += 1
@@ -375,6 +377,10 @@ class _JournalFile:
         for sector in written:
             start = sector * SECTOR_BYTES
             self._data[offset + start : offset + start + SECTOR_BYTES] = data[start : start + SECTOR_BYTES]
+
+    def remove(self) -> None:
+        """Delete the journal."""
+        self._data = bytearray()
 
     def close(self) -> None:
         """Do nothing, because the simulated file holds no resources."""

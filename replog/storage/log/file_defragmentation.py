@@ -1,7 +1,8 @@
 """Compaction (defragmentation) of the log file: copy its records into a new file, which then replaces it.
 
 The log's old slots are deleted first, so the copy is small and the writer makes it in one step. It is unused until the
-rename, so a crash at any step leaves a complete log. Records are copied as they are, including corrupt ones.
+rename, so a crash at any step leaves a complete log. Records are copied as they are, including corrupt ones. Records
+below the compaction point, which a crash during a snapshot install leaves behind, are not copied.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import msgspec
 
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, make_environment
 
-from .records import POSITION_KEY, SLOTS_NAME, Position, encode_position
+from .records import POSITION_KEY, SLOTS_NAME, Position, encode_position, slot_key
 
 COMPACTING_FOLDER: Final = "compacting"
 COPY_BYTES_MAX: Final = 64 * 2**20
@@ -38,7 +39,9 @@ def write_copy(path: Path, env: lmdb.Environment, slots: Any, position: Position
             with copy.begin(write=True) as transaction:
                 if is_first:
                     transaction.cursor().putmulti([row for row in source.cursor() if row[0] != SLOTS_NAME])
-                    transaction.cursor(copied_slots).putmulti(iter(source.cursor(slots)), append=True)
+                    kept = source.cursor(slots)
+                    if kept.set_range(slot_key(position.compacted_through + 1)):
+                        transaction.cursor(copied_slots).putmulti(kept.iternext(), append=True)
                 renumbered = msgspec.structs.replace(position, transaction=transaction.id())
                 transaction.put(POSITION_KEY, encode_position(renumbered))
     return folder / DATA_FILE

@@ -86,10 +86,12 @@ class Wakeup(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         shrink_through: Delete most of the retained slots up to this one, then shrink the file. None asks for neither.
+        erase_through: With ``shrink_through``, delete every slot up to this one, and leave no byte of them in a file.
     """
 
     is_compaction_asked: bool = False
     shrink_through: Slot | None = None
+    erase_through: Slot = BEFORE_LOG
 
 
 class Shutdown(msgspec.Struct, frozen=True, gc=False):
@@ -170,6 +172,9 @@ class GroupCommit:
         self._compactions = self._checkpoints = self._waits_for_space = 0
         self._latencies_us = Histogram()
         self._shrink_through: Slot | None = None
+        self._erase_through = BEFORE_LOG
+        self.erased_through = BEFORE_LOG
+        """No file holds a byte of the slots up to this one. It is known only after an erasure by this writer."""
         self.is_shrinking = False
         """Whether a request to shrink the file is unfinished."""
         self.shrinks_ended = 0
@@ -188,10 +193,13 @@ class GroupCommit:
         self._compactable_through = max(self._compactable_through, through)
         self.submit(Wakeup(is_compaction_asked=True))
 
-    def request_shrink(self, through: Slot) -> None:
-        """Delete the slots up to ``through`` except for a short tail, then return the file's free pages to the disk."""
+    def request_shrink(self, through: Slot, erase_through: Slot = BEFORE_LOG) -> None:
+        """Delete the slots up to ``through`` except for a short tail, then return the file's free pages to the disk.
+
+        The tail begins after ``erase_through``, and no file keeps a byte of the slots up to that one.
+        """
         self.is_shrinking = True
-        self.submit(Wakeup(is_compaction_asked=True, shrink_through=through))
+        self.submit(Wakeup(is_compaction_asked=True, shrink_through=through, erase_through=erase_through))
 
     def can_write_inline(self, is_fast_below_s: float) -> bool:
         """Return whether the caller's thread may write directly: no job is pending, and recent commits were fast."""
@@ -286,6 +294,7 @@ class GroupCommit:
             case Wakeup():
                 if work.shrink_through is not None:
                     self._shrink_through = work.shrink_through
+                    self._erase_through = max(self._erase_through, work.erase_through)
                 if work.is_compaction_asked:
                     self._update_compaction_target()
                 self._finished += 1
@@ -350,12 +359,19 @@ class GroupCommit:
             target = self._store.compaction_target(
                 self._shrink_through, retained_slots=self._retained_slots, retained_bytes=tail_bytes
             )
-            self._compact_through = max(self._compact_through, target)
+            self._compact_through = max(self._compact_through, target, self._erase_through)
 
     def _shrink(self) -> None:
+        erase_through, self._erase_through = self._erase_through, BEFORE_LOG
         self._shrink_through, self.shrink_problem = None, ""
         try:
-            self._store.shrink_file()
+            if self._compacted_through < erase_through:  # ``_compact`` has given up
+                raise StorageFull(
+                    "the old slots can't be deleted, because the disk is full and another process reads the log. Free "
+                    "some space, or wait for that process, then compact again."
+                )
+            self._store.shrink_file(is_erasing=erase_through > BEFORE_LOG)
+            self.erased_through = max(self.erased_through, erase_through)
         except (StorageFull, Refused) as error:
             self.shrink_problem = str(error)
         self.shrinks_ended += 1

@@ -97,8 +97,10 @@ class DurableLog(Protocol):
     def long_reader(self) -> LongReader | None:
         """The open read transaction that makes the file grow, as of the last check for space; or None."""
 
-    def shrink_file(self) -> bool:
+    def shrink_file(self, *, is_erasing: bool = False) -> bool:
         """Return the file's free pages to the disk by replacing it. Return False if that would gain too little.
+
+        With ``is_erasing``, the gain does not matter, and no file of the log holds a byte of a deleted slot afterwards.
 
         Raises:
             StorageFull, Refused: The file cannot be replaced now, and the log is unchanged.

@@ -406,8 +406,8 @@ class LmdbLogStore:
 
     # --- disk space and shutdown ---
 
-    def shrink_file(self) -> bool:
-        """Replace the file with a dense copy, and return True. Return False if that would gain too little.
+    def shrink_file(self, *, is_erasing: bool = False) -> bool:
+        """Replace the file with a dense copy, and return True. Unless ``is_erasing``, return False for a small gain.
 
         Raises:
             StorageFull, Refused: The copy is not made, and the log is unchanged.
@@ -415,7 +415,7 @@ class LmdbLogStore:
         """
         self.failure.refuse()
         data_path, live_bytes = self.path / DATA_FILE, self._space.used_and_free_bytes()[0]
-        if self.file_bytes - live_bytes < max(MIB, live_bytes // 4):
+        if not is_erasing and self.file_bytes - live_bytes < max(MIB, live_bytes // 4):
             return False
         if live_bytes > COPY_BYTES_MAX:
             raise Refused(

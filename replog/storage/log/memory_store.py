@@ -192,7 +192,7 @@ class MemoryLogStore:
     def long_reader(self) -> None:
         """Always None, because this store has no file."""
 
-    def shrink_file(self) -> bool:
+    def shrink_file(self, *, is_erasing: bool = False) -> bool:
         """Return False, because this store has no file."""
         return False
 

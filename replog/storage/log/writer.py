@@ -23,7 +23,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from replog.paxos.ballot import Slot
+from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
 
@@ -128,9 +128,14 @@ class LogWriter:
         """Allow compaction up to ``through``. Slots beyond the retention limits are deleted in steps between writes."""
         self._group_commit.request_compaction(through)
 
-    def request_shrink(self, through: Slot) -> None:
-        """Delete most slots up to ``through``, then return the file's free pages to the disk."""
-        self._group_commit.request_shrink(through)
+    def request_shrink(self, through: Slot, erase_through: Slot = BEFORE_LOG) -> None:
+        """Delete most slots up to ``through``, erase all up to ``erase_through``, and shrink the file."""
+        self._group_commit.request_shrink(through, erase_through)
+
+    @property
+    def erased_through(self) -> Slot:
+        """The last slot of the newest erasure that this writer has finished."""
+        return self._group_commit.erased_through
 
     @property
     def shrinking(self) -> tuple[bool, int, str]:

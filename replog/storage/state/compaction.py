@@ -4,6 +4,9 @@ The copy proceeds in key order, in steps between flushes. Each flush also writes
 the new file, so no flush waits and no read transaction stays open. The new file is unused until the rename, so a crash
 at any step leaves a complete state.
 
+The new file never held a row that was deleted before the copy began, not even in a free page, in the unused part of a
+page or as a separator key in a branch page. ``replog compact --erase`` relies on that.
+
 A state that has filled its volume leaves no space for a copy. The disk blocks of its free pages are then given back to
 the file system first (hole punching). If the compaction does not finish, they are allocated again. The directory
 ``compacting/`` exists for as long as the state file may have holes. If the free pages do not suffice either,
@@ -25,7 +28,8 @@ from replog.storage.files.preallocation import format_mib
 
 from .environment import StateEnvironment, put_position, remove_directory
 from .flush import write_changes
-from .row_checksums import DATA, TREE_NAMES
+from .interface import BARE_KEY, USER_RECORD_PREFIXES
+from .row_checksums import DATA, RECORDS, TREE_NAMES
 from .write_buffer import Changes
 
 COMPACTING_FOLDER: Final = "compacting"
@@ -109,6 +113,7 @@ class StateCompaction:
     Only the flushing thread may use it. After any error, call ``discard_copy``.
 
     Args:
+        applied_through: The slot of the last flush.
         row_bytes: The size of the rows, if repacking has measured it; otherwise 0.
 
     Raises:
@@ -116,9 +121,13 @@ class StateCompaction:
         OSError, lmdb.Error, StorageError: The copy cannot be created.
     """
 
-    def __init__(self, source: StateEnvironment, step_bytes: int, row_bytes: int) -> None:
+    def __init__(self, source: StateEnvironment, applied_through: Slot, step_bytes: int, row_bytes: int) -> None:
         self._source = source
-        self._tree, self._start = 0, b""
+        self.began_after = applied_through
+        first_rows, _has_more = source.stored_rows(RECORDS, BARE_KEY, 1, STEP_BYTES)
+        self._is_bare = BARE_KEY in dict(first_rows)
+        """Whether this is a witness's state. It keeps the data of a former full member, which nothing updates."""
+        self._tree, self._start = RECORDS if self._is_bare else DATA, b""
         """The cursor: every row before this key of this tree is in the copy."""
         self.copied_bytes = 0
         space = source.space
@@ -161,7 +170,10 @@ class StateCompaction:
         """Copy the next rows. ``applied_through`` is the slot of the last flush. Raises ``Damaged`` for a bad row."""
         copy, tree = self._copy, self._tree
         rows, has_more = self._source.stored_rows(tree, self._start, STEP_ROWS, STEP_BYTES)
+        cursor = (tree, rows[-1][0] + b"\0") if has_more else (tree + 1, b"")
         size = sum(len(key) + len(stored) for key, stored in rows)
+        if self._is_bare:
+            rows = [row for row in rows if not row[0].startswith(USER_RECORD_PREFIXES)]
 
         def write(transaction: lmdb.Transaction) -> None:
             added = transaction.cursor(copy.trees[tree]).putmulti(rows, append=True)
@@ -170,7 +182,7 @@ class StateCompaction:
 
         copy.transact(2 * size + 16 * len(rows), write)
         self.copied_bytes += size
-        self._tree, self._start = (tree, rows[-1][0] + b"\0") if has_more else (tree + 1, b"")
+        self._tree, self._start = cursor
 
     def mirror(self, changes: tuple[Changes, Changes], applied_through: Slot) -> None:
         """Apply the changes of a completed flush to the new file too, for the rows that were already copied into it."""

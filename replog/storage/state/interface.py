@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from replog.errors import Damaged
-from replog.paxos.ballot import Slot
+from replog.paxos.ballot import BEFORE_LOG, Slot
 
 if TYPE_CHECKING:
     from replog.storage.lmdb.long_readers import LongReader
@@ -27,6 +27,8 @@ TIMER_COUNT_KEY: Final = b"timers"
 """The key of the record that holds the number of pending timers. Absent before the first."""
 FIRST_RELEASE_KEY: Final = b"first release"
 """The key of a migrated cluster's phase, ``REPLAYING`` or ``SWITCHED`` (see ``apply.first_release.replay``)."""
+USER_RECORD_PREFIXES: Final = (b"idempotency/", b"session/", b"timer")
+"""What the keys of the records start with that can hold an application's data, or that count such records."""
 REPLAYING: Final = b"replaying"
 SWITCHED: Final = b"switched"
 UNLIMITED_BYTES: Final = 2**62
@@ -38,11 +40,14 @@ class CompactionProgress(NamedTuple):
     Attributes:
         is_waiting: The copy is complete, and waits for the open snapshots to close.
         is_done: The copy has replaced the state file.
+        erased_through: Once it is done, the last flushed slot when the copy began. No file of the state holds anything
+            that was deleted or overwritten up to that slot.
     """
 
     copied_bytes: int
     is_waiting: bool = False
     is_done: bool = False
+    erased_through: Slot = BEFORE_LOG
 
 
 class StateSnapshot(Protocol):
@@ -146,6 +151,8 @@ class StateStore(Protocol):
         """Do the next step of returning the file's free space to the disk. No row changes, even after a crash.
 
         Call this on the flushing thread, until the result says that it is done. Flushes may run between the steps.
+        The last step also deletes a partly received snapshot that is older than the state. A witness's state loses the
+        rows from the time when its node was a full member.
 
         Raises:
             StorageFull, Refused: The compaction is given up, and the state is unchanged.

@@ -284,11 +284,14 @@ class LmdbStateStore:
         if self._repacking is not None:
             return CompactionProgress(row_bytes)
         try:
-            compaction = self._compaction or StateCompaction(self._environment, self._step_bytes, row_bytes)
+            compaction = self._compaction or StateCompaction(
+                self._environment, self._durable_through, self._step_bytes, row_bytes
+            )
             self._compaction = compaction
             if not compaction.is_copied:
                 compaction.copy_step(self._durable_through)
                 return CompactionProgress(compaction.copied_bytes)
+            self._drop_outdated_snapshot()
         except Damaged:
             raise
         except (ReplogError, lmdb.Error, OSError) as error:
@@ -300,7 +303,16 @@ class LmdbStateStore:
             remove_directory(self._environment.path / COMPACTING_FOLDER)
         except BaseException as error:
             raise self._fail(error) from error
-        return CompactionProgress(compaction.copied_bytes, is_done=True)
+        return CompactionProgress(compaction.copied_bytes, is_done=True, erased_through=compaction.began_after)
+
+    def _drop_outdated_snapshot(self) -> None:
+        """Delete a partly received snapshot that the state has overtaken. It holds rows that were deleted since."""
+        folder = self._environment.path / INCOMING_FOLDER
+        if self._received is None:
+            ReceivedSnapshot.clean(folder, self._durable_through, self._step_bytes)
+        elif self._received.applied_through < self._durable_through:
+            self._close_received()
+            remove_directory(folder)
 
     def _make_space_for_copy(self) -> int:
         """If the disk is too full for a compacted copy of the state, repack some sparse pages to free space for it.

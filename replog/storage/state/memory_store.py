@@ -125,7 +125,7 @@ class MemoryStateStore:
         self._flushing_records: dict[bytes, bytes | None] = {}
         self._flushing_through: Slot | None = None
         self._is_flushed = False
-        self._compacted_rows = 0
+        self._compacted_rows, self._compacting_from = 0, BEFORE_LOG
 
     def crash(self) -> None:
         """Simulate a crash by discarding all changes since the last completed flush."""
@@ -223,11 +223,13 @@ class MemoryStateStore:
 
     def compact_step(self) -> CompactionProgress:
         """Count a few more rows as copied, so that a compaction takes several steps. There is no space to return."""
+        if not self._compacted_rows:
+            self._compacting_from = self.durable_through
         self._compacted_rows = rows = 2 * self._compacted_rows + 1
         if rows <= len(self._durable.data):
             return CompactionProgress(rows)
         self._compacted_rows, self.is_bloated_by_reader = 0, False
-        return CompactionProgress(rows, is_done=True)
+        return CompactionProgress(rows, is_done=True, erased_through=self._compacting_from)
 
     def end_flush(self) -> None:
         """Release the in-memory copy of the flushed changes."""

@@ -109,7 +109,7 @@ class ReceivedSnapshot:
         received = cls._resume(path, step_bytes)
         if received is not None:
             received.close()
-            if received._receiving.applied_through > applied_through:
+            if received.applied_through > applied_through:
                 return
         remove_directory(path)
 
@@ -133,6 +133,11 @@ class ReceivedSnapshot:
     def name(self) -> bytes:
         """The id of the snapshot."""
         return self._receiving.name
+
+    @property
+    def applied_through(self) -> Slot:
+        """The slot of the snapshot; ``BEFORE_LOG`` until its first frame has arrived."""
+        return self._receiving.applied_through
 
     @property
     def data_path(self) -> Path:

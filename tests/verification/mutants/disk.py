@@ -90,9 +90,7 @@ MUTANTS = (
         "a full disk blocks the write of a promise",
         0,
         (
-            Change(
-                JOURNALED, "from replog.errors import Damaged\n", "from replog.errors import Damaged, StorageFull\n"
-            ),
+            Change(JOURNALED, "Refused, ReplogError\n", "Refused, ReplogError, StorageFull\n"),
             Change(
                 JOURNALED,
                 "        return self._has_space(records)\n\n    def _has_space",

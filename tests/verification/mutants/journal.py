@@ -255,8 +255,9 @@ MUTANTS = (
     _mutant(
         "a failed journal write does not block later writes",
         JOURNALED,
-        "            raise self.log.failure.of(journal.path, error) from error\n",
-        "            from replog.errors import StorageError\n            raise StorageError(str(error)) from error\n",
+        "            raise self.log.failure.of(journal.path, error) from error\n        if not",
+        "            from replog.errors import StorageError\n"
+        "            raise StorageError(str(error)) from error\n        if not",
     ),
     _mutant(
         "a clean stop leaves the journal open",

@@ -33,6 +33,7 @@ from .format import (
     Ring,
     decode_header,
     encode_header,
+    without_payloads,
 )
 from .interface import JournalFile
 
@@ -43,6 +44,8 @@ PENDING_BYTES_MAX: Final = 2 * 2**20
 """When this many journaled bytes are not yet in LMDB, the next write waits for a checkpoint (backpressure)."""
 _STAMPING_BYTES: Final = 2**18
 """The size of the writes that stamp unused sectors."""
+_ERASING_BYTES: Final = 2**20
+"""The size of the writes that erase old records. Each waits for the disk."""
 _UNREADABLE: Final = b"\xff" * BLOCK_BYTES
 """The substitute for a block that the disk cannot read. None of its sectors has a valid stamp."""
 
@@ -179,6 +182,11 @@ class DiskJournalFile:
         if self._needs_fsync:
             fsync(self._descriptor, self.path)
 
+    def remove(self) -> None:
+        """Delete the journal file durably, if it exists."""
+        self.path.unlink(missing_ok=True)
+        fsync_directory(self.path.parent)
+
     def close(self) -> None:
         """Close the journal file."""
         os.close(self._descriptor)
@@ -225,6 +233,18 @@ class Journal:
         self._end = place + blocks
         self.pending_bytes += len(data)
         self._is_writing = False
+
+    def erase(self, contents: bytes) -> None:
+        """Overwrite the records with zeros, but keep the stamp of each sector (J22). ``contents`` is the whole file.
+
+        Recovery reads only the stamps of checkpointed records, so a torn write changes nothing that it relies on.
+        Raises ``OSError``.
+        """
+        assert not self.pending_bytes, self.pending_bytes  # J11
+        for offset in range(FIRST_BLOCK * BLOCK_BYTES, self.file_bytes, _ERASING_BYTES):
+            sectors = contents[offset : offset + _ERASING_BYTES]
+            if (erased := without_payloads(sectors)) != sectors:
+                self._file.write(erased, offset)
 
     def mark(self, *, is_open: bool) -> JournalMark:
         """Return the journal's position, which a checkpoint stores so that recovery skips the earlier records."""

@@ -141,6 +141,12 @@ def unframe(record: bytes) -> tuple[bytes, int]:
     return payload[HEAD.size : HEAD.size + length], body_crc
 
 
+def without_payloads(sectors: bytes) -> bytes:
+    """Return whole ``sectors`` with their stamps unchanged, and zeros in place of everything else (J22)."""
+    zeros = _ZEROS[:SECTOR_PAYLOAD_BYTES]
+    return b"".join([sectors[offset : offset + STAMP.size] + zeros for offset in range(0, len(sectors), SECTOR_BYTES)])
+
+
 def head_crc(sequence: int, body_bytes: int, body_crc: int) -> int:
     """Return the checksum of a record's header, which distinguishes a corrupt length from a corrupt body."""
     return int(crc32c(_NUMBERED_HEAD.pack(sequence, body_bytes, body_crc)))

@@ -71,5 +71,8 @@ class JournalFile(Protocol):
     def write(self, data: bytes, offset: int) -> None:
         """Write ``data`` and return when it is durable. After an ``OSError``, any part of it may be durable (J5)."""
 
+    def remove(self) -> None:
+        """Delete the file durably, if it exists. It must not be open. Raises ``OSError``."""
+
     def close(self) -> None:
         """Close the journal file."""

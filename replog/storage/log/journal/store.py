@@ -6,7 +6,7 @@ pages above each record. So a group of writes first becomes durable in the journ
 transaction. Space for the checkpoint is reserved before the journal write, so a full disk is detected while nothing has
 been written. The simulator runs the same code on memory.
 
-Rules J1 to J21 of ``docs/internals/log-storage.md`` depend on this ordering:
+Rules J1 to J22 of ``docs/internals/log-storage.md`` depend on this ordering:
 
 - LMDB's position never covers data that is not in LMDB.
 - Journal blocks and the in-memory ``Overlay`` are released only after the checkpoint is durable.
@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from replog.errors import Damaged
+from replog.errors import Damaged, Refused, ReplogError
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership
@@ -308,13 +308,38 @@ class JournaledLogStore:
         """The open read transaction that makes the LMDB file grow, or None."""
         return self.log.long_reader
 
-    def shrink_file(self) -> bool:
-        """Checkpoint (J17), then replace the LMDB file with a dense copy by ``LmdbLogStore.shrink_file``."""
+    def shrink_file(self, *, is_erasing: bool = False) -> bool:
+        """Checkpoint (J17), then replace the LMDB file with a dense copy by ``LmdbLogStore.shrink_file``.
+
+        With ``is_erasing``, also erase the journal's records, which the checkpoint has made unnecessary.
+        """
         self.checkpoint()
-        is_replaced = self.log.shrink_file()
+        is_replaced = self.log.shrink_file(is_erasing=is_erasing)
         if is_replaced:
             self._on_begun()
+        if is_erasing:
+            self._erase_journal()
         return is_replaced
+
+    def _erase_journal(self) -> None:
+        """Erase the journal's records. Delete a journal that an earlier run has left and this one does not use."""
+        self.log.failure.refuse()
+        journal = self._journal
+        try:
+            if journal is None:
+                assert not self.log.position.journal.is_open  # J19
+                self._file.remove()
+                return
+            _ring, contents = self._file.read(self.identity)
+        except (ReplogError, OSError) as error:
+            raise Refused(
+                f"{self._file.path} can't be erased: {error}. No write is lost; check the disk, stop the node with "
+                "SIGTERM and start it again."
+            ) from error
+        try:
+            journal.erase(contents)
+        except BaseException as error:
+            raise self.log.failure.of(journal.path, error) from error
 
     def is_short(self) -> bool:
         """Return whether disk space is low enough to compact the slots kept only for lagging nodes and readers."""

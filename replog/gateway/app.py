@@ -12,7 +12,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route, Router
-from starlette.types import Message, Receive, Scope, Send
+from starlette.types import Receive, Scope, Send
 
 from replog.client import Client, ClientOptions, connect
 from replog.client.factory import given_endpoints
@@ -27,11 +27,14 @@ from .console import Console
 from .openapi import openapi_document
 from .problems import MEDIA_TYPE, Kind, Problem, problem_of
 from .request_parsing import read_arguments, read_key, read_version
-from .site_policy import PREFLIGHT_HEADERS, SitePolicy
-from .streams import Streams
+from .responses import SENDER_KEY, ResponseBudget, ResponseSender
+from .site_policy import SitePolicy, preflight_headers
+from .streams import Streams, retryable
 from .tokens import TokenFile
+from .url_parameters import RecordingRequest, check_parameters, unread_parameter_error
 
-_HEADERS: Final = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
+_NOT_READY: Final = "the gateway reaches no leader of a service; the response to a call has the cause"
+_ARGUMENTS_ADVICE: Final = "a call takes its arguments from the JSON body, and its options from headers"
 _log: Final = Logger(__name__)
 
 
@@ -47,13 +50,15 @@ class Gateway:
             to answer 401. It must not read the body. An open stream calls it again every 15 seconds.
         hosts: The names that ``Host`` may have, besides ``localhost`` and IP addresses. ``"*"`` allows all.
         origins: The other origins whose pages may call the gateway (CORS), such as ``"https://app.example.com"``.
+        allow_credentials: Lets the pages of ``origins`` send cookies and the browser's stored password. They then act
+            as the visitor, so allow only origins that you trust.
         options: The client's timeouts and limits.
         tls: The client's certificate, as for ``replog.connect``. It needs the roles ``read`` and ``write``.
 
     Raises:
         ConfigError: The TLS files are missing or invalid.
         TypeError: An argument has the wrong type.
-        ValueError: An endpoint, host or origin is invalid.
+        ValueError: An endpoint, host or origin is invalid, or ``allow_credentials`` is given without ``origins``.
     """
 
     def __init__(
@@ -63,6 +68,7 @@ class Gateway:
         authenticate: Authenticate,
         hosts: Sequence[str] = (),
         origins: Sequence[str] = (),
+        allow_credentials: bool = False,
         options: ClientOptions | None = None,
         tls: TlsChoice = None,
     ) -> None:
@@ -71,7 +77,8 @@ class Gateway:
         endpoints = given_endpoints(endpoints)
         Client(endpoints, options=options, tls=tls)  # reports invalid arguments now, and not at the first request
         self._authenticate = authenticate
-        self._policy = SitePolicy(hosts, origins)
+        self._policy = SitePolicy(hosts, origins, allow_credentials=allow_credentials)
+        self._budget = ResponseBudget()
         self._connection = ClusterConnection(
             partial(connect, endpoints, name="replog gateway", options=options, tls=tls)
         )
@@ -89,40 +96,42 @@ class Gateway:
         if scope["type"] != "http":
             await self._router(scope, receive, send)
             return
-        # A load balancer's health check sends no token and no known host name.
-        if scope["path"] == f"{scope.get('root_path', '')}/healthz":
-            await JSONResponse("ok")(scope, receive, send)
+        # A load balancer's probe sends no token and no known host name.
+        if (probe := scope["path"].removeprefix(scope.get("root_path", ""))) in ("/healthz", "/readyz"):
+            is_passed = probe == "/healthz" or await self._connection.is_ready()
+            response = JSONResponse("ok") if is_passed else Problem(Kind.UNAVAILABLE, _NOT_READY).response()
+            await response(scope, receive, send)
             return
         # With "app" in the scope, Starlette's router raises for an unknown path or method, and does not answer in plain
         # text. An enclosing application's exception handlers are removed, so that every error reaches this method.
-        scope = {"app": self, **scope, "starlette.exception_handlers": ({}, {})}
-        headers, is_started = list(_HEADERS), False
-
-        async def send_with_headers(message: Message) -> None:
-            nonlocal is_started
-            if message["type"] == "http.response.start":
-                is_started, message = True, {**message, "headers": [*message["headers"], *headers]}
-            await send(message)
-
-        request = Request(scope)
+        sender = ResponseSender(send, self._budget)
+        scope = {"app": self, **scope, "starlette.exception_handlers": ({}, {}), SENDER_KEY: sender}
+        request = RecordingRequest(scope)
         try:
-            headers += self._policy.check(request.headers)
-            if request.method == "OPTIONS" and len(headers) > len(_HEADERS):  # a preflight request has no credentials
-                await Response(status_code=204, headers=PREFLIGHT_HEADERS)(scope, receive, send_with_headers)
+            cors_headers = self._policy.check(request.headers)
+            sender.headers += cors_headers
+            if cors_headers and request.method == "OPTIONS":  # a preflight request has no credentials
+                await Response(status_code=204, headers=preflight_headers(request.headers))(scope, receive, sender)
                 return
             scope[SCOPE_KEY] = await identify(self._authenticate, request)
-            await self._router(scope, receive, send_with_headers)
+            await self._router(scope, receive, sender)
         except Exception as error:
-            if is_started:
+            if sender.is_started:
                 raise
-            await (await self._error_response(error))(scope, receive, send_with_headers)
+            response = await self._error_response(error)
         except asyncio.CancelledError:
             # A server that shuts down would answer 500 itself. This gateway's 500 promises that the command was not
             # applied.
-            if not is_started:
+            if not sender.is_started:
                 problem = Problem(Kind.GATEWAY_FAILED, "the request was cancelled; a command may have been applied")
-                await problem.response()(scope, receive, send_with_headers)
+                await retryable(request, problem.response())(scope, receive, sender)
             raise
+        else:
+            return
+        try:
+            await retryable(request, response)(scope, receive, sender)
+        except Problem as refusal:  # a large rejection does not fit in the budget
+            await refusal.response()(scope, receive, sender)
 
     async def _error_response(self, error: Exception) -> Response:
         match error:
@@ -156,8 +165,18 @@ class Gateway:
 
     async def _call(self, request: Request) -> Response:
         key, version, body = read_key(request), read_version(request), await read_arguments(request)
-        result = await self._calls.call(caller_of(request), request.path_params["method"], body, key, version)
+        method, sender = request.path_params["method"], request.scope[SENDER_KEY]
+        if request.scope.get("query_string"):
+            await self._check_url(request, method)
+        result = await self._calls.call(caller_of(request), method, body, key, version, sender.on_applied)
         return Response(result, media_type="application/json")
+
+    async def _check_url(self, request: Request, method: str) -> None:
+        """Refuse a call with an argument in its URL, also one that has a name like ``token``."""
+        if unrelated := check_parameters(request, (), _ARGUMENTS_ADVICE):
+            for described in (await self._connection.describe()).methods:
+                if described.name == method and (names := described.arguments["properties"].keys() & unrelated):
+                    raise unread_parameter_error(min(names), _ARGUMENTS_ADVICE)
 
     async def _openapi(self, request: Request) -> Response:
         service, has_tokens = await self._connection.describe(), isinstance(self._authenticate, TokenFile)

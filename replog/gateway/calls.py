@@ -7,6 +7,7 @@ request. If the result is more than a plain scalar, a third round trip converts 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from replog.client import Receipt
@@ -32,10 +33,19 @@ class Calls:
         self._commands: set[str] = set()
         """The methods that were commands when they were last called. Any node may encode those, which saves time."""
 
-    async def call(self, caller: Caller, method: str, body: bytes, key: str | None = None, version: int = 0) -> str:
+    async def call(
+        self,
+        caller: Caller,
+        method: str,
+        body: bytes,
+        key: str | None = None,
+        version: int = 0,
+        on_applied: Callable[[], None] = lambda: None,
+    ) -> str:
         """Run a method with the JSON object ``body`` as its arguments, and return its result as JSON.
 
-        The JSON has the types of ``version`` of the service, or with 0 those of the active version.
+        The JSON has the types of ``version`` of the service, or with 0 those of the active version. ``on_applied``
+        is called if the method is a command, and has been applied.
 
         Raises:
             Problem: The call was refused or rejected, or its result cannot be rendered.
@@ -53,6 +63,8 @@ class Calls:
                 self._commands.discard(method)
                 answer = await self._encode_or_query(caller, method, body, version)
             else:
+                if not is_rejection(receipt.reply):
+                    on_applied()
                 answer = await self._render(method, answer, receipt)
         match answer:
             case Result():

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from replog.client import Client, Consistency
-from replog.errors import CommandFailed, CommandTooLarge
+from replog.errors import ClusterReplaced, CommandFailed, CommandTooLarge, ReplogError
 from replog.service.tools.queries.gateway_queries import (
     QUERY_PREFIX,
     Answer,
@@ -25,6 +25,7 @@ from replog.service.values.value_codecs import pack
 from .problems import Kind, Problem
 
 PIECE_BYTES: Final = 256 * 1024
+READY_WITHIN_S: Final = 2.0
 _UPLOADS_MAX: Final = 3
 _decode_answer: Final[Callable[[bytes], Answer]] = msgspec.msgpack.Decoder(Answer).decode
 
@@ -44,6 +45,7 @@ class ClusterConnection:
         self._holder: asyncio.Task[None] | None = None
         self._opened: asyncio.Future[Client]
         self._closing: asyncio.Event
+        self._probe: asyncio.Task[bool] | None = None
 
     async def client(self) -> Client:
         """Return the client that all requests share."""
@@ -69,6 +71,27 @@ class ClusterConnection:
         if holder is not None and not holder.done():
             self._closing.set()
             await asyncio.shield(holder)
+
+    async def is_ready(self) -> bool:
+        """Return whether the service answers a linearizable query in time.
+
+        Concurrent callers share one query, because they are not authenticated.
+        """
+        loop = asyncio.get_running_loop()
+        if self._probe is None or self._probe.done() or self._probe.get_loop() is not loop:
+            self._probe = loop.create_task(self._is_answered())
+        return await asyncio.shield(self._probe)
+
+    async def _is_answered(self) -> bool:
+        try:
+            async with asyncio.timeout(READY_WITHIN_S):
+                await self.version()
+        except ClusterReplaced:  # a gateway that is not ready gets no request that would open a new client
+            await self.close()
+            return False
+        except (TimeoutError, ReplogError, Problem):
+            return False
+        return True
 
     async def ask(
         self, name: str, fields: dict[str, Any], consistency: Consistency = "linearizable", min_slot: int = 0

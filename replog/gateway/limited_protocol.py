@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextlib import suppress
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 
 import httptools
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
@@ -22,6 +24,16 @@ _idle_connections: dict[LimitedProtocol, None] = {}
 """The connections that have no complete request in progress, longest idle first."""
 
 
+class _ClosedBy:
+    """A transport with another ``close``. uvicorn calls that after the last response of a connection."""
+
+    def __init__(self, transport: asyncio.Transport, close: Callable[[], None]) -> None:
+        self._transport, self.close = transport, close
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
+
+
 class LimitedProtocol(HttpToolsProtocol):
     """An HTTP protocol for uvicorn that ends oversized headers, slow requests and unread responses.
 
@@ -35,6 +47,8 @@ class LimitedProtocol(HttpToolsProtocol):
     """How much of the current request's line and headers has arrived, counted in whole reads. None during its body."""
     _has_ended_body = False
     """Whether a request ended in the current read. That read is not counted towards the next request's headers."""
+    _is_lingering = False
+    """Whether the last response is sent, and the rest of the request is being discarded."""
     _request_timer: asyncio.TimerHandle | None = None
     _read_timer: asyncio.TimerHandle | None = None
 
@@ -57,9 +71,49 @@ class LimitedProtocol(HttpToolsProtocol):
         self._cancel_read_timer()
         super().connection_lost(exc)
 
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Keep the connection open if a client that has finished sending (half-close) still awaits a response.
+
+        A stream ends instead, because this is the only sign that its reader has left. TLS allows no half-close.
+        """
+        cycle = self.cycle
+        if cycle is None or cycle.response_complete or self._is_lingering or not self.transport.can_write_eof():
+            return False
+        if (cycle.more_body and not self.pipeline) or cycle.chunked_encoding or self._wants_events():
+            return False
+        cycle.keep_alive = False
+        return True
+
+    def _wants_events(self) -> bool:
+        return any(name == b"accept" and b"text/event-stream" in value for name, value in self.headers)
+
+    def _close_after_response(self) -> None:
+        if self._head_bytes is None and not self.pipeline:
+            self._linger()
+        else:
+            self.transport.close()
+
+    def _linger(self) -> None:
+        """Close the connection once the client has stopped sending, or its time for the request is over.
+
+        Closing a socket with unread data resets the connection, and the client then loses the response (RFC 9112,
+        section 9.6).
+        """
+        self._is_lingering = True
+        if self.cycle is not None and not self.cycle.response_complete:
+            self.cycle.disconnected = True
+            self.cycle.message_event.set()
+        if self.transport.can_write_eof():
+            with suppress(OSError):  # the client has already left
+                self.transport.write_eof()
+        self.flow.resume_reading()
+        self._start_request_timer()
+
     # --- requests ---
 
     def data_received(self, data: bytes) -> None:
+        if self._is_lingering:
+            return
         super().data_received(b"")  # stops the keep-alive timer
         try:
             self._parse(data)
@@ -118,6 +172,11 @@ class LimitedProtocol(HttpToolsProtocol):
         if not self.parser.should_upgrade():
             self._head_bytes = None
             super().on_headers_complete()
+            if not self.cycle.keep_alive:
+                self.cycle.transport = _ClosedBy(self.transport, self._close_after_response)  # type: ignore[assignment]
+            limit = self.limit_concurrency
+            if limit is not None and max(len(self.connections), len(self.tasks)) >= limit and self._wants_events():
+                self.transport.abort()  # a browser reconnects after this, but not after uvicorn's 503
 
     def on_message_complete(self) -> None:
         if not self.parser.should_upgrade():
@@ -142,11 +201,10 @@ class LimitedProtocol(HttpToolsProtocol):
     def _on_request_timeout(self) -> None:
         """Close a timed-out connection. Send 408 only if a request began, because browsers connect in advance."""
         is_answered = self.cycle is not None and self.cycle.scope is self.scope and self.cycle.response_started
-        if self.scope is None or is_answered:
-            self.transport.close()
-        else:
+        if not (self.scope is None or is_answered or self._is_lingering):
             detail = f"The request was incomplete after {REQUEST_WITHIN_S:.0f} seconds, so nothing was done."
             self._end_with(Kind.REQUEST_TIMEOUT, detail)
+        self.transport.close()
         self._abort_later_if_unread()
 
     def _end_with(self, kind: Kind, detail: str) -> None:
@@ -162,7 +220,9 @@ class LimitedProtocol(HttpToolsProtocol):
                 f"content-length: {len(body)}\r\nconnection: close\r\n\r\n"
             )
             self.transport.write(head.encode() + body)
-        self.transport.close()
+            self._linger()
+        else:
+            self.transport.close()
 
     def _problem_body(self, status: int, detail: str) -> bytes | None:
         """Return the body of a 400, 408 or 431 response. A subclass overrides this to use its own error format."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -39,6 +40,15 @@ _CURSOR_PARAMETERS: Final = [
     {"name": name, "in": place, "description": "Resumes after the event with this id.", "schema": _TEXT}
     for name, place in (("Last-Event-ID", "header"), ("after", "query"))
 ]
+_FILTER_PARAMETERS: Final = [
+    {
+        "name": name,
+        "in": "query",
+        "description": f"{rows} A string needs no quotes, and other values are JSON.",
+        "schema": _TEXT,
+    }
+    for name, rows in (("key", "Only the row with this key."), ("prefix", "Only the rows whose keys start with this."))
+]
 _COMMON_STATUSES: Final = (400, 401, 403, 404, 408, 421, 431, 500, 501, 502, 503)
 _QUERY_STATUSES: Final = (*_COMMON_STATUSES, 409, 413, 415)
 _COMMAND_STATUSES: Final = (*_QUERY_STATUSES, 422, 504)
@@ -46,7 +56,10 @@ _WATCH_STATUSES: Final = (*_COMMON_STATUSES, 429)
 
 
 def openapi_document(service: Description, root_path: str, *, has_tokens: bool) -> dict[str, Any]:
-    """Return the document for a gateway that is mounted at ``root_path``."""
+    """Return the document for a gateway that is mounted at ``root_path``.
+
+    Without a ``root_path``, the server's URL is relative to the document, because a proxy may have removed a prefix.
+    """
     schemas = {**service.schemas, _PROBLEM_NAME: _PROBLEM}
     calls = {f"/call/{method.name}": {"post": _call(method, schemas, service.version)} for method in service.methods}
     watches = {f"/watch/{table.name}": {"get": _watch(table)} for table in service.tables}
@@ -54,16 +67,27 @@ def openapi_document(service: Description, root_path: str, *, has_tokens: bool) 
         "schemas": schemas,
         "responses": {f"Status{status}": _problem_response(status) for status in sorted({*_COMMAND_STATUSES, 429})},
     }
+    _name_enum_values([schemas, calls, watches])
     if has_tokens:
         components["securitySchemes"] = {"token": {"type": "http", "scheme": "bearer"}}
     return {
         "openapi": "3.1.0",
         "info": {"title": service.service, "version": str(service.version), "description": service.doc},
-        "servers": [{"url": root_path or "/"}],
+        "servers": [{"url": root_path or "."}],
         **({"security": [{"token": []}]} if has_tokens else {}),
         "paths": calls | watches,
         "components": components,
     }
+
+
+def _name_enum_values(parts: list[Any]) -> None:
+    """Give names to the values of each enum from which a generator would derive one name twice, as for a-b and a_b."""
+    for part in parts:
+        parts += [one for one in (part.values() if isinstance(part, dict) else part) if isinstance(one, dict | list)]
+        if isinstance(part, dict) and part.get("type") == "string" and isinstance(values := part.get("enum"), list):
+            stems = [re.sub("[^A-Z0-9]", "", value.upper()) for value in values]
+            if len(set(stems)) < len(stems):
+                part["x-enum-varnames"] = [f"VALUE_{at}_{stem}".rstrip("_") for at, stem in enumerate(stems)]
 
 
 def _call(method: MethodDescription, schemas: dict[str, Any], version: int) -> dict[str, Any]:
@@ -120,7 +144,7 @@ def _watch(table: TableDescription) -> dict[str, Any]:
         "operationId": f"watch-{table.name}",
         "tags": ["watches"],
         "summary": f"Watch the table {table.name}.",
-        "parameters": _CURSOR_PARAMETERS,
+        "parameters": [*_CURSOR_PARAMETERS, *_FILTER_PARAMETERS],
         "responses": {
             "200": {"description": description, "content": {"text/event-stream": {"schema": batch}}},
             **_problems(_WATCH_STATUSES),

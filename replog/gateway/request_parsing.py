@@ -16,9 +16,13 @@ BODY_BYTES_MAX: Final = 900 * 1024
 """The largest body. With the method's name, it fits in a query of the default ``command_bytes_max``."""
 BODY_VALUES_MAX: Final = 50_000
 """The most JSON values in a body. A node converts each of them, and sends no heartbeat meanwhile."""
-KEY_PATTERN: Final = rf'^(?:"(?:[ !#-\[\]-~]|\\["\\]){{1,{KEY_CHARACTERS_MAX}}}"|[!#-+\--~]{{1,{KEY_CHARACTERS_MAX}}})$'
+_QUOTED_CHARACTER: Final = r'(?:[ !#-\[\]-~]|\\["\\])'
+_KEY_PARAMETER: Final = rf'; *[a-z*][a-z0-9_.*-]*(?:=(?:"{_QUOTED_CHARACTER}*"|[!#-+\--:<-~]+))?'
+_KEY_LENGTH: Final = f"{{1,{KEY_CHARACTERS_MAX}}}"
+KEY_PATTERN: Final = rf'^(?:"({_QUOTED_CHARACTER}{_KEY_LENGTH})"(?:{_KEY_PARAMETER})*|[!#-+\--~]{_KEY_LENGTH})$'
 """A key is a quoted string (RFC 8941), as the IETF draft requires, or a bare word, as most clients send.
 
+Parameters after the string, as in ``"a";p=1``, are not part of the key.
 A bare key has no comma, because a proxy joins two headers of one name with a comma.
 """
 _KEY: Final = re.compile(KEY_PATTERN)
@@ -83,13 +87,13 @@ def read_key(request: Request) -> str | None:
     """Return the request's idempotency key, if it has one."""
     if not (values := request.headers.getlist("idempotency-key")):
         return None
-    if not _KEY.fullmatch(text := ", ".join(values).strip()):
+    if not (found := _KEY.fullmatch(", ".join(values).strip())):
         raise Problem(
             Kind.MALFORMED_REQUEST,
             f"Idempotency-Key must be one string of 1 to {KEY_CHARACTERS_MAX} printable ASCII characters in double "
             "quotes, such as a UUID",
         )
-    return re.sub(r"\\(.)", r"\1", text[1:-1]) if text.startswith('"') else text
+    return re.sub(r"\\(.)", r"\1", found[1]) if found[1] else found[0]
 
 
 def read_version(request: Request) -> int:

@@ -35,6 +35,7 @@ def gateway(
     behind_tls_proxy: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     allow_host: Annotated[tuple[str, ...], Parameter(metavar="NAME", negative=(), show_default=False)] = (),
     allow_origin: Annotated[tuple[str, ...], Parameter(metavar="URL", negative=(), show_default=False)] = (),
+    allow_credentials: Annotated[bool, Parameter(negative=(), show_default=False)] = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
     log_level: LogLevelOption = "info",
@@ -58,6 +59,7 @@ def gateway(
             several.
         allow_origin: An origin whose pages may call the gateway (CORS), like https://app.example.com. Repeat it for
             several.
+        allow_credentials: Let the pages of those origins send cookies and the browser's stored password.
         timeout: Seconds that a request waits for each answer of the cluster.
     """
     import trio
@@ -82,6 +84,7 @@ def gateway(
             authenticate=local_caller if tokens is None else TokenFile(tokens),
             hosts=[*allow_host, *([] if ":" in host else [host])],
             origins=allow_origin,
+            allow_credentials=allow_credentials,
             options=ClientOptions(timeout_s=timeout),
         )
         address = server.resolve(host, port)

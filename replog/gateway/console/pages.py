@@ -16,13 +16,14 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from replog.client.data.data_reader import DataReader, RowFilter, RowPage, TableInfo, time_text
-from replog.errors import ClusterReplaced, ConfigError, ReplogError
+from replog.client import Client
+from replog.client.data.data_reader import COUNTED_ROWS_MAX, DataReader, RowFilter, RowPage, TableInfo, time_text
+from replog.errors import ClusterReplaced, CommandFailed, ConfigError, ReplogError
 from replog.gateway.callers import caller_of
 from replog.gateway.connection import ClusterConnection
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.service.tools.queries.data_queries import AskTimerCalls, TimerCall
-from replog.service.tools.queries.gateway_queries import is_reachable_table
+from replog.service.tools.queries.gateway_queries import Names, is_reachable_table
 
 from .form_fields import form_fields
 from .rendering import STATIC_TYPES, render, static_file
@@ -42,6 +43,23 @@ _JOB_FILTERS: Final = {
 
 _Parameters = Mapping[str, str]
 _Page = Callable[[DataReader, _Parameters], Awaitable[dict[str, Any]]]
+
+
+class _PublicReader(DataReader):
+    """A reader that does not list the tables which the application declares with an underscore."""
+
+    def __init__(self, client: Client, connection: ClusterConnection) -> None:
+        super().__init__(client, timeout_s=_TIMEOUT_S)
+        self._connection = connection
+
+    async def tables(self, count_max: int = COUNTED_ROWS_MAX) -> list[TableInfo]:
+        tables = await super().tables(count_max)
+        try:
+            private = await self._connection.ask("private", {})
+        except CommandFailed:  # a node of an earlier release knows only the stored names
+            return tables
+        assert isinstance(private, Names), private
+        return [table for table in tables if table.name not in private.names]
 
 
 class Console:
@@ -76,7 +94,7 @@ class Console:
         try:
             caller_of(request, "read")
             self._service = self._service or (await self._connection.describe()).service
-            values = await page(DataReader(await self._connection.client(), timeout_s=_TIMEOUT_S), parameters)
+            values = await page(_PublicReader(await self._connection.client(), self._connection), parameters)
         except ClusterReplaced:  # ``Gateway`` handles this by opening a new client
             raise
         except (Problem, ReplogError) as error:

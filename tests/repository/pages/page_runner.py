@@ -4,7 +4,8 @@
 
 A block has one of these kinds:
 
-- ``python`` and ``toml`` start with ``# NAME``, and are written to that file.
+- ``python``, ``toml`` and ``nginx`` start with ``# NAME``, and are written to that file.
+- ``js`` is for a browser, in which ``make web`` runs it.
 - ``console`` has shell commands after ``$``, each followed by its output, including stderr. ``...`` matches anything,
   and so does an empty output. Each command must exit with 0.
 - ``terminal`` has a command that keeps running until the end of the page.
@@ -132,8 +133,10 @@ class PageRunner:
 
     def _do(self, block: Block) -> None:
         match block.kind:
-            case "python" | "toml":
+            case "python" | "toml" | "nginx":
                 self._write(block)
+            case "js":
+                pass
             case "console":
                 for command, expected in commands(block.text):
                     if not self._is_wanting(command):

@@ -32,15 +32,18 @@ from .http_caller import HttpCaller
 
 pytestmark = pytest.mark.processes
 Start = Callable[..., str]
+EVENT_SOURCE = {"accept": "text/event-stream"}
 
 
-def exchange(http: HttpCaller, *pieces: bytes) -> bytes:
+def exchange(http: HttpCaller, *pieces: bytes, half_closes: bool = False) -> bytes:
     """Send raw bytes, and return all that arrives until the gateway closes the connection."""
     host, _, port = http.address.partition(":")
     received = b""
     with socket.create_connection((host, int(port)), DEADLINE_S) as connection:
         for piece in pieces:
             connection.sendall(piece)
+        if half_closes:
+            connection.shutdown(socket.SHUT_WR)
         while data := connection.recv(65536):
             received += data
     return received
@@ -64,8 +67,8 @@ def test_commands_and_queries_answer_with_their_result(http: HttpCaller) -> None
 
 
 def test_a_key_is_the_same_with_and_without_quotes(http: HttpCaller) -> None:
-    keys = ("a\\b", '"a\\\\b"', '"ab"')
-    assert [http.call("count", key, name="quotes").json for key in keys] == [1, 1, 2]
+    keys = ("a\\b", '"a\\\\b"', '"ab"', '"ab";p=1', '"ab"; q;r="x;,y"')
+    assert [http.call("count", key, name="quotes").json for key in keys] == [1, 1, 2, 2, 2]
 
 
 def test_a_rejection_is_409_with_its_name_and_fields(http: HttpCaller) -> None:
@@ -143,6 +146,11 @@ def test_the_largest_body_is_accepted(http: HttpCaller) -> None:
         ({"origin": "null"}, 403),
         ({"host": "localhost:1", "origin": "http://localhost:2"}, 403),
         ({"host": "localhost:1", "origin": "http://localhost:1"}, 200),
+        ({"host": "localhost", "origin": "https://localhost:2"}, 200),
+        ({"host": "localhost", "origin": "https://localhost:2", "sec-fetch-site": "same-site"}, 403),
+        ({"origin": "https://api.example", "sec-fetch-site": "same-origin"}, 200),
+        ({"origin": "https://api.example", "sec-fetch-site": "cross-site"}, 403),
+        ({"idempotency-key": '"a";p=1, "b"'}, 400),
         ({"idempotency-key": '""'}, 400),
         ({"idempotency-key": "k" * 256}, 400),
         ({"idempotency-key": '"a", "b"'}, 400),
@@ -172,12 +180,64 @@ def test_allowed_hosts_and_origins_get_cors_headers(start_gateway: Start) -> Non
     assert http.request("OPTIONS", "/call/count", None, {"origin": "https://app.example.evil"}).status == 403
 
 
+def test_a_proxy_may_replace_the_gateways_name_with_its_address(start_gateway: Start) -> None:
+    http = HttpCaller(start_gateway(hosts=["api.example", "other.example", "127.0.0.1"]))
+    requests = [
+        {"origin": "http://api.example:8000"},
+        {"origin": "http://127.0.0.1:1"},
+        {"origin": "http://api.example", "host": "other.example"},
+        {"origin": "http://api.example:8000", "host": "api.example:9000"},
+    ]
+    assert [http.post("account", b"", headers).status for headers in requests] == [200, 403, 403, 403]
+
+
+@pytest.mark.parametrize("allow_credentials", [False, True])
+def test_an_allowed_origin_may_send_any_header_and_cookies_by_an_option(
+    start_gateway: Start, allow_credentials: bool
+) -> None:
+    url = start_gateway(origins=["https://app.example"], allow_credentials=allow_credentials)
+    http = HttpCaller(url, {"origin": "https://app.example"})
+    preflight = http.request("OPTIONS", "/call/count", None, {"access-control-request-headers": "Baggage,sentry-trace"})
+    assert {"baggage", "sentry-trace"} <= set(preflight.headers["access-control-allow-headers"].split(", "))
+    for reply in (preflight, http.call("account"), http.call("nothing")):
+        assert reply.headers["access-control-allow-credentials"] == ("true" if allow_credentials else None)
+    with pytest.raises(ValueError, match="origin"):
+        start_gateway(allow_credentials=True)
+
+
+def test_a_parameter_in_the_url_is_never_ignored_by_mistake(start_gateway: Start) -> None:
+    http = HttpCaller(start_gateway(authenticate=lambda request: Caller(request.query_params.get("tenant", "ann"))))
+    before = http.call("count", name="url").json
+    for query in ("name=other", "dry_run=true", "dryRun", "_=1&idempotency_key=k"):
+        assert http.call(f"count?{query}", name="url").problem == (400, "malformed-request")
+    assert http.call("count?_=1&access_token=x&tenant=bob", name="url").json == before + 1
+    assert [http.call(f"sign_out?{query}").status for query in ("token=x", "access_token=x")] == [400, 200]
+
+
+def test_readiness_follows_the_cluster(
+    start_gateway: Start, portal: BlockingPortal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second cluster replaces the first, and only probes reach the gateway."""
+    port = free_ports(1)[0]
+    url = start_gateway(endpoints=[f"127.0.0.1:{port}"], authenticate=lambda _: None)
+    http = HttpCaller(url, {"host": "unknown.example"})
+    for _ in range(2):
+        with held(port), monkeypatch.context() as patch:
+            patch.setattr("replog.gateway.connection.READY_WITHIN_S", 0.05)
+            assert [http.request("GET", path).status for path in ("/readyz", "/healthz")] == [503, 200]
+        starting = replog.local_cluster(replicas=1, state_machine="tests.unit.gateway.bank:Bank", base_port=port)
+        with portal.wrap_async_context_manager(starting):
+            wait_until(lambda: http.request("GET", "/readyz").status == 200)
+
+
 def test_an_unreachable_cluster_is_503(start_gateway: Start) -> None:
     with held(port := free_ports(1)[0]):
         url = start_gateway(endpoints=[f"127.0.0.1:{port}"], options=ClientOptions(timeout_s=0.05))
         reply = HttpCaller(url).call("count")
-        with HttpCaller(url).watch("counts", {"last-event-id": "start"}) as events:
-            assert [(event["event"], event["data"]["status"]) for event in events] == [("problem", 503)]
+        for headers in ({"last-event-id": "start"}, EVENT_SOURCE):
+            with HttpCaller(url).watch("counts", headers) as events:
+                assert [(event["event"], event["data"]["status"]) for event in events] == [("problem", 503)]
+        assert HttpCaller(url).post("count", b"", EVENT_SOURCE).status == 503
     assert (reply.problem, reply.headers["retry-after"]) == ((503, "unavailable"), "1")
 
 
@@ -224,12 +284,36 @@ def test_a_header_without_an_end_is_refused(http: HttpCaller) -> None:
     assert exchange(http, b"GET / HTTP/1.1\r\nx: " + b"x" * 32_760).startswith(b"HTTP/1.1 431")
 
 
+def call_head(method: str, length: int, more: bytes = b"") -> bytes:
+    head = b"POST /call/%s HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n"
+    return head % (method.encode(), length) + more + b"\r\n"
+
+
+@pytest.mark.parametrize(
+    ("header", "status"),
+    [(b"Connection: close", 413), (b"Connection: close\r\nOrigin: null", 403), (b"X: " + b"x" * 40_000, 431)],
+    ids=["body", "origin", "headers"],
+)
+def test_a_client_that_is_still_sending_gets_its_refusal(http: HttpCaller, header: bytes, status: int) -> None:
+    answer = exchange(http, call_head("count", 20_000_000, header + b"\r\n"), bytes(20_000_000))
+    assert answer.startswith(b"HTTP/1.1 %d" % status)
+    assert b"connection: close" in answer
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_client_that_half_closes_gets_its_answers(http: HttpCaller, count: int) -> None:
+    request = call_head("count", 2) + b"{}"
+    assert exchange(http, request * count, half_closes=True).count(b"HTTP/1.1 200") == count
+    assert exchange(http, request[:-1], half_closes=True) == b""
+
+
 def test_the_openapi_document_has_what_is_reachable(http: HttpCaller) -> None:
     document = http.request("GET", "/openapi.json").json
     assert document["openapi"] == "3.1.0"
     assert (
         document["paths"]["/call/open"]["post"]["description"] == "Open an account.\n\nIt replaces the one that exists."
     )
+    assert document["servers"] == [{"url": "."}]
     assert "/watch/accounts" in document["paths"]
     assert not [path for path in document["paths"] if "/_" in path]
     assert document["components"]["schemas"]["Account"]["description"] == "A customer's account."
@@ -252,6 +336,31 @@ def test_a_watch_resumes_after_the_last_event(http: HttpCaller) -> None:
     assert http.request("GET", "/watch/counts", None, {"last-event-id": snapshot["id"]}).status == 400
 
 
+@pytest.mark.parametrize(
+    ("query", "keys"), [("key=tea", ["tea"]), ("prefix=tea&_=1", ["tea", "teapot"]), ("key=te", [])]
+)
+def test_a_watch_takes_a_key_or_a_prefix(http: HttpCaller, query: str, keys: list[str]) -> None:
+    for name in ("tea", "teapot", "toast"):
+        http.call("count", name=name)
+    with http.watch(f"counts?{query}") as events:
+        assert [change["key"] for change in next(events)["data"]["changes"]] == keys
+        for name in ("toast", *keys[:1]):
+            http.call("count", name=name)
+        assert not keys or [change["key"] for change in next(events)["data"]["changes"]] == ["tea"]
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        *("counts?name=tea", "counts?limit=1", "counts?key=a&key=b", "counts?key=a&prefix=a"),
+        *("accounts?key=tea", "accounts?prefix=true", "counts?key=" + "x" * 600),
+    ],
+    ids=lambda path: path[:30],
+)
+def test_a_filter_that_does_not_fit_is_refused(http: HttpCaller, path: str) -> None:
+    assert http.request("GET", f"/watch/{path}", None, EVENT_SOURCE).problem == (400, "malformed-request")
+
+
 @pytest.mark.parametrize("table", ["acounts", "_secrets"])
 def test_an_unknown_or_hidden_table_is_404(http: HttpCaller, table: str) -> None:
     assert http.request("GET", f"/watch/{table}").problem == (404, "not-found")
@@ -266,6 +375,8 @@ def test_streams_are_limited_and_a_closed_one_frees_its_place(
     ann, bob, cy = (HttpCaller(url, {"name": name}) for name in ("ann", "bob", "cy"))
     with ann.watch("counts"):
         assert ann.request("GET", "/watch/counts").problem == (429, "too-many-streams")
+        with ann.watch("counts", EVENT_SOURCE) as events:
+            assert [event["data"]["status"] for event in events] == [429]
         with bob.watch("counts"):
             assert cy.request("GET", "/watch/counts").status == 429
     wait_until(lambda: ann.request("HEAD", "/watch/counts").status == 200)
@@ -278,6 +389,24 @@ def test_a_stream_that_is_not_read_is_ended(start_gateway: Start, monkeypatch: p
     http = HttpCaller(start_gateway())
     with http.watch("texts"):
         wait_until(lambda: http.call("grow", pieces=8) and http.request("HEAD", "/watch/texts").status == 200)
+
+
+def test_slow_readers_share_a_budget(start_gateway: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.gateway.responses.UNSENT_BYTES_MAX", 20_100_000)
+    monkeypatch.setattr("replog.gateway.responses.UNSENT_RESULT_BYTES_MAX", 20_300_000)
+    for module in ("responses", "limited_protocol"):
+        monkeypatch.setattr(f"replog.gateway.{module}.READ_WITHIN_S", 10 * DEADLINE_S)
+    http = HttpCaller(start_gateway())
+    with socket.create_connection(("127.0.0.1", int(http.address.partition(":")[2])), DEADLINE_S) as slow:
+        slow.sendall(call_head("report", 18) + b'{"size": 20000000}')
+        assert slow.recv(12) == b"HTTP/1.1 200"
+        assert [http.call("report", size=size).status for size in (10, 90_000, 200_000)] == [200, 200, 503]
+        assert http.call("grow", pieces=2).status == 200
+        assert http.call("grow", pieces=4).problem == (502, "result-unavailable")
+        assert http.call("complain", size=200_000).problem == (503, "unavailable")
+        with http.watch("texts") as events:
+            assert [event["data"]["status"] for event in events] == [503]
+    wait_until(lambda: http.call("report", size=3_000_000).json == "x" * 3_000_000)
 
 
 # --- authentication ---

@@ -136,5 +136,17 @@ class RiskyBank(Bank):
         return self.texts[True]
 
     @replog.query
+    def report(self, size: int) -> str:
+        return "x" * size
+
+    @replog.command
+    def complain(self, size: int) -> None:
+        raise replog.Rejected("x" * size)
+
+    @replog.command
+    def sign_out(self, token: str = "") -> None:
+        pass
+
+    @replog.query
     def total(self, numbers: list[int]) -> int:
         return sum(numbers)

@@ -7,8 +7,9 @@ import json
 import re
 from collections.abc import Callable
 from contextlib import nullcontext
+from datetime import datetime, time
 from decimal import Decimal
-from typing import Any
+from typing import Any, Literal
 
 import attrs
 import msgspec
@@ -19,6 +20,7 @@ import replog
 from replog.gateway import Caller
 from replog.gateway.calls import Calls
 from replog.gateway.connection import ClusterConnection
+from replog.gateway.openapi import openapi_document
 from replog.gateway.problems import Kind, Problem, problem_of
 from replog.gateway.request_parsing import read_version
 from replog.recipes import Queue
@@ -263,14 +265,38 @@ def test_a_parts_members_with_an_underscore_are_not_reachable() -> None:
     assert cluster.call("vault._wipe").status == 404
 
 
-def test_the_schema_of_a_time_zone_argument_admits_only_valid_zones() -> None:
+def test_the_schema_of_a_time_zone_lists_no_names() -> None:
     class Mailer(replog.Service):
         mails = Queue[str]()
 
     description = asyncio.run(Cluster(Mailer())._calls._connection.describe())
     (schedule,) = (method for method in description.methods if method.name == "mails.schedule")
     (name,) = re.findall(r"schemas/([\w.]+)", json.dumps(schedule.arguments["properties"]["zone"]))
-    assert {form["type"] for form in description.schemas[name]["anyOf"]} == {"string"}
+    assert description.schemas[name]["type"] == "string"
+    assert "GMT" not in json.dumps(description.schemas)
+
+
+def test_enum_values_that_would_share_a_name_in_a_generated_client_are_named() -> None:
+    class Sorter(replog.Service):
+        @replog.query
+        def sort(self, order: Literal["+id", "-id"], case: Literal["upper", "lower"]) -> None:
+            pass
+
+    description = asyncio.run(Cluster(Sorter())._calls._connection.describe())
+    call = openapi_document(description, "", has_tokens=False)["paths"]["/call/sort"]["post"]
+    parameters = call["requestBody"]["content"]["application/json"]["schema"]["properties"]
+    assert [one.get("x-enum-varnames") for one in parameters.values()] == [["VALUE_0_ID", "VALUE_1_ID"], None]
+
+
+@pytest.mark.parametrize("fraction", ["1234567", "123456789"])
+def test_a_time_may_have_more_decimals_than_python_keeps(fraction: str) -> None:
+    class Clock(replog.Service):
+        @replog.command
+        def echo(self, at: datetime, daily: time) -> tuple[datetime, time]:
+            return at, daily
+
+    result = Cluster(Clock()).call("echo", at=f"2030-01-31T09:30:00.{fraction}Z", daily=f"09:30:00.{fraction}")
+    assert result == ["2030-01-31T09:30:00.123456+00:00", "09:30:00.123456"]
 
 
 @attrs.frozen

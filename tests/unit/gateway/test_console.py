@@ -188,3 +188,20 @@ def test_a_page_says_when_the_cluster_is_down(site: Site, monkeypatch: pytest.Mo
     monkeypatch.setattr(site, "is_down", True)
     found = site.get("timers")
     assert (found.status, "no leader" in found.html, "<main data-live>" in found.html) == (503, True, True)
+
+
+def test_a_table_with_an_underscore_is_hidden_whatever_its_stored_name() -> None:
+    class Vault(replog.Part):
+        _codes = replog.Table[str, str](name="codes")
+
+    class Office(replog.Service):
+        _pins = replog.Table[str, str](name="pins")
+        desks = replog.Table[str, str]()
+        _alias = desks
+        vault = Vault()
+
+    site = Site()
+    site.sandbox = Sandbox(Office())
+    assert [row[0] for row in site.get("").rows] == ["desks"]
+    pages = ("table?name=pins", "row?table=pins&key=a", "table?name=vault.codes")
+    assert [site.get(page).status for page in pages] == [404, 404, 404]

@@ -315,7 +315,7 @@ def test_calendar_pattern_knows_leap_years() -> None:
         (float, "1e999", "", "too large"),
         (float, "NaN", "", "needs quotes"),
         (str, '"\\ud800"', "", "surrogate"),
-        (datetime, '"2030-01-01T00:00:00.000000001Z"', "", "microseconds"),
+        (datetime, '"2030-01-01T00:00:00.0000000001Z"', "", "nine decimals"),
         (tzinfo, '"Europe/Berlim"', "", "did you mean Europe/Berlin?"),
         (Any, '[{"$type": "set", "value": [[]]}]', "/0/value", "unhashable"),
         (Any, "[" * (DEPTH_MAX + 1) + "]" * (DEPTH_MAX + 1), "", "nested"),

@@ -31,7 +31,8 @@ function show(main, page) {
 async function keepUpToDate(main) {
   const indicator = document.getElementById("live");
   const indicate = (text, className) => indicator.textContent === text || Object.assign(indicator, {textContent: text, className});
-  indicate("Live", "");
+  if (main.querySelector("[data-problem]")) indicate("Not live: retrying", "stale");
+  else indicate("Live", "");
   while (main.hasAttribute("data-live")) {
     await new Promise(resolve => setTimeout(resolve, REFRESH_MS));
     if (document.hidden) continue;

@@ -429,11 +429,16 @@ def _parse_bytes(text: str) -> bytes:
     return bytes.fromhex(text[2:]) if text.startswith("0x") else _utf8(text)
 
 
+def _in_microseconds(text: str) -> str:
+    """Drop the decimals that Python's times cannot hold, which .NET and Go write."""
+    return re.sub(r"(?<=\.[0-9]{6})[0-9]+", "", text)
+
+
 _YEAR: Final = "([1-9][0-9]{3}|0[1-9][0-9]{2}|00[1-9][0-9]|000[1-9])"
 _FOURTH: Final = "(0[48]|[2468][048]|[13579][26])"
 _DAY: Final = "((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)"
 _DATE: Final = f"({_YEAR}-{_DAY}|([0-9]{{2}}{_FOURTH}|{_FOURTH}00)-02-29)"
-_CLOCK: Final = r"([01][0-9]|2[0-3]):[0-5][0-9](:[0-5][0-9](\.[0-9]{1,6}0{0,3})?)?"
+_CLOCK: Final = r"([01][0-9]|2[0-3]):[0-5][0-9](:[0-5][0-9](\.[0-9]{1,9})?)?"
 TIME_OFFSET: Final = "(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9](:[0-5][0-9])?)"
 _TIME: Final = f"{_CLOCK}{TIME_OFFSET}?"
 
@@ -465,11 +470,11 @@ SCALAR_FORMS: Final[Mapping[type, Form]] = {
         format="uuid",
     ),
     datetime: Text(
-        'a valid time such as "2030-01-31T09:30:00Z", with microseconds at most',
+        'a valid time such as "2030-01-31T09:30:00Z", with nine decimals at most',
         f"{_DATE}T{_TIME}",
-        str,
+        _in_microseconds,
         examples=["2030-01-31T09:30:00Z"],
     ),
     date: Text('a valid date such as "2030-01-31"', _DATE, str, format="date"),
-    time: Text('a valid time of day such as "09:30:00"', _TIME, str, examples=["09:30:00"]),
+    time: Text('a valid time of day such as "09:30:00"', _TIME, _in_microseconds, examples=["09:30:00"]),
 }

@@ -9,6 +9,8 @@ queries, so invalid arguments never enter the log.
     ?http.call_as {..., version}              the same, with the types of the caller's version
     ?http.render  {method, version, reply}    a command's reply as ``Result`` or ``Rejection``
     ?http.rows    {table, changes}            stored [key, row] pairs as ``Rows``
+    ?http.select  {table, key or prefix}      ``Rows`` with the stored prefix of the selected rows
+    ?http.private                             the tables that the console hides, as ``Names``
     ?http.keep    {piece}                     keeps a piece of a request that exceeds ``command_bytes_max``
     ?http.join    {digests}                   answers the request that these pieces make
 
@@ -26,18 +28,20 @@ from typing import Any, Final, Literal
 import msgspec
 
 from replog.apply.deploys.versions import describe_range
-from replog.errors import Rejected
+from replog.errors import ConfigError, Rejected
 from replog.service.calls.methods import Method, Request, decode_request, is_rejection
 from replog.service.calls.rejections import attributes_of
 from replog.service.class_members import Layout
 from replog.service.context import ITEMS_PER_CHECKPOINT, running, with_checkpoints
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
-from replog.service.tools.json.json_scalars import closest
+from replog.service.tools.json.json_scalars import closest, text_schema
 from replog.service.values.time_zones import ZONE
 from replog.service.values.value_codecs import ANY, INT, SCALARS, STR, Items, Nullable, Pairs, Shape, pack, unpack
 from replog.service.versions.caller_version_check import check_caller, compatible_since
+from replog.state_machine import KEY_BYTES_MAX
 
+from .key_ranges import RowFilter, key_range
 from .query_context import QueryContext
 
 QUERY_PREFIX: Final = "?http."
@@ -45,7 +49,9 @@ SCHEMA_PATH: Final = "#/components/schemas/"
 KEPT_BYTES_MAX: Final = 48 * 2**20
 """How many bytes of pieces a node keeps. It drops the oldest beyond that, and their sender starts again."""
 _PIECES_MAX: Final = 1_000
-_ZONE_NAME: Final = "replog.TimeZoneName"
+_ZONE_NAME: Final = text_schema(
+    "[A-Za-z0-9_+/:-]+", description="The name of a time zone, or an offset.", examples=["Europe/Berlin", "+02:00"]
+)
 
 _pieces: Final[dict[bytes, bytes]] = {}
 """The pieces of large requests by their digest, oldest first. They are not part of the state."""
@@ -125,6 +131,12 @@ class Rows(_Answer, frozen=True):
     changes: list[str]
 
 
+class Names(_Answer, frozen=True):
+    """The stored names of some tables."""
+
+    names: list[str]
+
+
 class Refusal(_Answer, frozen=True):
     """The reason why a request was not answered. ``pointer`` locates an invalid argument in the body."""
 
@@ -133,7 +145,7 @@ class Refusal(_Answer, frozen=True):
     pointer: str = ""
 
 
-Answer = Version | Description | Encoded | Result | Rejection | Rows | Refusal
+Answer = Version | Description | Encoded | Result | Rejection | Rows | Names | Refusal
 
 
 def piece_digest(piece: bytes) -> bytes:
@@ -151,6 +163,8 @@ ANSWERS: Final[Mapping[str, Callable[[QueryContext, dict[str, Any]], Answer]]] =
         _replying_method(context.layout, given["method"], given["version"], context.frame.version), given["reply"]
     ),
     "rows": lambda context, given: _rows(context.frame.layout, given["table"], given["changes"]),
+    "select": lambda context, given: _select(context, given["table"], given.get("key"), given.get("prefix")),
+    "private": lambda context, given: _private_tables(context.frame.layout),
     "keep": lambda context, given: _keep(context, given["piece"]),
     "join": lambda context, given: _join(context, given["digests"]),
 }
@@ -195,20 +209,36 @@ def _reachable_tables(layout: Layout) -> dict[str, Table[Any, Any]]:
     return {name: table for name, table in sorted(layout.tables.items()) if is_reachable_table(name)}
 
 
+def _private_tables(layout: Layout) -> Names:
+    """Return the tables that the application declares only under attributes with an underscore."""
+    declared = [
+        (table.name, name.startswith("_") and not cls.__module__.startswith("replog."))
+        for owner, classes in ((layout.cls, layout.cls.__mro__), *((one, type(one).__mro__) for one in layout.parts))
+        for cls in classes
+        for name in vars(cls)
+        if isinstance(table := inspect.getattr_static(owner, name, None), Table)
+    ]
+    public = {name for name, is_private in declared if not is_private}
+    return Names(sorted({name for name, _ in declared} - public))
+
+
 class _Schemas(json_form.Schemas):
     """Writes the simplified JSON Schemas of the OpenAPI document.
 
     Two exact schemas would describe values that the node refuses, and so mislead generated clients and tests. That of
     ``Any`` allows a set of lists, so ``Any`` is described as any JSON. That of a time zone allows inconsistent rules,
-    so a time zone argument is described as a name or an offset.
+    so a time zone argument is described as a name or an offset. The names are not listed, because a generated client
+    would refuse those that a later time zone database adds.
     """
 
     def of(self, shape: Shape, *, is_input: bool = False) -> dict[str, Any]:
-        schema = {} if shape is ANY else super().of(shape, is_input=is_input)
         if is_input and shape.classes == ZONE.classes:
-            forms = self.definitions[schema["$ref"].removeprefix(SCHEMA_PATH)]["anyOf"]
-            self.definitions[_ZONE_NAME] = {"anyOf": [form for form in forms if form["type"] == "string"]}
-            return {"$ref": SCHEMA_PATH + _ZONE_NAME}
+            self.definitions["replog.TimeZoneName"] = _ZONE_NAME
+            return {"$ref": f"{SCHEMA_PATH}replog.TimeZoneName"}
+        schema = {} if shape is ANY else super().of(shape, is_input=is_input)
+        if shape.classes == ZONE.classes:
+            zone = self.definitions[schema["$ref"].removeprefix(SCHEMA_PATH)]
+            zone["anyOf"] = [_ZONE_NAME, *(form for form in zone["anyOf"] if form["type"] != "string")]
         return schema
 
 
@@ -322,6 +352,21 @@ def _rows(layout: Layout, name: str, changes: Sequence[tuple[bytes, bytes | None
     if (table := tables.get(name)) is None:
         return Refusal("unknown", f"{layout.cls.__name__} has no table {name!r:.100}{closest(name, tables)}")
     return Rows(table.watch_prefix, [_change(table, key, row) for key, row in changes])
+
+
+def _select(context: QueryContext, name: str, key: str | None, prefix: str | None) -> Rows | Refusal:
+    layout = context.frame.layout
+    if isinstance(whole := _rows(layout, name, []), Refusal):
+        return whole
+    if key is not None and prefix is not None:
+        return Refusal("invalid", "give a key or a prefix, not both")
+    try:
+        stored = key_range(context.frame, layout.tables[name], None, RowFilter(value=key, prefix=prefix)).prefix
+    except (ConfigError, ValueError, TypeError) as error:
+        return Refusal("invalid", f"the {'prefix' if key is None else 'key'} does not fit the table {name}: {error}")
+    if len(stored) > KEY_BYTES_MAX:
+        return Refusal("invalid", f"a key has at most {KEY_BYTES_MAX} bytes once it is encoded, not {len(stored):,}")
+    return Rows(stored, [])
 
 
 def _change(table: Table[Any, Any], stored_key: bytes, stored_row: bytes | None) -> str:

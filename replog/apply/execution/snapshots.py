@@ -9,7 +9,7 @@ does not delay a compaction. Its memory depends on the writes since it was opene
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from replog.apply.deploys.versions import read_versions
@@ -41,6 +41,10 @@ class Snapshot:
         """Return the value that ``key`` had, or None."""
         old = self.undo.pairs
         return old[key] if key in old else self._store.get(key)
+
+    def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return what ``get`` returns for each key."""
+        return list(map(self.undo.pairs.get, keys, self._store.get_all(keys)))
 
     def window(self, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
         """Return the first rows that a key range had. See ``StateStore.window``."""

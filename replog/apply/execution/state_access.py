@@ -13,9 +13,9 @@ that overflows the stack is therefore retried with a higher recursion limit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar, overload
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar, overload
 from weakref import ref
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11, Versions, read_versions
@@ -51,6 +51,7 @@ _NO_TIMERS: Final = (
 )
 READS_PER_CHECKPOINT: Final = 32
 """How many rows a query reads between two checks of its time."""
+_WINDOW_ROWS_MAX: Final = 512
 SMALL_VALUE_BYTES = 1024
 """Values up to this size are limited only by the number of writes. Larger ones count towards a byte limit."""
 
@@ -61,7 +62,7 @@ class _ClosedStore:
     def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise RuntimeError("the state view was used after its query returned; do not keep it between calls")
 
-    get = get_record = window = _refuse
+    get = get_all = get_record = window = _refuse
 
 
 _CLOSED_STORE: Final[Any] = _ClosedStore()
@@ -87,6 +88,8 @@ class Reader:
         "method",
         "misuse",
     )
+    is_local: ClassVar[bool] = True
+    """Whether only this replica computes the result. Library code may then take ways that a command must not."""
 
     def __init__(
         self,
@@ -146,6 +149,49 @@ class Reader:
         """Iterate over a range of keys and their values. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
         return self._scan(self._store.window, first, last, is_reverse)
+
+    def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return what ``get`` returns for each of some valid keys. For library code only, and only if ``is_local``."""
+        assert self.is_local
+        self._reads_left -= len(keys)
+        if self._reads_left <= 0:
+            self.checkpoint()
+        try:
+            return self._store.get_all(keys)
+        except StorageError as error:
+            self._remember(error)
+            raise
+
+    def first_rows(
+        self, prefix: bytes, count: int, start: bytes | None = None, stop: bytes | None = None, is_reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the first ``count`` rows of a scan, usually from one read of the store. For library code only."""
+        found: list[tuple[bytes, bytes]] = []
+        for rows in self._windows(*scan_range(prefix, start, stop), is_reverse, count):
+            found += rows
+            if len(found) >= count:
+                break
+        return found[:count]
+
+    def count(self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None) -> int:
+        """Return the number of rows that a scan has. It verifies their checksums. For library code only."""
+        return sum(map(len, self._windows(*scan_range(prefix, start, stop), False, READS_PER_CHECKPOINT)))
+
+    def _windows(
+        self, start: bytes, stop: bytes | None, is_reverse: bool, count: int
+    ) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the rows of a key range in batches. The first has up to ``count`` rows, and later ones are larger."""
+        read = self._scan_source()
+        while True:
+            rows, bound = self._window(read, start, stop, count := min(count, _WINDOW_ROWS_MAX), is_reverse)
+            yield rows
+            if bound is None:
+                return
+            start, stop = (start, bound) if is_reverse else (bound + b"\0", stop)
+            count += 1 + count // 4
+
+    def _scan_source(self) -> _Window:
+        return self._store.window
 
     def timer_payloads(self, prefix: bytes) -> Iterator[bytes]:
         """Iterate over the payloads of the pending timers whose names start with ``prefix``. For library code only."""
@@ -280,6 +326,7 @@ class StagedState(Reader):
         "timer_writes",
         "timers",
     )
+    is_local = False
 
     def __init__(self, store: StateStore, timers: TimerTable | None = None) -> None:
         super().__init__(store)
@@ -487,12 +534,15 @@ class StagedState(Reader):
     ) -> Rows:
         """Iterate over a range of keys, including this command's own writes. See ``StateView.scan``."""
         first, last = self._range(prefix, start, stop)
+        return self._scan(self._scan_source(), first, last, is_reverse)
+
+    def _scan_source(self) -> _Window:
+        """Return the function that reads the store with the command's writes so far."""
         self.needs_cleanup = True  # set first, so that ``forget`` runs even if the rest of this method raises
         if not len(self.staged):
-            return self._scan(self._store.window, first, last, is_reverse)
+            return self._store.window
         self._own, self._usual_writes = self._own or Generation(self.staged), 0
-        window = partial(merge_buffered, self._store.window, (self._own.open_generation_view(),))
-        return self._scan(window, first, last, is_reverse)
+        return partial(merge_buffered, self._store.window, (self._own.open_generation_view(),))
 
     def _window(self, read: _Window, start: bytes, stop: bytes | None, count: int, is_reverse: bool) -> Window:
         try:

@@ -24,6 +24,7 @@ from replog.errors import Rejected
 from replog.service.context import running
 from replog.service.values import constraints
 from replog.service.values.annotations import Resolver, packed_default
+from replog.service.values.batch_decoding import REPLY_BYTES_MIN, reply_decoder
 from replog.service.values.codec_rules import (
     NEEDS_VERSION_12,
     Mode,
@@ -415,6 +416,10 @@ class Method:
         """Return whether two encodings of the argument ``name`` decode to equal values."""
         return bool(self.parameters[name].structure(one) == self.parameters[name].structure(other))
 
+    @cached_property
+    def _reply_decoder(self) -> Callable[[bytes], Any] | None:
+        return reply_decoder(_RESULT, self.result)
+
     def decode_reply(self, reply: bytes, *, is_trusted: bool = True) -> Any:
         """Return the result in a reply, or raise the ``Rejected`` exception in it.
 
@@ -422,6 +427,11 @@ class Method:
         """
         if reply == _NO_RESULT and self.result is NONE:
             return None
+        if len(reply) >= REPLY_BYTES_MIN and self._reply_decoder is not None:
+            try:
+                return self._reply_decoder(reply)
+            except Exception:  # a rejection, or a result that only the shape can decode or refuse
+                pass
         try:
             status, plain = unpack(reply)
             if status == _RESULT:

@@ -2,6 +2,8 @@
 
 - ``table`` reads and writes rows, and ``index`` keeps their secondary indexes.
 - ``pages`` reads a table or an index one page at a time.
+- ``row_batches`` decodes many rows at once for a query, or copies them into its reply.
+- ``index_functions`` inspects the function of an index.
 - ``atomic`` undoes a part of a command.
 - ``row_loans`` detects a row that a command changed in place and did not store.
 """

@@ -9,9 +9,12 @@ A migration that changes an index's entries keeps a second copy of them for a wh
 from __future__ import annotations
 
 import copy
+import enum
 import hashlib
 from collections.abc import Callable, Iterator
 from datetime import date
+from functools import partial
+from itertools import islice
 from operator import itemgetter
 from types import EllipsisType
 from typing import Any, Final, Generic, TypeVar
@@ -21,7 +24,9 @@ from replog.errors import Rejected
 from replog.service.context import Frame, current_frame
 from replog.service.values import keys
 
-from .pages import KeyRange, Page, read_page
+from .index_functions import takes_key, tuple_length
+from .pages import KeyRange, Page, PageRequest
+from .row_batches import BATCH_ROWS_MIN, StoredRow, batches
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -33,6 +38,8 @@ COPY: Final = b"+"
 """Precedes the key of an entry in the second copy of an index."""
 CHANGED: Final = b"!"
 """Precedes an index's prefix in the key that exists while the index has a second copy."""
+_KEY: Final = itemgetter(1)
+"""Returns the encoded key of the row from an entry."""
 _COMPARABLE: Final = frozenset({str, bytes, int, bool, type(None), UUID, date})
 """The classes whose equal values have the same encoding, so that a write can compare them without encoding them.
 
@@ -63,16 +70,23 @@ def _rows_at_start(frame: Frame, scan: int, stored_keys: Iterator[bytes]) -> Ite
             yield stored_key, found
 
 
+def _rows_of(frame: Frame, table: Any, entries: list[tuple[bytes, bytes]]) -> list[StoredRow]:
+    """Read the rows of some index entries in a query. A missing row has an empty value."""
+    stored_keys = [table._prefix + key for _, key in entries]
+    return [(key, data or b"") for key, data in zip(stored_keys, frame.state.get_all(stored_keys), strict=True)]
+
+
 class Index(Generic[K, V, _I]):
     """A secondary index, which each write to its table maintains. ``Table.index`` creates it.
 
     Before the version that adds the index is active, each lookup reads the whole table instead.
     """
 
-    def __init__(self, table: Any, value_of: Callable[[V], _I], *, is_unique: bool, since: int) -> None:
+    def __init__(self, table: Any, value_of: Callable[..., _I], *, is_unique: bool, since: int) -> None:
         if type(since) is not int or since < 1:
             raise ValueError(f"since must be a version number of at least 1, not {since!r}")
         self._table, self._value_of, self._is_unique, self._since = table, value_of, is_unique, since
+        self._takes_key, self._tuple_length = takes_key(value_of), tuple_length(value_of)
         self.name = ""
         self._prefix = b""
 
@@ -91,9 +105,12 @@ class Index(Generic[K, V, _I]):
         """Iterate over the ``(key, row)`` pairs whose indexed value equals ``value``, in key order.
 
         Args:
-            value: The value to look for.
+            value: The value to look for. For a compound index it is the whole tuple. To look for its first items, use
+                ``scan(prefix=(first,))``.
             reverse: Iterate in descending order.
         """
+        if self._tuple_length:
+            self._check_whole(value)
         return self._rows(self._position(value), None, None, reverse)
 
     def scan(
@@ -121,6 +138,7 @@ class Index(Generic[K, V, _I]):
         stop: Any = None,
         prefix: Any = None,
         reverse: bool = False,
+        where: Callable[[V], object] | None = None,
     ) -> Page[K, V]:
         """Return the next rows of a ``find`` or ``scan``, with the cursor of the page that follows.
 
@@ -134,17 +152,60 @@ class Index(Generic[K, V, _I]):
             stop: As for ``scan``.
             prefix: As for ``scan``.
             reverse: As for ``scan``.
+            where: Only rows for which this function is true, as for ``Table.page``.
 
         Raises:
             Rejected: ``limit`` is below 1, or ``cursor`` is not from this index.
             TypeError: Both ``value`` and ``prefix`` are given.
         """
+        key_range = self._selected("page", value, start, stop, prefix)
+        request = PageRequest(self._prefix, key_range, reverse, limit, cursor, where)
+        frame, table = self._frame_and_table()
+        if table._reads_batches(frame) and (source := self._source(frame)) is not None:
+            return request.stored_page(frame.state, table, partial(_rows_of, frame, table), source)
+        return request.decoded_page(self._rows(*request.key_range, reverse), self._entry_of)
+
+    def count(self, *, value: _I | EllipsisType = ..., start: Any = None, stop: Any = None, prefix: Any = None) -> int:
+        """Return the number of rows that a ``find`` or ``scan`` has. It reads only the entries of the index.
+
+        Args:
+            value: As for ``page``.
+            start: As for ``scan``.
+            stop: As for ``scan``.
+            prefix: As for ``scan``.
+
+        Raises:
+            TypeError: Both ``value`` and ``prefix`` are given.
+        """
+        shared, first, last = self._selected("count", value, start, stop, prefix)
+        frame, _ = self._frame_and_table()
+        if (source := self._source(frame)) is None:
+            return sum(1 for _ in self._entries(frame, shared, first, last))
+        return frame.state.count(source + shared, first and source + first, last and source + last)
+
+    def _selected(self, what: str, value: Any, start: Any, stop: Any, prefix: Any) -> KeyRange:
         shared, first, last = self._range(start, stop, prefix)
-        if value is not ...:
-            if prefix is not None:
-                raise TypeError(f"a page of the index {self.name} takes value or prefix, not both")
-            shared = self._position(value)
-        return read_page(self._rows, self._prefix, (shared, first, last), reverse, limit, cursor, self._entry_of)
+        if value is ...:
+            return shared, first, last
+        if prefix is not None:
+            raise TypeError(f"a {what} of the index {self.name} takes value or prefix, not both")
+        if self._tuple_length:
+            self._check_whole(value)
+        return self._position(value), first, last
+
+    def _check_whole(self, value: object) -> None:
+        """Raise ``TypeError`` if a query looks up only the first items of a compound value, which would find nothing.
+
+        A command goes on and finds nothing. Its result must not depend on the bytecode that ``tuple_length`` reads.
+        """
+        if value is None or isinstance(value, enum.Enum):  # None means "no value", and an enum may stand for a tuple
+            return
+        items = value if isinstance(value, tuple) else (value,)
+        if (items is not value or len(items) < self._tuple_length) and current_frame("an index").state.is_local:
+            raise TypeError(
+                f"the values of the index {self.name} are tuples of length {self._tuple_length}, so none equals "
+                f"{value!r:.100}; to look up their first items, pass prefix={items!r:.100} to scan, page or count"
+            )
 
     def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
         first, last = None if start is None else self._position(start), None if stop is None else self._position(stop)
@@ -162,16 +223,30 @@ class Index(Generic[K, V, _I]):
 
     def _entry(self, key: bytes, row: V) -> bytes:
         """Return the key of a row's index entry: the encoded indexed value, followed by the row's encoded ``key``."""
-        return self._position(self._value_of(row)) + shortened(key)
+        return self._position(self._function_for(key)(row)) + shortened(key)
 
-    def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
+    def _function_for(self, key: bytes) -> Callable[[V], Any]:
+        """Return the function that computes the indexed value from a row whose encoded key is ``key``."""
+        table = self._table
+        return partial(self._value_of, table._key_of(table._prefix + key)) if self._takes_key else self._value_of
+
+    def _frame_and_table(self) -> tuple[Frame, Any]:
         frame = current_frame("an index")
         if not self._prefix:
             raise RuntimeError("an index must be assigned to a class attribute of its service or part")
-        table = frame.layout.tables[self._table.name]
-        stored_keys = map(table._prefix.__add__, self._keys(frame, prefix, start, stop, bool(reverse)))
+        return frame, frame.layout.tables[self._table.name]
+
+    def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
+        frame, table = self._frame_and_table()
+        entries = self._entries(frame, prefix, start, stop, bool(reverse))
         scan = frame.index_scans = frame.index_scans + 1
-        return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))  # type: ignore[no-any-return]
+        is_batched = frame.time_ms is None and table._reads_batches(frame)
+        stored_keys = map(table._prefix.__add__, map(_KEY, islice(entries, BATCH_ROWS_MIN) if is_batched else entries))
+        rows: Iterator[tuple[K, V]] = table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))
+        if is_batched:
+            rest = ([row for row in _rows_of(frame, table, batch) if row[1]] for batch in batches(entries))
+            rows = table._decode_scan(rows, rest)
+        return rows
 
     def _source(self, frame: Frame) -> bytes | None:
         """Return the key prefix of the copy that lookups must read: ``b""``, or ``COPY`` while the index is rebuilt.
@@ -196,18 +271,24 @@ class Index(Generic[K, V, _I]):
         self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
     ) -> Iterator[bytes]:
         """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds."""
+        return map(_KEY, self._entries(frame, prefix, start, stop, reverse))
+
+    def _entries(
+        self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over those entries, each with the encoded key of its row."""
         source = b"" if frame.layout.version == 1 else self._source(frame)
         if source:
             prefix, start, stop = source + prefix, start and source + start, stop and source + stop
         if source is not None:
-            return map(itemgetter(1), frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
+            return frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse)
         table = frame.layout.tables[self._table.name]
         rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
         entries = ((self._entry(key, table._decode_row(data)), key) for key, data in rows)
         wanted = [
             (at, key) for at, key in entries if at.startswith(prefix) and (start or b"") <= at < (stop or b"\xff")
         ]
-        return (key for _, key in sorted(wanted, reverse=reverse))
+        return iter(sorted(wanted, reverse=reverse))
 
     def _duplicates(self, frame: Frame, source: bytes, entry: bytes, key: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the entry and encoded key of each other row that a unique index has for the value of ``entry``.
@@ -222,8 +303,9 @@ class Index(Generic[K, V, _I]):
 
         ``old`` is empty for an insert and ``new`` is empty for a deletion. Otherwise each holds one row.
         """
-        old_value: Any = self._value_of(old[0]) if old else None
-        value: Any = self._value_of(new[0]) if new else None
+        value_of = self._function_for(key) if self._takes_key else self._value_of
+        old_value: Any = value_of(old[0]) if old else None
+        value: Any = value_of(new[0]) if new else None
         if old and new and (cls := type(value)) is type(old_value):
             is_comparable = _COMPARABLE.issuperset(map(type, old_value + value)) if cls is tuple else cls in _COMPARABLE
             if (is_comparable or cls is float) and old_value == value:
@@ -231,8 +313,11 @@ class Index(Generic[K, V, _I]):
         old_position, position = self._position(old_value) if old else b"", self._position(value) if new else b""
         if old_position == position:
             return []
-        if self._is_unique and value is not None and any(map(key.__ne__, self._keys(frame, position))):
-            raise Duplicate(self.name, value)
+        if self._is_unique and value is not None:
+            source = b"" if frame.layout.version == 1 else self._source(frame)
+            same = self._entries(frame, position) if source is None else frame.state.first_rows(source + position, 2)
+            if any(map(key.__ne__, map(_KEY, same))):
+                raise Duplicate(self.name, value)
         end = key if len(key) <= ORDERED_BYTES_MAX else shortened(key)
         moves: list[tuple[bytes, bytes | None]] = [(old_position + end, None)] if old else []
         if new:

@@ -3,31 +3,94 @@
 A cursor is the position of a page's last row in the stored order, followed by a checksum, in URL-safe Base64. The
 checksum covers the name of the table or index, and so detects a cursor that was cut off or comes from another one. A
 cursor only narrows the range that the method asked for, so a forged one reveals no other rows.
+
+In a query, a page holds its rows as they are stored, until the query reads ``Page.rows``. If it never does, the reply
+gets a copy of those bytes.
 """
 
 from __future__ import annotations
 
 import base64
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
-from typing import Final, Generic, TypeVar
+from itertools import chain, islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from replog.errors import Rejected
+from replog.service.context import ITEMS_PER_CHECKPOINT, running
+from replog.service.values.record_codecs import Field, Record
+from replog.service.values.value_codecs import Shape
+
+from .row_batches import StoredRow
+
+if TYPE_CHECKING:
+    from replog.apply.execution.state_access import Reader
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 KeyRange = tuple[bytes, bytes | None, bytes | None]
 """The prefix, the inclusive start and the exclusive stop of stored keys."""
+_Found = tuple[bytes, StoredRow]
+"""A row after its position, which is its own key or that of its index entry."""
 _CHECKSUM_BYTES: Final = 4
 _ROWS_MAX: Final = 2**62
+_READ_ROWS_MAX: Final = 256
+_FILTERED_ROWS_MAX: Final = 32
+_FIRST: Final = itemgetter(0)
+_SECOND: Final = itemgetter(1)
+_STORED: Final = "_stored"
+"""The attribute that a page has in place of ``rows``, until they are read."""
+
+
+@dataclass(frozen=True)
+class _StoredRows:
+    """The rows of a page as they are stored."""
+
+    table: Any
+    rows: list[StoredRow]
+
+    def chunks(self) -> Iterator[list[StoredRow]]:
+        """Split the rows, so that the node can pause the query between two parts of a very long page."""
+        for at in range(0, len(self.rows), ITEMS_PER_CHECKPOINT):
+            if at and (frame := running.get(None)) is not None:
+                frame.state.checkpoint()
+            yield self.rows[at : at + ITEMS_PER_CHECKPOINT]
+
+    def decoded(self) -> list[Any]:
+        return list(chain.from_iterable(map(self.table._decode_batch, self.chunks())))
+
+    def as_plain(self, pair: Shape) -> list[Any] | None:
+        """Return the rows as plain data of the shape ``pair``, or None if their bytes cannot be copied."""
+        plain: list[Any] = []
+        for chunk in self.chunks():
+            if (copied := self.table._batch_codec.copy(chunk, pair)) is None:
+                return None
+            plain += copied
+        return plain
+
+
+class _PageRecord(Record):
+    """The codec for a ``Page``. It copies the stored rows of a page whose ``rows`` nobody has read."""
+
+    def _generate(self, fields: Sequence[Field]) -> None:
+        super()._generate(fields)
+        vars(self).pop("unstructure", None)
+
+    def unstructure(self, value: Any) -> Any:
+        stored = vars(value).get(_STORED) if type(value) is Page and "rows" not in vars(value) else None
+        if stored is None or (rows := stored.as_plain(self.parts[0].parts[0])) is None:
+            return self._unstructure(value) if self.is_complete else super().unstructure(value)
+        return {"cursor": value.cursor, "rows": rows}
 
 
 @dataclass(frozen=True)
 class Page(Generic[K, V]):
     """Some rows of a table or index, from their ``page`` method. A query can return it as ``Page[Key, Row]``.
+
+    A query that returns the page without reading its ``rows`` is fastest, because the node then decodes no row.
 
     Attributes:
         rows: The ``(key, row)`` pairs.
@@ -38,29 +101,90 @@ class Page(Generic[K, V]):
     rows: list[tuple[K, V]]
     cursor: str | None
 
+    _replog_codec = _PageRecord
 
-def read_page(
-    scan: Callable[[bytes, bytes | None, bytes | None, bool], Iterator[tuple[K, V]]],
-    source: bytes,
-    key_range: KeyRange,
-    is_reverse: bool,
-    limit: int,
-    cursor: str | None,
-    position_of: Callable[[K, V], bytes],
-) -> Page[K, V]:
-    """Read the rows of ``key_range`` that follow ``cursor``. ``source`` is the prefix of the table or index."""
-    if limit < 1:
-        raise Rejected(f"the limit of a page must be at least 1, not {limit}")
-    prefix, start, stop = key_range
-    if cursor:
-        last = _position(source, cursor)
-        if is_reverse:
-            stop = min(last, stop or last)
-        else:
-            start = max(last + b"\0", start or b"")
-    found = scan(prefix, start, stop, is_reverse)
-    rows = list(islice(found, min(limit, _ROWS_MAX)))
-    return Page(rows, None if next(found, None) is None else _cursor(source, position_of(*rows[-1])))
+    def __getstate__(self) -> dict[str, Any]:
+        return {"rows": self.rows} | vars(self)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            if name != "rows" or _STORED not in vars(self):
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self)
+            vars(self)["rows"] = vars(self)[_STORED].decoded()
+            del vars(self)[_STORED]
+            return self.rows
+
+
+class PageRequest:
+    """The arguments of ``page``, checked. ``source`` is the prefix of the table or index.
+
+    Attributes:
+        key_range: The part of the method's range that follows the cursor.
+    """
+
+    def __init__(
+        self,
+        source: bytes,
+        key_range: KeyRange,
+        is_reverse: bool,
+        limit: int,
+        cursor: str | None,
+        where: Callable[[Any], object] | None,
+    ) -> None:
+        if limit < 1:
+            raise Rejected(f"the limit of a page must be at least 1, not {limit}")
+        if where is not None and not callable(where):
+            raise TypeError(f"where takes a function such as `lambda row: row.is_open`, not {where!r:.100}")
+        prefix, start, stop = key_range
+        if cursor:
+            last = _position(source, cursor)
+            if is_reverse:
+                stop = min(last, stop or last)
+            else:
+                start = max(last + b"\0", start or b"")
+        self._source, self._limit, self._where = source, min(limit, _ROWS_MAX), where
+        self.key_range, self._is_reverse = (prefix, start, stop), bool(is_reverse)
+
+    def decoded_page(self, found: Iterator[tuple[K, V]], position_of: Callable[[K, V], bytes]) -> Page[K, V]:
+        """Take the page from a scan of ``key_range``."""
+        if (where := self._where) is not None:
+            found = (pair for pair in found if where(pair[1]))
+        rows = list(islice(found, self._limit))
+        return Page(rows, None if next(found, None) is None else _cursor(self._source, position_of(*rows[-1])))
+
+    def stored_page(
+        self, state: Reader, table: Any, load: Callable[[list[StoredRow]], list[StoredRow]], copy: bytes = b""
+    ) -> Page[Any, Any]:
+        """Read the page in a query, and leave its rows as they are stored.
+
+        Args:
+            load: Returns the table's rows for some keys and values of the range. A missing row has an empty value.
+            copy: What precedes the keys of the range in the state.
+        """
+        prefix, start, stop = self.key_range
+        prefix, start, stop = copy + prefix, start and copy + start, stop and copy + stop
+        wanted, count = self._limit + 1, 0  # one more row shows whether a page follows
+        found: list[_Found] = []
+        while len(found) < wanted:
+            # A filter gets few rows at a time, so that a slow one lets the node pause the query.
+            count = min(max(wanted - len(found), 2 * count), _FILTERED_ROWS_MAX if self._where else _READ_ROWS_MAX)
+            entries = state.first_rows(prefix, count, start, stop, self._is_reverse)
+            pairs = [pair for pair in zip(map(_FIRST, entries), load(entries), strict=True) if pair[1][1]]
+            found += islice(pairs if self._where is None else _matching(pairs, table, self._where), wanted - len(found))
+            if len(entries) < count:
+                break
+            start, stop = (start, entries[-1][0]) if self._is_reverse else (entries[-1][0] + b"\0", stop)
+        cursor = _cursor(self._source, found[-2][0][len(copy) :]) if len(found) == wanted else None
+        page = object.__new__(Page)
+        vars(page).update({"cursor": cursor, _STORED: _StoredRows(table, list(map(_SECOND, found[: self._limit])))})
+        return page
+
+
+def _matching(found: list[_Found], table: Any, where: Callable[[Any], object]) -> Iterator[_Found]:
+    for one, (_, row) in zip(found, table._decode_batch(list(map(_SECOND, found))), strict=True):
+        if where(row):
+            yield one
 
 
 def _cursor(source: bytes, position: bytes) -> str:

@@ -8,8 +8,9 @@ needs, and a watcher knows whether its own row type is out of date.
 from __future__ import annotations
 
 import typing
-from collections.abc import Callable, ItemsView, Iterator, MutableMapping, Sequence, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence, ValuesView
 from functools import cached_property
+from itertools import islice
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
@@ -23,7 +24,8 @@ from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 
 from .index import Duplicate as Duplicate  # release 0.2 defined it here
 from .index import Index
-from .pages import KeyRange, Page, read_page
+from .pages import KeyRange, Page, PageRequest
+from .row_batches import BATCH_ROWS_MIN, BatchCodec, StoredRow, batches
 from .row_loans import check_overwrite
 
 K = TypeVar("K")
@@ -70,7 +72,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
     """A mapping in the replicated state, ordered by key. Declare it in a service as ``Table[Key, Row]()``.
 
     A table can be read inside a query, and also written inside a command. An iterator sees the rows as they were when
-    it was created, so a command may write while it iterates. ``len`` reads the whole table.
+    it was created, so a command may write while it iterates. ``len`` counts the keys, as ``count`` does.
 
     Keys are strings, bytes, numbers, UUIDs, dates, enums or tuples of these, of at most about 480 bytes. Row classes
     must be frozen. A command that changes a list, set or dict in a row must assign the row again, or it fails.
@@ -91,12 +93,18 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     # --- declarations ---
 
-    def index(self, value_of: Callable[[V], _I], *, unique: bool = False, since: int = 1) -> Index[K, V, _I]:
+    @overload
+    def index(self, value_of: Callable[[V], _I], *, unique: bool = False, since: int = 1) -> Index[K, V, _I]: ...
+    @overload
+    def index(self, value_of: Callable[[K, V], _I], *, unique: bool = False, since: int = 1) -> Index[K, V, _I]: ...
+    def index(self, value_of: Callable[..., _I], *, unique: bool = False, since: int = 1) -> Index[K, V, _I]:
         """Declare a secondary index. Assign the result to an attribute of the same class.
 
         Args:
-            value_of: Returns a row's indexed value, which has one of the types that keys can have.
-            unique: Raise ``Duplicate`` from a write that would repeat a value. None may repeat.
+            value_of: Returns a row's indexed value, which has one of the types that keys can have. It gets the
+                row, or the key and the row if it has two required parameters.
+            unique: Raise ``Duplicate`` from a write that would repeat a value. Only None itself may repeat, and a tuple
+                such as ``(tenant, None)`` may not. Return None instead of the tuple for such a row.
             since: The service version that adds the index. Activating that version builds it.
 
         Raises:
@@ -171,6 +179,11 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         decode_key = keys.decoder(key, self._prefix, f"the key of the table {self.name}")
         return _Codec(key, decode_key, row, is_mutable, old_rows)
 
+    @cached_property
+    def _batch_codec(self) -> BatchCodec:
+        codec = self._codec
+        return BatchCodec(self._prefix, codec.key, codec.decode_key, codec.row, self._row_version_at(VERSION_MAX))
+
     # --- encoding ---
 
     def _stored_key(self, key: object) -> bytes:
@@ -241,6 +254,20 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             frame.upgraded_rows = frame.upgraded_rows or []
             frame.upgraded_rows.append((self, stored_key, data))
         return row
+
+    def _reads_batches(self, frame: Frame) -> bool:
+        """Return whether rows may bypass ``_decode_row``: in a query, unless a subclass has changed that method."""
+        return frame.state.is_local and type(self)._decode_row is Table._decode_row
+
+    def _decode_batch(self, rows: Sequence[StoredRow]) -> Iterable[tuple[K, V]]:
+        """Decode rows for a query. If one is invalid, the error is raised only when the iteration reaches it."""
+        decoded = self._batch_codec.decode(rows) if len(rows) >= BATCH_ROWS_MIN else None
+        return decoded or ((self._codec.decode_key(stored_key), self._decode_row(data)) for stored_key, data in rows)
+
+    def _decode_scan(self, first: Iterator[tuple[K, V]], rest: Iterator[list[StoredRow]]) -> Iterator[tuple[K, V]]:
+        yield from first
+        for batch in rest:
+            yield from self._decode_batch(batch)
 
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         """Decode stored keys and rows lazily, as ``_key_of`` and ``_lend`` do."""
@@ -353,7 +380,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         return (key for key, _ in self.scan(reverse=True))
 
     def __len__(self) -> int:
-        return sum(1 for _ in current_frame("a table").state.scan(self._prefix))
+        return current_frame("a table").state.count(self._prefix)
 
     def __bool__(self) -> bool:
         return any(True for _ in current_frame("a table").state.scan(self._prefix))
@@ -407,6 +434,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         stop: Any = None,
         prefix: Any = None,
         reverse: bool = False,
+        where: Callable[[V], object] | None = None,
     ) -> Page[K, V]:
         """Return the next rows of a ``scan``, with the cursor of the page that follows.
 
@@ -417,14 +445,26 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             stop: As for ``scan``.
             prefix: As for ``scan``.
             reverse: As for ``scan``.
+            where: Only rows for which this function is true. It must not change the row. The page reads on until it has
+                ``limit`` such rows and has seen one more, or the range ends.
 
         Raises:
             Rejected: ``limit`` is below 1, or ``cursor`` is not from this table.
         """
-        keys_in = self._range(start, stop, prefix)
-        return read_page(
-            self._rows, self._prefix, keys_in, reverse, limit, cursor, lambda key, _: self._stored_key(key)
-        )
+        request = PageRequest(self._prefix, self._range(start, stop, prefix), reverse, limit, cursor, where)
+        if self._reads_batches(frame := current_frame("a table")):
+            return request.stored_page(frame.state, self, list)
+        return request.decoded_page(self._rows(*request.key_range, reverse), lambda key, _: self._stored_key(key))
+
+    def count(self, *, start: Any = None, stop: Any = None, prefix: Any = None) -> int:
+        """Return the number of rows that a ``scan`` has. It decodes none of them, and its time grows with their number.
+
+        Args:
+            start: As for ``scan``.
+            stop: As for ``scan``.
+            prefix: As for ``scan``.
+        """
+        return current_frame("a table").state.count(*self._range(start, stop, prefix))
 
     def _range(self, start: Any, stop: Any, prefix: Any) -> KeyRange:
         first, last = None if start is None else self._bound(start), None if stop is None else self._bound(stop)
@@ -432,7 +472,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _rows(self, shared: bytes, first: bytes | None, last: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
         frame = current_frame("a table")
-        return self._lend_all(frame, frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse)))
+        rows = frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse))
+        if frame.time_ms is None and self._reads_batches(frame):
+            return self._decode_scan(self._lend_all(frame, islice(rows, BATCH_ROWS_MIN)), batches(rows))
+        return self._lend_all(frame, rows)
 
     def _bound(self, bound: object) -> bytes:
         is_partial = isinstance(bound, tuple) and any(issubclass(cls, tuple) for cls in self._codec.key.classes)

@@ -341,7 +341,8 @@ class Resolver:
         if is_pydantic_dataclass(cls):
             return pydantic_models.DataclassRecord(cls, is_frozen=kind.is_frozen(cls))
         if not is_model(cls):
-            return Record(cls, cls, is_frozen=kind.is_frozen(cls))
+            codec: type[Record] = vars(cls).get("_replog_codec", Record)  # ``Page`` has its own
+            return codec(cls, cls, is_frozen=kind.is_frozen(cls))
         pydantic_models.check_class(cls, where)
         try:
             cls.model_rebuild(_types_namespace=dict(self._scope))  # does nothing unless a name was undefined

@@ -9,14 +9,15 @@ None sorts first. This is a stored format: no release may change it.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
 from . import value_codecs
-from .value_codecs import INT, STR, Shape
+from .value_codecs import INT, SCALARS, STR, Shape
 
 _END, _NONE, _BYTES, _STR, _TUPLE, _UUID, _DATE, _NAIVE, _AWARE, _DURATION = (bytes([tag]) for tag in range(10))
 _LOWEST, _NEGATIVE, _ZERO, _POSITIVE, _HIGHEST = (bytes([tag]) for tag in range(16, 21))
@@ -159,6 +160,43 @@ def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
         return content[1:].decode() if rest == _END and content[:1] == _STR else decode_any(data)
 
     return decode_int if shape is INT else decode_str if shape is STR else decode_any
+
+
+_PATTERNS: Final = {
+    INT: rb"(?:\x13\x80([\x00-\x12])([0-9]{1,19})\x00|\x12)",
+    STR: rb"\x03([^\x00]*)\x00\x00",
+    SCALARS[UUID]: rb"\x05(.{16})",
+}
+"""The encodings of usual values: an int from 0 with up to 19 digits, a string without a zero byte, and a UUID."""
+
+
+def plain_decoder(shape: Shape, prefix: bytes) -> Callable[[Sequence[bytes]], list[Any] | None]:
+    """Return a function that converts many stored keys to the plain data of ``shape``, with no call for each key.
+
+    It returns None unless all keys are usual values, or tuples of them.
+    """
+    is_tuple = type(shape) is value_codecs.Fixed
+    parts = shape.parts if is_tuple else [shape]
+    if not parts or not all(part in _PATTERNS for part in parts):
+        return lambda _: None
+    items = b"".join(_PATTERNS[part] for part in parts)
+    match = re.compile(re.escape(prefix) + (_TUPLE + items + _END if is_tuple else items), re.DOTALL).fullmatch
+
+    def decode_all(stored_keys: Sequence[bytes]) -> list[Any] | None:
+        matches: list[Any] = list(map(match, stored_keys))
+        if not matches or None in matches:
+            return None
+        groups: Iterator[Any] = zip(*map(re.Match.groups, matches), strict=True)
+        columns: list[Iterable[Any]] = []
+        for part in parts:
+            if part is INT:
+                pairs = zip(next(groups), next(groups), strict=True)
+                columns.append([int(digits.ljust(power[0] + 1, b"0")) if digits else 0 for power, digits in pairs])
+            else:
+                columns.append(map(bytes.decode, next(groups)) if part is STR else next(groups))
+        return list(zip(*columns, strict=True) if is_tuple else columns[0])
+
+    return decode_all
 
 
 def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:

@@ -103,8 +103,11 @@ class ModelRecord(Record):
 
     def __init__(self, cls: Any, *, is_frozen: bool) -> None:
         self._origin, self._declared = origin_of(cls)[0], list(model_fields(cls))
+        self._names, self._aliases = [one.name for one in self._declared], [one.alias for one in self._declared]
+        self._declared_defaults = [one.default for one in self._declared]
         super().__init__(cls, self._filled, is_frozen=is_frozen)
         self.name = self._origin.__name__
+        self.unused_slots = () if cls.__pydantic_root_model__ else ("__pydantic_extra__", "__pydantic_private__")
 
     def _generate(self, fields: Sequence[Field]) -> None:
         super()._generate(fields)
@@ -115,11 +118,11 @@ class ModelRecord(Record):
     def _filled(self, /, **arguments: Any) -> Any:
         cls: Any = self.classes[0]
         model = cls.__new__(cls)
-        _set(model, "__dict__", {one.name: arguments.get(one.alias, one.default) for one in self._declared})
+        values = map(arguments.get, self._aliases, self._declared_defaults)
+        _set(model, "__dict__", dict(zip(self._names, values, strict=True)))
         _set(model, "__pydantic_fields_set__", set())
-        if not cls.__pydantic_root_model__:
-            _set(model, "__pydantic_extra__", None)
-            _set(model, "__pydantic_private__", None)
+        for name in self.unused_slots:
+            _set(model, name, None)
         return model
 
     def structure(self, plain: Any) -> Any:

@@ -209,7 +209,7 @@ class Record(Shape):
         if required:
             reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
             lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
-        parameters = _parameters(self.construct, self.fields)
+        parameters = constructor_parameters(self.construct, self.fields)
         if parameters is None:
             lines.append("arguments = {}")
         targets = {
@@ -338,6 +338,10 @@ def _is_default(variable: str, packed: bytes, code: SourceCode) -> str:
     return f"{is_equal} and {code.name_of(pack, 'pack')}({variable}) == {code.name_of(packed, 'packed')}"
 
 
+def may_hold_sets(shape: Shape) -> bool:
+    return any(isinstance(part, Dynamic) or {set, frozenset} & set(part.classes) for part in shape.walk())
+
+
 def _optional_field_lines(field: Field, variable: str, target: str, code: SourceCode) -> list[str]:
     """Return an ``if`` statement that assigns a field's value to ``target``, unless the constructor's default applies.
 
@@ -349,7 +353,7 @@ def _optional_field_lines(field: Field, variable: str, target: str, code: Source
     lines = [f"if {name} in plain:", f"    {variable} = plain[{name}]", *conversion]
     if field.is_default_mutable:
         lines.append("else:")
-    elif any(isinstance(part, Dynamic) or {set, frozenset} & set(part.classes) for part in field.shape.walk()):
+    elif may_hold_sets(field.shape):
         lines.append(f"elif {code.name_of(has_cluster_version, 'has_cluster_version')}({CLUSTER_VERSION_11}):")
     else:
         return lines
@@ -371,7 +375,7 @@ class _Parameters(NamedTuple):
         )
 
 
-def _parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
+def constructor_parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
     """Return the parameters of a class whose constructor is one Python function of exactly the fields, or else None.
 
     Such a class can be called by position and with its own defaults, which is faster than a dict of keywords. This

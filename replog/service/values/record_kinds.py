@@ -166,7 +166,7 @@ def is_record(cls: type) -> bool:
     return kind_of(cls) is not None
 
 
-def _fields(cls: type) -> list[DeclaredField]:
+def declared_fields(cls: type) -> list[DeclaredField]:
     kind = kind_of(cls)
     return [] if kind is None else list(kind.fields(cls))
 
@@ -179,7 +179,7 @@ def mutable_ids(value: Any) -> Iterator[int]:
     if isinstance(value, (list, set, dict)) or ((kind := kind_of(cls)) and not kind.is_frozen(cls)):
         yield id(value)
     if not isinstance(value, (list, tuple, dict)):
-        items = [getattr(value, field.name) for field in _fields(cls)]
+        items = [getattr(value, field.name) for field in declared_fields(cls)]
     for item in items:
         yield from mutable_ids(item)
 
@@ -191,7 +191,9 @@ def nested_values(value: Any) -> list[Any]:
         if isinstance(one, (list, tuple, set, frozenset, dict)):
             items = [*one, *(one.values() if isinstance(one, dict) else ())]
         else:
-            items = [] if type(one) in SCALARS else [getattr(one, field.name, None) for field in _fields(type(one))]
+            items = (
+                [] if type(one) in SCALARS else [getattr(one, field.name, None) for field in declared_fields(type(one))]
+            )
         for item in items:
             if id(item) not in seen:
                 seen.add(id(item))
@@ -207,7 +209,7 @@ def checked_fields(cls: Any) -> list[str]:
     """
     if is_model(cls):  # decoding does not call its constructor
         return []
-    stored = [field.name for field in _fields(cls)]
+    stored = [field.name for field in declared_fields(cls)]
     if hasattr(cls, "__dataclass_fields__") and len(signature_of(cls).parameters) > len(stored):
         return [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
     is_written = has_written_constructor(cls)
@@ -225,7 +227,7 @@ def restored(cls: Any, arguments: Mapping[str, Any]) -> Any:
 
     A field with ``init=False`` has a value only if the constructor sets it before it raises.
     """
-    values = {field.name: arguments.get(field.alias, field.default) for field in _fields(cls)}
+    values = {field.name: arguments.get(field.alias, field.default) for field in declared_fields(cls)}
     if issubclass(cls, tuple):
         return tuple.__new__(cls, values.values())
     if issubclass(cls, msgspec.Struct):
@@ -252,7 +254,7 @@ def _constant(factory: Callable[[], Any]) -> Any:
     A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.
     """
     if isinstance(factory, type) and is_record(factory):
-        is_constant = all(field.default is not ABSENT for field in _fields(factory))
+        is_constant = all(field.default is not ABSENT for field in declared_fields(factory))
     elif isinstance(factory, types.FunctionType):
         code = factory.__code__
         is_constant = not (code.co_names or code.co_freevars or code.co_argcount)

@@ -21,7 +21,7 @@ import secrets
 import shutil
 import struct
 import threading
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -235,6 +235,23 @@ class StateEnvironment(StateFile):
         if len(stored) >= LARGE_VALUE_BYTES:
             self.expect_scan()
         return stored[:-SUM_BYTES]
+
+    def get_all(self, tree: int, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Return the stored value of each key, or None, from one transaction. The keys must be valid."""
+        try:
+            with self._lock, begin_reading(self._env, self.trees[tree]) as transaction:
+                found: dict[bytes, bytes | None] = dict(zip(keys, map(transaction.get, keys), strict=True))
+        except lmdb.Error as error:
+            raise self.unreadable(error) from error
+        seeds = SEEDS[tree]
+        for key, stored in found.items():
+            if stored is not None:
+                if crc32c(key + stored, seeds[len(key)]) != SOUND:
+                    raise self.damaged_row(tree, key)
+                if len(stored) >= LARGE_VALUE_BYTES:
+                    self.expect_scan()
+                found[key] = stored[:-SUM_BYTES]
+        return found
 
     def rows(
         self, tree: int, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Container[bytes]

@@ -6,7 +6,7 @@ implementation (``tests/unit/storage``).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from replog.errors import Damaged
@@ -86,6 +86,9 @@ class StateStore(Protocol):
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of ``key``, or None. Raises ``Damaged`` or ``StorageError``."""
+
+    def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return what ``get`` returns for each key."""
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Store the given keys, deleting those whose value is None. A key must have 1 to 511 bytes.

@@ -13,7 +13,7 @@ is written, so that flush may be retried.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import takewhile
@@ -115,6 +115,12 @@ class LmdbStateStore:
         if key in pairs:
             return pairs[key]
         return self._environment.get(DATA, key)
+
+    def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return what ``get`` returns for each key, with one LMDB transaction."""
+        newer, older = self._data.pairs, self._data_flushing.pairs
+        stored = self._environment.get_all(DATA, [key for key in keys if key not in newer and key not in older])
+        return [newer[key] if key in newer else older[key] if key in older else stored[key] for key in keys]
 
     def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool = False) -> Iterator[Row]:
         """Iterate over a key range. Rows are read in batches, so an open iterator holds no LMDB transaction."""

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -46,15 +45,26 @@ class OrderedMap:
         self._keys = keys.copy() if self._open_scans else keys
         return self._keys
 
-    def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the pairs with ``start <= key < stop`` (None: unbounded), descending if ``is_reverse``."""
+    def _places(self, start: bytes, stop: bytes | None, is_reverse: bool) -> tuple[list[bytes], range]:
+        """Return the sorted keys, and the positions in them that a scan visits."""
         if self._keys is None:
             self._keys = sorted(self.pairs)
         keys = self._keys
         places = range(bisect_left(keys, start), len(keys) if stop is None else bisect_left(keys, stop))
+        return keys, places[::-1] if is_reverse else places
+
+    def first(self, start: bytes, stop: bytes | None, count: int, *, is_reverse: bool) -> list[tuple[bytes, bytes]]:
+        """Return the first ``count`` pairs of a ``scan``."""
+        keys, places = self._places(start, stop, is_reverse)
+        found = list(map(keys.__getitem__, places[:count]))
+        return list(zip(found, map(self.pairs.__getitem__, found), strict=True))
+
+    def scan(self, start: bytes, stop: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the pairs with ``start <= key < stop`` (None: unbounded), descending if ``is_reverse``."""
+        keys, places = self._places(start, stop, is_reverse)
         self._open_scans += 1
         try:
-            for place in reversed(places) if is_reverse else places:
+            for place in places:
                 key = keys[place]
                 value = self.pairs.get(key)
                 if value is not None:
@@ -140,6 +150,10 @@ class MemoryStateStore:
     def _get(self, key: bytes) -> bytes | None:
         return self._data.pairs.get(key)
 
+    def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return what ``get`` returns for each key."""
+        return list(map(self._data.pairs.get, keys))
+
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Store the given keys, deleting those whose value is None."""
         self._dirty_data.update(changes)
@@ -157,7 +171,7 @@ class MemoryStateStore:
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
     ) -> Window:
         """Return the first rows of a key range, and the key up to which no row is left out (None: the whole range)."""
-        rows = list(islice(self._data.scan(start, stop, is_reverse=is_reverse), count))
+        rows = self._data.first(start, stop, count, is_reverse=is_reverse)
         return rows, rows[-1][0] if len(rows) == count else None
 
     # --- the Applier's records ---

@@ -162,6 +162,7 @@ STRICT_WARNINGS: list[type[Warning]] = [replog.NondeterminismWarning]
 class Stock(replog.Part):
     counts = replog.Table[str, int]()
     by_count: replog.Index[str, int, int] = counts.index(lambda count: count, unique=True)
+    by_both: replog.Index[str, int, tuple[str, int]] = counts.index(lambda name, count: (name[:1], count))
 
 
 class Warehouse(replog.Service):

@@ -37,6 +37,10 @@ class Accounts(replog.Service):
         match way:
             case "len":
                 return len(self.balances)
+            case "count":
+                return self.by_balance.count(start=1)
+            case "filter":
+                return sum(balance for _, balance in self.by_balance.page(ROWS, where=bool).rows)
             case "get":
                 return sum(self.balances.get(number, 0) for number in range(2 * ROWS))
             case "index":

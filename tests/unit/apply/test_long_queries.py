@@ -78,10 +78,11 @@ def test_snapshots_keep_their_rows_across_writes_flushes_and_compactions(store: 
             found = scan_by_windows(snapshot.window, b"", None, is_reverse=is_reverse)
             assert list(found) == sorted(rows.items(), reverse=is_reverse)
             assert [snapshot.get(key) for key in changes] == [rows.get(key) for key in changes]
+            assert snapshot.get_all(list(changes)) == [rows.get(key) for key in changes]
         assert list(store.scan(b"", None)) == sorted(now.items())
 
 
-@pytest.mark.parametrize("way", ["len", "scan", "reverse", "index", "get"])
+@pytest.mark.parametrize("way", ["len", "count", "filter", "scan", "reverse", "index", "get"])
 def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: DrivenNode, way: str) -> None:
     applier, asked = node.driver.applier, request(Accounts.total, way)
     assert answer_query(applier, asked) is None
@@ -90,7 +91,7 @@ def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: Drive
         assert resume_query(applier, 1) is None
         write(node, balance, 10 * balance, ROWS - balance)
     assert result(finish(node)[0]) == ROWS
-    assert result(applier.query(asked)) == (ROWS - 6) * (1 if way == "len" else 6)
+    assert result(applier.query(asked)) == (ROWS - 6) * (1 if way in ("len", "count") else 6)
 
 
 @pytest.mark.parametrize("method", [Accounts.listed, Accounts.mapped])

@@ -13,6 +13,7 @@ import attrs
 import pytest
 
 import replog
+from replog.service.calls.method_lookup import method_of
 from replog.testing import Sandbox
 
 
@@ -71,6 +72,22 @@ class App(replog.Service):
     def page_in(self, city: str) -> list[User]:
         return [user for _, user in self.by_city.find(city)]
 
+    @replog.query
+    def stored_page(self) -> replog.Page[int, User]:
+        return self.users.page(100)
+
+    @replog.query
+    def stored_page_in(self, city: str) -> replog.Page[int, User]:
+        return self.by_city.page(100, value=city)
+
+    @replog.query
+    def rows_of_page(self) -> list[User]:
+        return [user for _, user in self.users.page(100).rows]
+
+    @replog.query
+    def count_in(self, city: str) -> int:
+        return self.by_city.count(value=city) + len(self.users)
+
 
 class Counted(App):
     """Counts the calls of Python functions, and resumptions of generators, on the thread that runs the service."""
@@ -110,10 +127,25 @@ class Counted(App):
         pytest.param(App.read, (5,), 21, id="read"),
         pytest.param(App.page, (1,), 750, id="page"),
         pytest.param(App.page_in, ("Oslo",), 1150, id="page of an index"),
+        pytest.param(App.stored_page, (), 50, id="stored page"),
+        pytest.param(App.stored_page_in, ("Oslo",), 60, id="stored page of an index"),
+        pytest.param(App.rows_of_page, (), 150, id="rows of a page"),
+        pytest.param(App.count_in, ("Oslo",), 70, id="two counts"),
     ],
 )
 def test_a_typed_call_makes_few_python_calls(method: Any, arguments: tuple[Any, ...], calls_max: int) -> None:
     sandbox = Sandbox(Counted())
     sandbox.call(App.fill)
+    if not method_of(method).is_command:
+        sandbox.call(method, *arguments)  # the first call compiles the codecs
     sandbox.call(method, *arguments)
     assert 0 < len(Counted.calls) <= calls_max, Counter(Counted.calls)
+
+
+@pytest.mark.parametrize("query", [App.stored_page, App.rows_of_page])
+def test_a_client_decodes_a_page_with_few_python_calls(query: Any) -> None:
+    sandbox, method = Sandbox(App()), method_of(query)
+    sandbox.call(App.fill)
+    sandbox.call(query)
+    Counted()._counted(method.decode_reply, sandbox.query(method.encode_call((), {})))
+    assert 0 < len(Counted.calls) <= 10, Counter(Counted.calls)

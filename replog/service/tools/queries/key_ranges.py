@@ -126,7 +126,7 @@ def _indexed_shape(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, 
     for is_reverse in (False, True):
         for key in islice(index._keys(frame, index._prefix, reverse=is_reverse), _SAMPLED_ROWS):
             with suppress(Exception):  # the scan reports a row that cannot be decoded
-                values.append(index._value_of(table._decode_row(frame.state.get(table._prefix + key, b""))))
+                values.append(index._function_for(key)(table._decode_row(frame.state.get(table._prefix + key, b""))))
     return _common_shape(values)
 
 

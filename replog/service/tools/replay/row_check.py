@@ -56,7 +56,7 @@ def _unusable_rows(frame: Frame, table: Any, values: StoredValues) -> Iterator[s
             row = table._decode_row(data)
             table._encode_row(row, frame.version)
             for index in indexes:
-                index._entry(b"", row)
+                index._entry(stored_key[len(table._prefix) :], row)
         except StorageError:
             raise
         except Exception as error:
@@ -74,7 +74,7 @@ def _wrong_entries(frame: Frame, index: Index[Any, Any, Any], values: StoredValu
         if data is None or index._entry(key, row := table._decode_row(data)) != entry:
             yield f"the index {index.name} has an outdated entry for {values.name(stored_key)}"
             continue
-        position = index._position(value := index._value_of(row))
+        position = index._position(value := index._function_for(key)(row))
         if index._is_unique and value is not None and position == previous_position:
             rows = f"{values.name(previous_key)} and {values.name(stored_key)}"
             yield f"the unique index {index.name} has the value {value!r:.100} twice, for {rows}"

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import structlog
 
+from replog.apply.execution.state_access import Reader
 from replog.config import NodeOptions
 from replog.errors import Damaged, StorageError
 from replog.node.state_jobs.scheduler import StateJobs
@@ -120,6 +121,10 @@ def test_reading_a_corrupt_row_raises_an_error_with_advice(store: LmdbStateStore
     assert store.get(b"row/00000701") is not None
     with pytest.raises(Damaged, match=message):
         store.get(key)
+    with pytest.raises(Damaged, match=message):
+        store.get_all([b"row/00000701", key])
+    with pytest.raises(Damaged, match=message):
+        Reader(store).count(b"row/")
     with pytest.raises(Damaged, match=message):
         dict(store.scan(b"", None))
     with pytest.raises(Damaged, match=message):

@@ -117,6 +117,7 @@ class StateModel(RuleBasedStateMachine):
     @rule(key=BOUNDS)
     def read(self, key: bytes) -> None:
         assert self.store.get(key) == self.now[0].get(key)
+        assert self.store.get_all(keys := [*self.now[0], key or b"x"]) == list(map(self.now[0].get, keys))
         assert self.store.get_record(key) == self.now[1].get(key)
 
     @rule(start=BOUNDS, stop=st.one_of(BOUNDS, st.none()), is_reverse=st.booleans())

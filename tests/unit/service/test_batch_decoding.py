@@ -1,0 +1,167 @@
+"""Decoding in batches gives exactly the values of the shapes, or fails. Set ``DECODING_SEEDS`` for a larger run."""
+
+import dataclasses
+import os
+from datetime import UTC, date, datetime
+from random import Random
+from typing import Any, NamedTuple
+from uuid import UUID
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from replog.service.values import keys
+from replog.service.values.annotations import Resolver
+from replog.service.values.batch_decoding import plan_of, tagged_decoder
+from replog.service.values.value_codecs import Mismatch, pack, unpack
+
+from .random_records import Generator
+
+SEEDS = int(os.environ.get("DECODING_SEEDS", "300"))
+
+
+def shape_of(hint):
+    return Resolver(globals()).shape(hint, "value")
+
+
+def in_batch(shape, plains):
+    plan = plan_of(shape)
+    decode = tagged_decoder(1, plan)
+    return list(plan.values([decode(pack((1, plain)))[1] for plain in plains]))
+
+
+def outcome(decode, *arguments):
+    try:
+        return repr(decode(*arguments))
+    except Exception:
+        return None
+
+
+def test_random_records_are_decoded_as_their_shapes_do_or_refused():
+    decoded = 0
+    for seed in range(SEEDS):
+        generator = Generator(seed)
+        hint, make = generator.record(2) if seed % 2 else generator.type(3)
+        shape, plains = shape_of(hint), []
+        for _ in range(6):
+            try:
+                plains.append(unpack(pack(shape.unstructure(make()))))
+            except Mismatch:
+                continue
+        for batch in (plains, *([plain] for plain in plains), *([generator.damaged(plain)] for plain in plains)):
+            if (found := outcome(in_batch, shape, batch)) is not None:
+                assert found == repr([shape.structure(unpack(pack(plain))) for plain in batch]), seed
+                decoded += batch is plains
+    assert decoded > SEEDS / 2
+
+
+class Tag(pydantic.BaseModel, frozen=True):
+    name: str = pydantic.Field(alias="Name")
+    weight: float = 1
+
+
+class Names(pydantic.RootModel[list[str]]):
+    pass
+
+
+class Post(pydantic.BaseModel, frozen=True):
+    title: str = ""
+    at: datetime
+    tags: list[Tag] = []
+    names: Names | None = None
+    day: date | None = date(2030, 1, 1)
+
+
+@attrs.frozen(cache_hash=True)
+class Hashed:
+    name: str
+
+
+@attrs.frozen
+class Private:
+    _secret: str
+    unstored: int = attrs.field(init=False, eq=False, default=7)
+
+
+@dataclasses.dataclass(frozen=True)
+class Derived:
+    name: str
+
+    def __post_init__(self):
+        object.__setattr__(self, "upper", self.name.upper())
+
+
+@dataclasses.dataclass(frozen=True)
+class Tree:
+    children: tuple["Tree", ...] = ()
+
+
+class Point(NamedTuple):
+    x: int
+    y: float = 0
+
+
+class Renamed(msgspec.Struct, frozen=True, rename="upper", kw_only=True):
+    name: str
+
+
+AT = datetime(2030, 1, 2, tzinfo=UTC)
+
+
+def state(value):
+    """Return all that an object holds, also outside its fields."""
+    return type(value), repr(value), repr(value.__reduce_ex__(4)[2:]), outcome(hash, value)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [
+            Post(at=AT),
+            Post(at=AT, title="a", day=None, names=Names(["a"]), tags=[Tag(Name="x"), Tag(Name="", weight=2)]),
+        ],
+        [Names([]), Names(["a"])],
+        [Hashed("a")],
+        [Private("a")],
+        [Derived("a")],
+        [Tree((Tree(), Tree((Tree(),))))],
+        [Point(1), Point(2, 3.0)],
+        [Renamed(name="a")],
+    ],
+    ids=lambda values: type(values[0]).__name__,
+)
+def test_each_kind_of_record_gets_its_whole_state(values):
+    shape = shape_of(type(values[0]))
+    plains = [unpack(pack(shape.unstructure(value))) for value in values]
+    assert list(map(state, in_batch(shape, plains))) == [state(shape.structure(plain)) for plain in plains]
+
+
+def test_records_share_no_mutable_default():
+    first, second = in_batch(shape_of(Post), [{"at": AT.isoformat()}] * 2)
+    assert first.tags is not second.tags
+    assert first.model_fields_set is not second.model_fields_set
+
+
+def test_an_int_that_no_float_equals_is_not_rounded():
+    assert outcome(in_batch, shape_of(float), [2**53 + 1]) is None
+
+
+@pytest.mark.parametrize("hint", [int, str, UUID, tuple[str, int], tuple[int, UUID, str], tuple[int], date])
+def test_keys_are_converted_as_one_by_one_or_refused(hint: Any):
+    random, shape = Random(1), shape_of(hint)
+    samples = {
+        int: [0, 1, 10, 100, 120, 10**10 + 1, 10**18, 10**19 - 1, 10**19, 2**64, -1],
+        str: ["", "a", "é\n", "a\0", "\0\0", "\x12"],
+        UUID: [UUID(int=0), UUID(bytes=b"\n" * 16)],
+        date: [date.min],
+    }
+    decode, converted = keys.plain_decoder(shape, b"a.b/"), 0
+    for _ in range(200):
+        items = tuple(random.choice(samples[cls]) for cls in getattr(hint, "__args__", [hint]))
+        key = items[0] if hint in samples else items
+        if (plain := decode([b"a.b/" + keys.encode(key)])) is not None:
+            assert pack(plain) == pack([shape.unstructure(key)])
+            converted += 1
+    assert (converted > 50) == (hint is not date)

@@ -192,7 +192,7 @@ def _default_and_converter(record: Record, field: Field, plan: Plan, default: An
 
 def _builder(record: Record) -> _Build | None:
     """Return what makes the instances of a record, or None if its constructor does more than check and assign."""
-    cls = record.classes[0]
+    cls: Any = record.classes[0]
     is_recursive = any(record in part.walk() for part in record.parts)
     if cls is dict or not record.fields or record._checked_fields or record._unstored or is_recursive:
         return None

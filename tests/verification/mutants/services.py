@@ -122,8 +122,8 @@ MUTANTS = (
     _mutant(
         "a field's default set iterates in the order of hashes",
         RECORDS,
-        "elif any(isinstance(part, Dynamic) or {set, frozenset} & set(part.classes) for",
-        "elif any(isinstance(part, Dynamic) for",
+        "any(isinstance(part, Dynamic) or {set, frozenset} & set(part.classes) for",
+        "any(isinstance(part, Dynamic) for",
         SETS,
     ),
     _mutant(

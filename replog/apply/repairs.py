@@ -1,4 +1,4 @@
-"""Repairs: an operator's changes to one row or one timer, which go through the log like commands.
+"""Repairs: an operator's changes to rows or to one timer, which go through the log like commands.
 
 They travel in a ``Repairs`` submission, so a session runs each once and watchers see its writes. Each names the *etag*
 (a hash) of what the operator saw, and does nothing if that has changed: a compare-and-set.
@@ -15,6 +15,7 @@ import msgspec
 
 from replog.state_machine import KEY_BYTES_MAX, TIMER_NAME_BYTES_MAX, Command
 
+from .deploys.versions import CLUSTER_VERSION_12
 from .submission_format import first_bytes_of
 
 if TYPE_CHECKING:  # a client imports this module, and must not load the stores
@@ -73,8 +74,28 @@ class TimerRepair(msgspec.Struct, array_like=True, frozen=True, tag=1):
         return "timer cancel"
 
 
-Repair = RowRepair | TimerRepair
-_STARTS: Final = (first_bytes_of(RowRepair), first_bytes_of(TimerRepair))
+class RowImport(msgspec.Struct, array_like=True, frozen=True, tag=2):
+    """Stores a batch of rows in a service's table: all of them, or none. It needs cluster version 12.
+
+    Attributes:
+        rows: The key and the row as they are stored, and the etag of the row that it replaces.
+        version, reason: As in ``RowRepair``.
+    """
+
+    table: Annotated[str, msgspec.Meta(max_length=KEY_BYTES_MAX)]
+    rows: list[tuple[_Key, bytes, str]]
+    version: int
+    reason: str = ""
+
+    @property
+    def name(self) -> str:
+        """The command that makes such a repair."""
+        return "table import"
+
+
+Repair = RowRepair | TimerRepair | RowImport
+_STARTS: Final = (first_bytes_of(RowRepair), first_bytes_of(TimerRepair), first_bytes_of(RowImport))
+_UNKNOWN: Final = "its first bytes match no repair that this release knows"
 _decode: Final = msgspec.msgpack.Decoder(Repair).decode
 
 
@@ -82,10 +103,23 @@ class RepairRefused(Exception):
     """A repair must not be made. The message says why, and what to do."""
 
 
+def refusal_of_row(at: int, reason: str) -> RepairRefused:
+    """Return the refusal of an import because of its row number ``at``. ``refused_row`` reads the reply."""
+    return RepairRefused(f"{at}: {reason}")
+
+
+def refused_row(reply: bytes) -> tuple[int | None, str]:
+    """Return the number of the row that an import was refused for, if there is one, and the reason."""
+    text = reply.decode(errors="replace")
+    at, _, reason = text.partition(": ")
+    return (int(at), reason) if at.isdecimal() else (None, text)
+
+
 class Repairer(Protocol):
-    """The part of a repair that needs a service's classes. Both methods may raise ``RepairRefused``."""
+    """The part of a repair that needs a service's classes. Each method may raise ``RepairRefused``."""
 
     def write_row(self, repair: RowRepair) -> None: ...
+    def import_rows(self, batch: RowImport) -> None: ...
     def check_timer(self, payload: bytes) -> None: ...
 
 
@@ -93,7 +127,7 @@ def decode_repair(payload: bytes) -> Repair:
     """Decode a repair. As in ``decode_submission``, the result depends only on the bytes. Raise ``ValueError``."""
     try:
         if not payload.startswith(_STARTS):
-            raise ValueError("its first bytes match no repair that this release knows")
+            raise ValueError(_UNKNOWN)
         repair: Repair = _decode(payload)
     except (msgspec.DecodeError, ValueError) as error:
         raise ValueError(f"the repair is malformed: {error}") from None
@@ -115,15 +149,19 @@ def timer_etag(timer: Timer | None) -> str:
 def apply_repair(repairer: Repairer | None, state: StagedState, command: Command) -> bytes:
     """Run the repair in a command's payload, and return its reply. ``repairer`` is None for a plain state machine."""
     repair = decode_repair(command.payload)
+    if isinstance(repair, RowImport) and state.versions.cluster < CLUSTER_VERSION_12:
+        raise ValueError(f"the repair is malformed: {_UNKNOWN}")  # as a replica of release 0.3 does
     try:
         if isinstance(repair, TimerRepair):
             _cancel(repairer, state, repair)
         elif repairer is None:
             raise RepairRefused(NO_TABLES)
-        elif etag_of(state.get(repair.key)) != repair.etag:
+        elif isinstance(repair, RowRepair) and etag_of(state.get(repair.key)) != repair.etag:
             raise RepairRefused("the row has changed meanwhile; read it again with `replog table get`")
         elif repair.version != command.version:
             raise RepairRefused(f"version {command.version} of the service was activated meanwhile; try again")
+        elif isinstance(repair, RowImport):
+            repairer.import_rows(repair)
         else:
             repairer.write_row(repair)
     except RepairRefused as refusal:

@@ -56,6 +56,7 @@ _TABLE_COMMANDS = (
     ("get", "data.table:get", "Print one row."),
     ("scan", "data.table:scan", "Print rows in the order of their keys or of an index."),
     ("export", "data.table_export:export", "Write one snapshot of a table as JSON Lines or CSV."),
+    ("import", "data.table_import:import_rows", "Check a JSON Lines or CSV file, and store its rows."),
     ("set", "data.repair:set_row", "Store a row, as a repair."),
     ("delete", "data.repair:delete_row", "Delete a row, as a repair."),
 )
@@ -103,7 +104,7 @@ _GROUPS = (
     (_WATCHING, "member", "List and change the cluster's members.", _MEMBER_COMMANDS),
     (_WATCHING, "upgrade", "Upgrade replog or the state machine.", _UPGRADE_COMMANDS),
     (_WATCHING, "log", "Read the log.", _TAIL),
-    (_USING, "table", "Read, export and repair rows.", _TABLE_COMMANDS),
+    (_USING, "table", "Read, export, import and repair rows.", _TABLE_COMMANDS),
     (_WATCHING, "timer", "Inspect and cancel timers.", _TIMER_COMMANDS),
     (_STARTING, "cert", "Manage TLS certificates.", _CERT_COMMANDS),
     (_BACKUP, "backup", "Create and manage backups.", _BACKUP_COMMANDS),

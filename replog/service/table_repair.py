@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from replog.apply.repairs import RepairRefused, RowRepair
+from replog.apply.repairs import RepairRefused, RowImport, RowRepair, etag_of, refusal_of_row
 
 from .calls.methods import decode_request
 from .context import Frame
@@ -71,13 +71,8 @@ class ServiceRepairer:
 
     def write_row(self, repair: RowRepair) -> None:
         """Store or delete a row with its index entries."""
-        table = self._frame.layout.tables.get(repair.table)
-        if table is None or not repair.key.startswith(table._prefix):
-            raise RepairRefused(f"the service has no table {repair.table!r} with such a key")
-        if refusal := table_refusal(self._frame, table):
-            raise RepairRefused(refusal)
-        if table._stored_key(key := table._key_of(repair.key)) != repair.key:
-            raise RepairRefused(f"the key is not one of the table {table.name}")
+        table = self._table(repair.table, [repair.key])
+        key = _key_of(table, repair.key)
         if repair.entries is not None:
             self._remove_undecoded(table, repair.key, repair.entries)
         try:
@@ -87,6 +82,31 @@ class ServiceRepairer:
                 del table[key]
         except Duplicate as duplicate:
             raise RepairRefused(duplicate_text(duplicate)) from None
+
+    def import_rows(self, batch: RowImport) -> None:
+        """Store rows with their index entries, in the given order. A row that is stored already is no conflict."""
+        frame, table = self._frame, self._table(batch.table, [stored_key for stored_key, _, _ in batch.rows])
+        is_decoded_by_write = table.name not in frame.layout.unindexed
+        for at, (stored_key, data, etag) in enumerate(batch.rows):
+            if (old := frame.state.get(stored_key)) == data:
+                continue
+            if etag_of(old) != etag:
+                raise refusal_of_row(at, "the table's row with this key has changed since the file was checked")
+            _key_of(table, stored_key)
+            if not is_decoded_by_write:
+                table._decode_row(data)  # malformed bytes must fail the import, and not every later read
+            try:
+                table._write(frame, stored_key, data)
+            except Duplicate as duplicate:
+                raise refusal_of_row(at, duplicate_text(duplicate)) from None
+
+    def _table(self, name: str, stored_keys: list[bytes]) -> Table[Any, Any]:
+        table: Table[Any, Any] | None = self._frame.layout.tables.get(name)
+        if table is None or not all(stored_key.startswith(table._prefix) for stored_key in stored_keys):
+            raise RepairRefused(f"the service has no table {name!r} with such a key")
+        if refusal := table_refusal(self._frame, table):
+            raise RepairRefused(refusal)
+        return table
 
     def _remove_undecoded(self, table: Table[Any, Any], stored_key: bytes, entries: list[bytes]) -> None:
         """Remove a row that the code cannot decode or index, with the index entries that a scan has found for it."""
@@ -98,6 +118,13 @@ class ServiceRepairer:
                 raise RepairRefused("the index entries of the row have changed meanwhile; try again")
             state.delete(entry)
         state.delete(stored_key)
+
+
+def _key_of(table: Table[Any, Any], stored_key: bytes) -> Any:
+    """Decode a key. Raise ``RepairRefused`` unless the table would store it as these bytes."""
+    if table._stored_key(key := table._key_of(stored_key)) != stored_key:
+        raise RepairRefused(f"the key is not one of the table {table.name}")
+    return key
 
 
 def duplicate_text(duplicate: Duplicate) -> str:

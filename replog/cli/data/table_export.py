@@ -41,9 +41,10 @@ def export(
     """Write all rows of a table as they were after one slot, in key order. Commands go on meanwhile.
 
     A line of JSON Lines has `key` and `row`. CSV has a column for the key and one for each field, with nested values as
-    JSON, and an apostrophe before text that a spreadsheet would run as a formula. Progress goes to stderr.
+    JSON, and an apostrophe before text that a spreadsheet would run as a formula. `replog table import` reads both.
 
-    FILE appears only when it is complete. On stdout, an unfinished export ends in the middle of a line.
+    FILE appears only when it is complete. On stdout, an unfinished export ends in the middle of a line. Progress goes
+    to stderr.
 
     Example: `replog table export invoices --output invoices.csv`
 
@@ -151,9 +152,8 @@ async def _export(
                     _restart(sink, attempts)
                 if page.is_first:
                     rows, slot, attempts = 0, page.slot, attempts + 1
-                lines = (header_lines(kind, page.fields) if page.is_first else []) + row_lines(
-                    kind, page.fields, page.rows
-                )
+                lines = header_lines(kind, page.fields) if page.is_first else []
+                lines += row_lines(kind, page.fields, page.rows, page.spellings)
                 await trio.to_thread.run_sync(sink.write, lines, abandon_on_cancel=True)  # a pipe may be full for long
                 rows += len(page.rows)
                 progress(rows)

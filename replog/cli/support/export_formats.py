@@ -11,6 +11,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final, Literal
 
+from replog.service.tools.json.csv_cells import Spelling, spelled
 from replog.service.tools.json.json_form import dumps
 
 Format = Literal["jsonl", "csv"]
@@ -24,26 +25,44 @@ _nested: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).enc
 
 def header_lines(kind: Format, fields: Sequence[str] | None) -> list[str]:
     """Return what precedes the rows. ``fields`` are those of the row's record, or None for any other row type."""
-    if kind == "jsonl":
-        return []
+    return [] if kind == "jsonl" else [_csv_line(key_header(fields), ["row"] if fields is None else fields)]
+
+
+def key_header(fields: Sequence[str] | None) -> str:
+    """Return the name of the key's column, which differs from those of the fields."""
     key = "key"
     while key in (fields or ()):
         key = f"_{key}"
-    return [_csv_line(key, ["row"] if fields is None else fields)]
+    return key
 
 
-def row_lines(kind: Format, fields: Sequence[str] | None, rows: Sequence[tuple[Any, Any]]) -> list[str]:
-    """Return one line for each key and row, which are JSON data."""
+def row_lines(
+    kind: Format, fields: Sequence[str] | None, rows: Sequence[tuple[Any, Any]], spellings: Sequence[Spelling] = ()
+) -> list[str]:
+    """Return one line for each key and row, which are JSON data. ``fields`` and ``spellings`` are the table's."""
     if kind == "jsonl":
         return [dumps({"key": key, "row": row}) + "\n" for key, row in rows]
-    return [_csv_line(key, [row] if fields is None else list(map(row.get, fields))) for key, row in rows]
+    key_name = key_header(fields)
+    special, lines = [(at, one) for at, one in enumerate(spellings) if one != Spelling()], []
+    for key, row in rows:
+        cells = [key, row] if fields is None else [key, *map(row.get, fields)]
+        for at, spelling in special:
+            if not at or fields is None or fields[at - 1] in row:
+                cells[at] = spelled(cells[at], spelling)
+        lines.append(_csv_line(cells[0], cells[1:], quotes_all=key == key_name))  # so no row equals the header
+    return lines
 
 
-def _csv_line(first: Any, others: Sequence[Any]) -> str:
+def is_escaped(cell: str) -> bool:
+    """Return whether an export writes this cell for the text that follows its first character, an apostrophe."""
+    return cell.startswith("'") and _cell(cell[1:]) == cell
+
+
+def _csv_line(first: Any, others: Sequence[Any], *, quotes_all: bool = False) -> str:
     cells = [_quoted(_cell(first))]
     for data in others:  # None is an empty cell, and an empty string has quotes, as in PostgreSQL
         cell = _cell(data)
-        cells.append(_quoted(cell) if data is not None and _NEEDS_QUOTES.search(cell) else cell)
+        cells.append(_quoted(cell) if data is not None and (quotes_all or _NEEDS_QUOTES.search(cell)) else cell)
     return ",".join(cells) + "\n"
 
 

@@ -16,7 +16,7 @@ import attrs
 import msgspec
 import trio
 
-from replog.apply.repairs import RowRepair, decode_repair
+from replog.apply.repairs import RowImport, RowRepair, decode_repair
 from replog.apply.submission_format import Commands, MalformedSubmission, Repairs, decode_submission
 from replog.client.data.data_reader import DataReader
 from replog.errors import CommandFailed, ReplogError
@@ -33,7 +33,7 @@ ARGUMENT_CHARACTERS: Final = 100
 ASKED_BYTES_MAX: Final = 64 * 1024
 """The size of the requests that a node converts in one query. A larger request is shown as plain data."""
 RETRY_AFTER_S: Final = 30.0
-REPAIRS: Final = ("table set", "table delete", "timer cancel")
+REPAIRS: Final = ("table set", "table delete", "table import", "timer cancel")
 
 
 @attrs.define
@@ -98,6 +98,8 @@ def _repair_of(payload: bytes) -> LoggedCall | None:
         if isinstance(repair, RowRepair):
             key = keys.decode(repair.key.removeprefix(f"{repair.table}/".encode()))
             arguments = {"table": repair.table, "key": untyped_to_json(key)}
+        elif isinstance(repair, RowImport):
+            arguments = {"table": repair.table, "rows": len(repair.rows)}
         else:
             arguments = {"id": repair.etag}
     except (ValueError, RecursionError, ArithmeticError):

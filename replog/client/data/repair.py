@@ -21,6 +21,8 @@ from replog.service.tools.json import json_form
 from replog.service.tools.queries.data_queries import AskPlan, RowPlan
 
 from .data_reader import DataReader, PendingTimer, bytes_text
+from .import_spool import ImportSpool
+from .table_import import ImportOptions, TableImport, importable_table
 
 REASON_LENGTH_MAX: Final = 500
 _TIMER_ID: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{16}")
@@ -84,6 +86,18 @@ class RepairClient:
         if method and not found:
             await self._reader.check_method(method)
         return found
+
+    async def begin_import(self, table: str, options: ImportOptions, spool: ImportSpool) -> TableImport:
+        """Return an import into a table, which has yet to check and write its rows."""
+        info = await importable_table(self._reader, table)
+        return TableImport(
+            client=self._client,
+            table=info,
+            options=options,
+            spool=spool,
+            command_bytes_max=int(self._client._io_loop.session.command_bytes_max),
+            timeout_s=self._timeout_s,
+        )
 
     async def submit(self, repair: Repair, reason: str) -> int:
         """Make a repair, and return its slot. Raises the errors of ``Client.submit``."""

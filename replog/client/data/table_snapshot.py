@@ -15,6 +15,7 @@ import attrs
 from replog.apply.repairs import etag_of
 from replog.client.client import Client, Consistency
 from replog.errors import CommandTooLarge, Refused
+from replog.service.tools.json.csv_cells import Spelling
 from replog.service.tools.queries.data_queries import AskDecoded
 
 from .data_reader import DataReader, TableInfo, bytes_text
@@ -33,13 +34,14 @@ class SnapshotPage:
     Attributes:
         is_first: Whether a snapshot begins here. After a failover or an activation, a new one begins, and the earlier
             pages are void.
-        fields: As in ``TableInfo``.
+        fields, spellings: As in ``TableInfo``.
     """
 
     rows: list[tuple[Any, Any]]
     slot: int
     is_first: bool
     fields: list[str] | None
+    spellings: Sequence[Spelling] = ()
 
 
 async def snapshot_pages(
@@ -60,8 +62,8 @@ async def snapshot_pages(
                 stored = [(change.key, change.value or b"") for change in batch.changes]
                 if (rows := await _json_rows(reader, info, stored, batch.slot)) is None:
                     break
-                fields = info.fields if info else None
-                yield SnapshotPage(rows=rows, slot=batch.slot, is_first=batch.reset, fields=fields)
+                fields, spellings = (info.fields, info.spellings) if info else (None, [])
+                yield SnapshotPage(rows=rows, slot=batch.slot, is_first=batch.reset, fields=fields, spellings=spellings)
                 if batch.is_complete:
                     return
 

@@ -13,7 +13,7 @@ from weakref import WeakSet
 
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.outcomes import Replies
-from replog.apply.repairs import RowRepair, decode_repair
+from replog.apply.repairs import TimerRepair, decode_repair
 from replog.apply.submission_format import Repairs
 from replog.node.event_log import EventLog
 from replog.node.interface.authorization import ConnectedClient
@@ -104,4 +104,6 @@ def _repair_facts(payload: bytes) -> dict[str, str]:
         repair = decode_repair(payload)
     except ValueError:
         return {"what": "repair"}
-    return {"what": repair.name.replace(" ", "_")} | ({"table": repair.table} if type(repair) is RowRepair else {})
+    return {"what": repair.name.replace(" ", "_")} | (
+        {} if isinstance(repair, TimerRepair) else {"table": repair.table}
+    )

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from replog.apply.deploys.versions import Versions
 from replog.apply.limits import KEY_BYTES
 from replog.apply.outcomes import Replies, SessionOpened
-from replog.apply.repairs import TimerRepair, decode_repair
+from replog.apply.repairs import RowImport, TimerRepair, decode_repair
 from replog.apply.submission_format import (
     NULL_KEY,
     Commands,
@@ -60,7 +60,11 @@ def _hidden_repair(payload: bytes) -> bytes:
         repair = decode_repair(payload)
     except ValueError:
         return bytes(len(payload))
-    repair = replace(repair, etag="0" * len(repair.etag.encode()), reason="0" * len(repair.reason.encode()))
+    repair = replace(repair, reason="0" * len(repair.reason.encode()))
+    if isinstance(repair, RowImport):
+        rows = [(bytes(len(key)), bytes(len(row)), "0" * len(etag.encode())) for key, row, etag in repair.rows]
+        return _encoder.encode(replace(repair, rows=rows))
+    repair = replace(repair, etag="0" * len(repair.etag.encode()))
     if isinstance(repair, TimerRepair):
         return _encoder.encode(replace(repair, timer=bytes(len(repair.timer))))
     entries = repair.entries and [bytes(len(entry)) for entry in repair.entries]

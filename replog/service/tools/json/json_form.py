@@ -120,6 +120,19 @@ def from_json(shape: Shape, data: Any, subject: str = "the value") -> Any:
         raise
 
 
+def plain_from_json(shape: Shape, data: Any, subject: str = "the value") -> Any:
+    """Convert JSON data to plain data, without checking a constraint. ``loads`` must have limited the data's depth.
+
+    Raises:
+        JsonError: The data does not fit the type.
+    """
+    try:
+        return _read(shape, data, None)
+    except JsonError as error:
+        error.subject = subject
+        raise
+
+
 def _checked(shape: Shape, plain: Any) -> Any:
     constraints.check(shape, shape.unstructure(value := in_mode(Mode.INPUT, shape.structure, plain)))
     return value

@@ -23,9 +23,11 @@ from replog.service.tables.index import Duplicate, Index
 from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest
+from replog.service.tools.json.csv_cells import Spelling, spellings
 from replog.service.values.record_codecs import Record
 from replog.state_machine import KEY_BYTES_MAX
 
+from .import_check import AskImport, check_rows
 from .key_ranges import KeyRange, RowFilter, key_range
 from .query_context import QueryContext
 
@@ -97,7 +99,7 @@ class AskMethods(msgspec.Struct, frozen=True, tag=True):
     """Asks for the names of the service's methods, including the internal ones."""
 
 
-Question = AskMethods | AskTables | AskPage | AskRow | AskPrefix | AskDecoded | AskPlan | AskTimerCalls
+Question = AskMethods | AskTables | AskPage | AskRow | AskPrefix | AskDecoded | AskPlan | AskImport | AskTimerCalls
 
 
 class Outcome(msgspec.Struct, Generic[_T], frozen=True):
@@ -117,6 +119,7 @@ class TableInfo(msgspec.Struct, frozen=True):
         version: The active version of the service.
         rows: The number of rows that were counted.
         has_more_rows: Whether the count stopped at its limit.
+        spellings: For each column of an export as CSV, starting with the key. A node of release 0.3 sends none.
     """
 
     name: str
@@ -128,6 +131,7 @@ class TableInfo(msgspec.Struct, frozen=True):
     version: int
     rows: int
     has_more_rows: bool
+    spellings: list[Spelling] = []
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -208,6 +212,8 @@ def _result(frame: Frame, question: Question) -> Any:
             return _decoded(frame, question)
         case AskPlan():
             return _plan(frame, _table(frame, question.table), question)
+        case AskImport():
+            return check_rows(frame, _table(frame, question.table), question)
         case AskTimerCalls():
             return [TimerCall(_arguments(frame, one), timer_refusal(frame, one)) for one in question.payloads]
         case AskMethods():
@@ -262,7 +268,8 @@ def _info(frame: Frame, table: Table[Any, Any], count_max: int) -> TableInfo:
     fields = [field.name for field in row.fields] if isinstance(row, Record) else None
     indexes, internal = list(_indexes(frame, table)), table_refusal(frame, table)
     counted = min(count, count_max), count > count_max
-    return TableInfo(table.name, key.name, row.name, fields, indexes, internal, frame.version, *counted)
+    cells = spellings(key, row)
+    return TableInfo(table.name, key.name, row.name, fields, indexes, internal, frame.version, *counted, cells)
 
 
 def _row(table: Table[Any, Any], stored_key: bytes, data: bytes | None) -> Row | None:

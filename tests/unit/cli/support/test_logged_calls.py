@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from replog.apply.idempotency_table import encode_keyed
-from replog.apply.repairs import RowRepair, TimerRepair
+from replog.apply.repairs import RowImport, RowRepair, TimerRepair
 from replog.apply.submission_format import Commands, Repairs
 from replog.cli.support.logged_calls import ASKED_BYTES_MAX, ArgumentConverter, calls_in
 from replog.service.calls.method_lookup import method_of
@@ -24,12 +24,14 @@ SET = method_of(Flags.set).encode_call(("a", "b"), {"ttl": timedelta(minutes=1)}
 
 def test_calls_keyed_calls_and_repairs_are_found_in_order() -> None:
     row = RowRepair("flags", b"flags/" + keys.encode(("a", 7)), None, "etag", 1, "ticket 5")
-    repairs = commands(*map(msgspec.msgpack.encode, (row, TimerRepair(b"name", "1-ab"))), b"malformed")
+    rows = RowImport("flags", [(row.key, b"", "absent")] * 2, 1)
+    repairs = commands(*map(msgspec.msgpack.encode, (row, rows, TimerRepair(b"name", "1-ab"))), b"malformed")
     as_repairs = Repairs(*msgspec.structs.astuple(msgspec.msgpack.decode(repairs, type=Commands)))
     calls = commands(b"plain", encode_keyed(pack(("expire", {"name": "a"})), "k", ""))
     assert list(map(str, calls_in(batch(calls, b"malformed", msgspec.msgpack.encode(as_repairs))))) == [
         'expire name="a" (idempotency key "k")',
         'table delete table="flags" key=["a", 7] reason="ticket 5"',
+        'table import table="flags" rows=2',
         'timer cancel id="1-ab"',
     ]
 

@@ -8,7 +8,7 @@ import structlog
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.outcomes import Replies, SessionOpened, SubmissionRefused
-from replog.apply.repairs import ABSENT_ETAG, RowRepair, TimerRepair, decode_repair
+from replog.apply.repairs import ABSENT_ETAG, Repair, RowImport, RowRepair, TimerRepair, decode_repair
 from replog.apply.submission_format import Commands, OpenSession, Repairs, decode_submission, session_key
 from replog.node.interface.authorization import Role
 from replog.node.interface.events import ClientMessages
@@ -71,8 +71,15 @@ def test_a_repair_is_audited_replicated_and_watched(cluster: Drivers) -> None:
     assert leader.received(WatchChanges)[-1].changes == [(KEY, REPAIR.row)]
 
 
-@pytest.mark.parametrize("repair", [REPAIR, TimerRepair(b"secret", "secret", "secret é")])
-def test_a_recording_keeps_only_the_kind_and_size_of_a_repair(repair: RowRepair | TimerRepair) -> None:
+@pytest.mark.parametrize(
+    "repair",
+    [
+        REPAIR,
+        TimerRepair(b"secret", "secret", "secret é"),
+        RowImport("notes", [(b"secret", b"secret", "secret")], 1, "secret"),
+    ],
+)
+def test_a_recording_keeps_only_the_kind_and_size_of_a_repair(repair: Repair) -> None:
     data = msgspec.msgpack.encode(Repairs(1, 1, 1, [msgspec.msgpack.encode(repair), b"secret"], SECRET))
     hidden = Redactor(is_kept=False).submission(data)
     assert (len(hidden), b"secret" in hidden) == (len(data), False)

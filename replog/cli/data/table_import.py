@@ -1,0 +1,226 @@
+"""``replog table import``: check a file of rows, and then write them to a table."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from cyclopts import Parameter
+
+from replog.cli.support.backup_streams import PathOrDash
+from replog.cli.support.progress import rows_progress
+from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli_kit.printing import done, note, print_json, print_line
+from replog.cli_kit.signals import cleaning_up_on_termination
+from replog.errors import ConfigError, Refused, ReplogError
+
+from .table import TableName
+
+if TYPE_CHECKING:
+    from replog.cli.support.import_csv import CsvOptions
+    from replog.cli.support.import_file import Lines
+    from replog.client.data.table_import import Findings, ImportReport, TableImport
+
+_Flag = Annotated[bool, Parameter(negative=(), show_default=False)]
+_Headers = Annotated[list[str] | None, Parameter(negative=(), metavar="HEADER")]
+
+
+def import_rows(
+    table: TableName,
+    file: Annotated[PathOrDash, Parameter(metavar="FILE")],
+    /,
+    *,
+    dry_run: _Flag = False,
+    overwrite: _Flag = False,
+    skip_existing: _Flag = False,
+    skip_constraints: _Flag = False,
+    prefix: Annotated[str | None, Parameter(metavar="VALUE")] = None,
+    reason: Annotated[str, Parameter(metavar="TEXT", show_default=False)] = "",
+    kind: Annotated[Literal["jsonl", "csv"] | None, Parameter(name="--format")] = None,
+    encoding: Annotated[str | None, Parameter(metavar="NAME")] = None,
+    key: _Headers = None,
+    column: Annotated[list[str] | None, Parameter(negative=(), metavar="FIELD=HEADER")] = None,
+    ignore: _Headers = None,
+    null: Annotated[str | None, Parameter(metavar="TEXT")] = None,
+    decimal_mark: Literal[".", ","] = ".",
+    unescape: _Flag = False,
+    verbatim: _Flag = False,
+    endpoints: Endpoints = DEV_ENDPOINTS,
+    timeout: Timeout = 10.0,
+    json: AsJson = False,
+) -> None:
+    """Store the rows of a JSON Lines or CSV file, without running any command of the service. It needs the admin role.
+
+    It reads what `replog table export` writes, and CSV from PostgreSQL, SQLite or a spreadsheet. The whole file is
+    checked first. An invalid file exits with code 2, and one that conflicts with the table's rows with code 4. Nothing
+    is written in either case.
+
+    The rows are written in the order of the file. After an interruption, run the command again: it skips the rows that
+    the table already has.
+
+    Example: `replog table import invoices invoices.csv --key id --dry-run`
+
+    Args:
+        table: The table.
+        file: The file, or - for standard input.
+        dry_run: Check the file and compare it with the table, but change nothing.
+        overwrite: Replace the rows that differ from the file.
+        skip_existing: Keep the rows that differ from the file, and import the others.
+        skip_constraints: Accept values that the constraints and validators of the row type refuse. Types and unique
+            indexes are still checked.
+        prefix: Only keys that start with this string, these bytes, or the items of this tuple.
+        reason: A note that stays in the log with the rows.
+        kind: The default is jsonl if the file starts with {, and otherwise csv.
+        encoding: The file's encoding, if it is not UTF-8, UTF-16 or Windows-1252.
+        key: CSV: the key's column, if it is not named `key`. Repeat it for each item of a tuple.
+        column: CSV: read a field from a column of another name. Can be repeated.
+        ignore: CSV: do not import this column. Can be repeated.
+        null: CSV: the cell that stands for None, in place of an empty one.
+        decimal_mark: CSV: the decimal mark of numbers.
+        unescape: CSV: remove the apostrophe that an export puts before a formula. This is needed only if another
+            program has saved the export again.
+        verbatim: CSV: accept text that looks escaped, or damaged by a spreadsheet, as it is written.
+        timeout: Seconds for which no leader may be reachable. The import itself may take any time.
+    """
+    import trio
+
+    from replog.cli.support.import_csv import CsvOptions
+    from replog.cli.support.import_file import open_lines
+    from replog.client.data.import_spool import open_spool
+    from replog.client.data.repair import checked_reason, open_repairs
+    from replog.client.data.table_import import ImportOptions
+
+    if overwrite and skip_existing:
+        raise ConfigError("give --overwrite or --skip-existing, not both.")
+    options = ImportOptions(
+        prefix=prefix,
+        existing="overwrite" if overwrite else "skip" if skip_existing else "refuse",
+        checks_constraints=not skip_constraints,
+        reason=checked_reason(reason),
+    )
+    csv_options = CsvOptions(
+        key=tuple(key or ()),
+        columns=_mapping(column or ()),
+        ignored=tuple(ignore or ()),
+        null=null,
+        decimal_mark=decimal_mark,
+        is_verbatim=verbatim,
+        unescapes=unescape,
+    )
+
+    async def run() -> ImportReport:
+        async with open_repairs(endpoints, timeout) as repairs:
+            job = await repairs.begin_import(table, options, spool)
+            await _check(job, lines, kind, csv_options)
+            if not dry_run:
+                await _write(job)
+            return job.report
+
+    with cleaning_up_on_termination(), open_lines(file, encoding) as lines, open_spool() as spool:
+        report = trio.run(run)
+    with done("nothing was changed" if dry_run else "the rows were imported"):
+        if json:
+            names = ("new", "unchanged", "different", "outside_prefix", "written", "slot")
+            print_json({"table": table, "is_dry_run": dry_run} | {name: getattr(report, name) for name in names})
+        elif dry_run:
+            print_line("Dry run: nothing was changed.")
+        elif report.slot is None:
+            print_line("Nothing to import.")
+        else:
+            print_line(f"Imported {_counted(report.written, 'row')}, the last in slot {report.slot:,}.")
+
+
+def _mapping(texts: Sequence[str]) -> dict[str, str]:
+    mapping = dict(text.partition("=")[::2] for text in texts)
+    if len(mapping) < len(texts) or not all("=" in text for text in texts):
+        raise ConfigError("each --column must have the form FIELD=HEADER, and name another field.")
+    return mapping
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+async def _check(job: TableImport, lines: Lines, kind: str | None, options: CsvOptions) -> None:
+    """Check the file, and say what the import will do. Raise ``ConfigError`` or ``Refused`` if it must not begin."""
+    from replog.cli.support.import_csv import CsvFile, CsvOptions
+
+    report, header = job.report, list[str]()
+    first = next(((number, line) for number, line in lines if _json_line(line)), None)
+    start, lines = _json_line(first[1])[:1] if first else "", itertools.chain([first] if first else [], lines)
+    if start == "[" and kind != "csv":
+        raise ConfigError("the file is a JSON array; write one object on each line, as `jq -c '.[]'` does.")
+    with rows_progress(f"checking {job.table.name}", may_redraw=True) as progress:
+        if kind == "csv" or (kind is None and start not in ("{", "")):
+            csv_file = CsvFile(lines, job.table.fields, options)
+            header = csv_file.header
+            await job.check(csv_file.columns, csv_file.records(report.invalid), progress)
+            if missing := [name for name in job.table.fields or () if name not in csv_file.columns.fields]:
+                note(f"the file has no column for {', '.join(missing)}, so each row gets the default")
+        elif first and options != CsvOptions():
+            raise ConfigError("the file is JSON Lines, so leave out the options for CSV.")
+        else:
+            await job.check(None, ((number, text) for number, line in lines if (text := _json_line(line))), progress)
+    if report.invalid.count:
+        advice = ", or pass --skip-constraints for old rows that the row type now refuses" * report.has_violations
+        raise _stopped(ConfigError, report.invalid, header, f"correct the file{advice}.")
+    note(_plan_text(job))
+    if report.conflicts.count:
+        is_open = report.different and job.options.existing == "refuse"
+        advice = "pass --overwrite to replace the rows that differ, or --skip-existing to keep them."
+        raise _stopped(Refused, report.conflicts, header, advice if is_open else "correct the file or the table.")
+
+
+def _json_line(line: str) -> str:
+    return line.strip("\ufeff \t\r\n")
+
+
+def _plan_text(job: TableImport) -> str:
+    report = job.report
+    action = {"refuse": "", "skip": " to keep", "overwrite": " to overwrite"}[job.options.existing]
+    counts = [f"{report.new:,} new", f"{report.unchanged:,} unchanged", f"{report.different:,} different{action}"]
+    counts += [] if job.options.prefix is None else [f"{report.outside_prefix:,} outside the prefix"]
+    total = report.new + report.unchanged + report.different + report.outside_prefix
+    return f"the file has {_counted(total, 'row')} for {job.table.name}: {', '.join(counts)}"
+
+
+def _stopped(kind: type[ReplogError], findings: Findings, header: Sequence[str], advice: str) -> ReplogError:
+    """Return the error that lists the findings of the check."""
+    texts = [f"nothing was imported, because the check found {_counted(findings.count, 'problem')}:"]
+    for line, column, text in findings.kept:
+        name = f" ({header[column - 1]:.60})" if column and header[column - 1] else ""
+        texts.append(f"  line {line}{f', column {column}{name}' if column else ''}: {text}")
+    if more := findings.count - len(findings.kept):
+        texts.append(f"  and {more:,} more")
+    error = kind("\n".join(texts))
+    error.add_note(advice)
+    return error
+
+
+async def _write(job: TableImport) -> None:
+    """Write the rows. If that ends early for any reason, say which rows are in."""
+    again = "run the same command again to import the rest"
+    try:
+        with rows_progress(f"importing {job.table.name}", may_redraw=True) as progress:
+            await job.write(progress)
+    except ReplogError as error:
+        error.add_note(_position_text(job.report))
+        error.add_note(f"once the cause is gone, {again}.")
+        raise
+    except BaseException:
+        note(_position_text(job.report))
+        note(f"{again}.")
+        raise
+
+
+def _position_text(report: ImportReport) -> str:
+    line, through = report.next_line, report.unknown_through
+    if not report.written and through is None:
+        return "no row was written."
+    before = f"the rows before line {line} are in the table ({report.written:,} written)"
+    if line is None:
+        return f"all rows are in the table ({report.written:,} written)."
+    if through is None:
+        return f"{before}, and none was written from that line on."
+    return f"{before}. Those of lines {line} to {through} may have been written, all or none. No later one was."

@@ -1,0 +1,234 @@
+"""Imports rows into a service's table in two passes, for ``replog table import``.
+
+``check`` has the leader convert each record to a stored row (``import_check``), and keeps the rows in a spool.
+``write`` submits them as repairs, in the order of the file. A batch is atomic, and the next one is sent only after it,
+so at any moment the table has the rows up to some line of the file.
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, Literal
+
+import anyio.to_thread
+import attrs
+import msgspec
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.apply.repairs import ABSENT_ETAG, NO_TABLES, RowImport, refused_row
+from replog.client.client import Client
+from replog.errors import CommandFailed, NotAllowed, Overloaded, Refused, StorageFull, Unavailable
+from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content
+
+from .data_reader import DataReader, TableInfo
+from .import_spool import ImportSpool, PendingRow
+
+FINDINGS_KEPT_MAX: Final = 20
+_QUERY_RECORDS_MAX: Final = 2000
+"""The leader runs such a query in time slices, between which it serves other clients."""
+_BATCH_ROWS_MAX: Final = 500
+_BATCH_COST_S: Final = 0.025
+"""A node does nothing else while it applies a batch. So a batch ends when checking its rows took this long."""
+_REQUEST_BYTES: Final = 256 * 1024
+_FRAMING_BYTES: Final = 32
+"""More than the encoding adds to a row of a batch, with its etag, or to a whole request."""
+_NOT_APPLIED: Final = (CommandFailed, NotAllowed, Overloaded, StorageFull, Unavailable)
+
+Existing = Literal["refuse", "skip", "overwrite"]
+"""What to do with a record whose key has another row in the table."""
+
+
+@attrs.frozen(kw_only=True)
+class ImportOptions:
+    """The operator's choices. Only the keys that start with ``prefix`` are imported."""
+
+    prefix: str | None = None
+    existing: Existing = "refuse"
+    checks_constraints: bool = True
+    reason: str = ""
+
+
+class Findings:
+    """Messages about the lines of a file. It counts all of them, and keeps those of the first lines."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.kept: list[tuple[int, int, str]] = []
+        """The line, the column and the text. Both numbers count from 1, and the column of a whole line is 0."""
+
+    def add(self, line: int, text: str, column: int | None = None) -> None:
+        """Record a message. ``column`` counts from 0."""
+        self.count += 1
+        bisect.insort(self.kept, (line, 0 if column is None else column + 1, text))
+        del self.kept[FINDINGS_KEPT_MAX:]
+
+
+@attrs.define
+class ImportReport:
+    """What the check has found, and how far the writing has come.
+
+    Attributes:
+        new, unchanged, different: The numbers of records whose key has no row, an equal row or another row.
+        outside_prefix: The number of records that the prefix excludes.
+        invalid: The records that are wrong in themselves, or repeat a key or a unique value of the file.
+        conflicts: The records that do not fit the rows which the table has.
+        has_violations: Whether a record is invalid only because of a constraint.
+        slot: The slot of the last batch that was written.
+        next_line: The first line that was not written, or None if there is none. All rows before it are in the table.
+        unknown_through: If a batch has an unknown outcome, its last line. It starts at ``next_line``.
+    """
+
+    new: int = 0
+    unchanged: int = 0
+    different: int = 0
+    outside_prefix: int = 0
+    invalid: Findings = attrs.Factory(Findings)
+    conflicts: Findings = attrs.Factory(Findings)
+    has_violations: bool = False
+    written: int = 0
+    slot: int | None = None
+    next_line: int | None = None
+    unknown_through: int | None = None
+
+
+async def importable_table(reader: DataReader, name: str) -> TableInfo:
+    """Return a table. Raises the errors of ``DataReader``, and ``Refused`` if rows cannot be imported into it."""
+    summary = await reader.summary()
+    if not summary.is_service:
+        raise Refused(f"{NO_TABLES}.")
+    if summary.cluster_version < CLUSTER_VERSION_12:
+        raise Refused("an import needs cluster version 12: upgrade every node, then run `replog upgrade finalize`.")
+    if (table := await reader.table(name)).internal:
+        raise Refused(f"{table.internal}.")
+    return table
+
+
+@attrs.frozen(kw_only=True)
+class TableImport:
+    """One import. ``client`` must submit its commands as repairs, and ``command_bytes_max`` is its limit."""
+
+    client: Client
+    table: TableInfo
+    options: ImportOptions
+    spool: ImportSpool
+    command_bytes_max: int
+    timeout_s: float
+    report: ImportReport = attrs.Factory(ImportReport)
+
+    # --- checking ---
+
+    async def check(
+        self, columns: Columns | None, records: Iterable[tuple[int, Content]], progress: Callable[[int], None]
+    ) -> None:
+        """Check all records, which come with their lines, and fill in the report. Raises as ``DataReader`` does."""
+        reader, options, count = DataReader(self.client, timeout_s=self.timeout_s), self.options, 0
+        empty = AskImport(self.table.name, self.table.version, options.prefix, options.checks_constraints, columns, [])
+        await reader.ask(empty, CheckedRecords)  # the columns and the prefix must fit even if there is no record
+        for chunk in self._chunks(records, self._room_beside(empty)):
+            question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
+            self._keep([line for line, _ in chunk], await reader.ask(question, CheckedRecords))
+            progress(count := count + len(chunk))
+        await anyio.to_thread.run_sync(self._find_duplicates)  # sorting must not hold up the session's heartbeats
+
+    def _room_beside(self, empty_request: object) -> int:
+        return self.command_bytes_max - len(msgspec.msgpack.encode(empty_request)) - _FRAMING_BYTES
+
+    def _chunks(self, records: Iterable[tuple[int, Content]], room: int) -> Iterator[list[tuple[int, Content]]]:
+        chunk: list[tuple[int, Content]] = []
+        total = 0
+        for line, content in records:
+            if (size := len(msgspec.msgpack.encode(content))) > room:
+                self._refuse_size(line)
+                continue
+            if chunk and (len(chunk) == _QUERY_RECORDS_MAX or total + size > min(room, _REQUEST_BYTES)):
+                yield chunk
+                chunk, total = [], 0
+            chunk.append((line, content))
+            total += size
+        if chunk:
+            yield chunk
+
+    def _refuse_size(self, line: int) -> None:
+        limit = f"{self.command_bytes_max:,} bytes"
+        self.report.invalid.add(line, f"the row does not fit in a command of {limit}; raise [node] command_bytes_max")
+
+    def _keep(self, lines: Sequence[int], answer: CheckedRecords) -> None:
+        report, existing, room, kept = self.report, self.options.existing, self._room_beside(self._batch([])), []
+        report.outside_prefix += len(lines) - len(answer.rows) - len(answer.problems)
+        for problem in answer.problems:
+            report.invalid.add(lines[problem.at], problem.text, problem.column)
+            report.has_violations |= problem.is_constraint
+        for one in answer.rows:
+            line, is_skipped = lines[one.at], False
+            if one.row is None:
+                report.unchanged += 1
+            elif one.etag == ABSENT_ETAG:
+                report.new += 1
+            else:
+                report.different, is_skipped = report.different + 1, existing == "skip"
+                if existing == "refuse":
+                    report.conflicts.add(line, "the table has another row with this key")
+            if one.row is not None and not is_skipped and _size(one.key, one.row) > room:
+                self._refuse_size(line)
+            kept.append((line, msgspec.structs.replace(one, row=None, claims=[]) if is_skipped else one))
+        self.spool.add(kept)
+
+    def _find_duplicates(self) -> None:
+        report = self.report
+        for line, first in self.spool.repeated_keys():
+            report.invalid.add(line, f"the key is also on line {first}")
+        if not report.invalid.count:  # a line that is in the file twice would be named again
+            for line, first, index in self.spool.repeated_claims():
+                report.invalid.add(line, f"the row has the same value in the unique index {index} as line {first}")
+        for line, index, holder, later in self.spool.blocked_claims():
+            advice = "" if later is None else f" until line {later} changes it; move that line up, or delete that row"
+            report.conflicts.add(
+                line, f"the table's row {holder} has the same value in the unique index {index}{advice}"
+            )
+
+    # --- writing ---
+
+    async def write(self, progress: Callable[[int], None]) -> None:
+        """Write the rows that have passed ``check``. After any exception, the report says which rows are in.
+
+        Raises the errors of ``Client.submit``, and ``Refused`` if the table has changed so that a row no longer fits.
+        """
+        report = self.report
+        assert report.invalid.count == report.conflicts.count == 0
+        for rows in self._batches():
+            report.next_line, report.unknown_through = rows[0].line, rows[-1].line
+            try:
+                receipt = await self.client.submit(msgspec.msgpack.encode(self._batch(rows)), timeout=self.timeout_s)
+            except _NOT_APPLIED:
+                report.unknown_through = None
+                raise
+            if receipt.reply:
+                report.unknown_through, (at, reason) = None, refused_row(receipt.reply)
+                raise Refused(f"{reason}." if at is None else f"line {rows[at].line}: {reason}.")
+            report.written, report.slot = report.written + len(rows), receipt.slot
+            report.next_line, report.unknown_through = rows[-1].line + 1, None
+            progress(report.written)
+        report.next_line = None
+
+    def _batch(self, rows: Sequence[PendingRow]) -> RowImport:
+        triples = [(one.key, one.row, one.etag) for one in rows]
+        return RowImport(self.table.name, triples, self.table.version, self.options.reason)
+
+    def _batches(self) -> Iterator[list[PendingRow]]:
+        room = min(self._room_beside(self._batch([])), _REQUEST_BYTES)
+        rows: list[PendingRow] = []
+        total, cost_s = 0, 0.0
+        for one in self.spool.pending():
+            size = _size(one.key, one.row)
+            if rows and (len(rows) == _BATCH_ROWS_MAX or total + size > room or cost_s >= _BATCH_COST_S):
+                yield rows
+                rows, total, cost_s = [], 0, 0.0
+            rows.append(one)
+            total, cost_s = total + size, cost_s + one.cost_s
+        if rows:
+            yield rows
+
+
+def _size(key: bytes, row: bytes) -> int:
+    return len(key) + len(row) + _FRAMING_BYTES

@@ -1,0 +1,360 @@
+"""The built-in query that checks records of a file for ``replog table import``, and converts them to stored rows.
+
+It writes nothing. The client (``client.data.table_import``) keeps the answers, finds the conflicts between records of
+different queries, and submits the rows when the whole file has passed.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable
+from contextlib import suppress
+from time import perf_counter
+from typing import Any
+
+import msgspec
+
+from replog.apply.repairs import RepairRefused, etag_of
+from replog.errors import ConfigError, error_text
+from replog.service.context import Frame
+from replog.service.table_repair import table_refusal
+from replog.service.tables.table import Table
+from replog.service.tools.json import json_form
+from replog.service.tools.json.csv_cells import CellReader, CellStyle, cell_reader, spellings
+from replog.service.tools.json.json_containers import check_names, form_of
+from replog.service.tools.json.json_scalars import JsonError, shown
+from replog.service.values import constraints, keys
+from replog.service.values.codec_rules import Mode, in_mode
+from replog.service.values.record_codecs import Keyed, Record
+from replog.service.values.value_codecs import STR, Fixed, Items, Shape, pack
+from replog.state_machine import KEY_BYTES_MAX, VALUE_BYTES_MAX
+
+from .key_ranges import RowFilter, key_range
+
+Content = str | list[str | None]
+"""A record of a file: a line of JSON Lines, or the cells of a CSV row."""
+
+
+class Columns(msgspec.Struct, frozen=True):
+    """Where a CSV row has its values. Columns count from 0.
+
+    Attributes:
+        key: The key's column, or one for each item of a tuple.
+        fields: The column of each field that the file has. A row type that is not a record has the one field ``row``.
+        may_lack_zeros: Whether a spreadsheet may have turned a key such as 0017 into 17.
+    """
+
+    key: list[int]
+    fields: dict[str, int]
+    style: CellStyle
+    may_lack_zeros: bool = False
+
+
+class AskImport(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the ``CheckedRecords`` of a part of a file. ``columns`` is None for JSON Lines."""
+
+    table: str
+    version: int
+    prefix: str | None
+    checks_constraints: bool
+    columns: Columns | None
+    records: list[Content]
+
+
+class Claim(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A value that a row needs in a unique index.
+
+    Attributes:
+        position: The encoded value, after the index's prefix.
+        holder, holder_text: The key of another row that has the value now: as it is stored, and as JSON.
+    """
+
+    index: str
+    position: bytes
+    holder: bytes | None = None
+    holder_text: str = ""
+
+
+class CheckedRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A valid record.
+
+    Attributes:
+        at: The record's number in the question.
+        key, row: As they are stored. ``row`` is None if the table has an equal row.
+        etag: The etag of the table's row with this key.
+        cost_s: The time that converting and indexing the row took, from which the client sizes its batches.
+    """
+
+    at: int
+    key: bytes
+    row: bytes | None
+    etag: str
+    claims: list[Claim]
+    cost_s: float
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """Why the record number ``at`` is invalid. ``column`` is None unless the cause is one cell."""
+
+    at: int
+    column: int | None
+    text: str
+    is_constraint: bool = False
+
+
+class CheckedRecords(msgspec.Struct, frozen=True):
+    """The answer to ``AskImport``. A record that is in neither list has a key without the prefix."""
+
+    rows: list[CheckedRow]
+    problems: list[Problem]
+
+
+class _Violation(JsonError):
+    """A value has the right type, and a constraint or a constructor refuses it."""
+
+
+def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> CheckedRecords:
+    """Answer ``AskImport``. Raise ``ConfigError`` if the columns do not fit the table."""
+    if refusal := table_refusal(frame, table):
+        raise RepairRefused(refusal)
+    if question.version != frame.version:
+        raise RepairRefused(f"version {frame.version} of the service was activated meanwhile; try again")
+    checker, answer = _Checker(frame, table, question), CheckedRecords([], [])
+    for at, content in enumerate(question.records):
+        frame.state.checkpoint()
+        try:
+            if row := checker.check(at, content):
+                answer.rows.append(row)
+        except JsonError as error:
+            text = str(error).encode(errors="backslashreplace").decode()
+            answer.problems.append(Problem(at, _column_of(error, question.columns), text, type(error) is _Violation))
+    return answer
+
+
+def _column_of(error: JsonError, columns: Columns | None) -> int | None:
+    step = next(iter(error.path), None)
+    if columns is None or error.subject not in ("key", "row"):
+        return None
+    if error.subject == "key":
+        return columns.key[step if type(step) is int and step < len(columns.key) else 0]
+    return columns.fields.get(str(step), columns.fields["row"] if columns.fields.keys() == {"row"} else None)
+
+
+class _JsonLines:
+    """Reads a line as plain data. ``row`` takes the second result of ``key``."""
+
+    def __init__(self, table: Table[Any, Any]) -> None:
+        self._codec = table._codec
+
+    def key(self, line: Any) -> tuple[Any, Any]:
+        data = json_form.loads(line, "the line", is_exact=True)
+        if type(data) is not dict or data.keys() != {"key", "row"}:
+            raise JsonError('must be an object with "key" and "row", and nothing else', "the line")
+        return json_form.plain_from_json(self._codec.key, data["key"], "key"), data["row"]
+
+    def row(self, data: Any) -> Any:
+        return json_form.plain_from_json(self._codec.row, data, "row")
+
+
+class _Cells:
+    """Reads the cells of a CSV row as plain data, with the methods of ``_JsonLines``."""
+
+    def __init__(self, table: Table[Any, Any], columns: Columns) -> None:
+        key, row, style = table._codec.key, table._codec.row, columns.style
+        key_spelling, *row_spellings = spellings(key, row)
+        self._key_shape, self._key_columns, self._is_record = key, columns.key, isinstance(row, Record)
+        if len(columns.key) == 1:
+            self._key_readers = [cell_reader(key, style, spells_null=key_spelling.spells_null)]
+        else:
+            self._key_readers = [cell_reader(part, style) for part in _key_parts(key, len(columns.key))]
+        self._fields: list[tuple[str, int, CellReader, bool]] = []
+        if not isinstance(row, Record):
+            self._fields.append(("row", columns.fields["row"], cell_reader(row, style), False))
+            return
+        check_names(columns.fields, [field.name for field in row.fields], ())
+        for field, spelling in zip(row.fields, row_spellings, strict=True):
+            if field.name in columns.fields:
+                read = cell_reader(field.shape, style, spells_null=spelling.spells_null)
+                may_be_missing = isinstance(row, Keyed) and not field.is_required
+                self._fields.append((field.name, columns.fields[field.name], read, may_be_missing))
+            elif field.is_required:
+                raise ConfigError(
+                    f"the file has no column for the field {field.name}, which has no constant default; if a column "
+                    f"has another name, pass --column {field.name}=HEADER"
+                )
+
+    def key(self, cells: Any) -> tuple[Any, Any]:
+        items: list[Any] = []
+        try:
+            for column, read in zip(self._key_columns, self._key_readers, strict=True):
+                items.append(read(cells[column]))
+        except JsonError as error:
+            error.subject, error.path[:0] = "key", [len(items)] if len(self._key_columns) > 1 else []
+            raise
+        if len(items) > 1 and isinstance(self._key_shape, Record):
+            return dict(zip((field.name for field in self._key_shape.fields), items, strict=True)), cells
+        return items if len(items) > 1 else items[0], cells
+
+    def row(self, cells: Any) -> Any:
+        plain = {}
+        for name, column, read, may_be_missing in self._fields:
+            try:
+                if not (may_be_missing and cells[column] is None):
+                    plain[name] = read(cells[column])
+            except JsonError as error:
+                error.subject, error.path[:0] = "row", [name] if self._is_record else []
+                raise
+        return plain if self._is_record else plain["row"]
+
+
+def _key_parts(key: Shape, count: int) -> list[Shape]:
+    if isinstance(key, Items):
+        return [key.parts[0]] * count
+    if not isinstance(key, (Fixed, Record)) or len(key.parts) != count:
+        raise ConfigError(f"--key names {count} columns, which do not fit the table's key type {key.name}")
+    return list(key.parts)
+
+
+class _Checker:
+    """Checks the records of one question against the table's types, rows and indexes."""
+
+    def __init__(self, frame: Frame, table: Table[Any, Any], question: AskImport) -> None:
+        self._frame, self._table, columns = frame, table, question.columns
+        self._reader = _JsonLines(table) if columns is None else _Cells(table, columns)
+        self._prefix = key_range(frame, table, None, RowFilter(prefix=question.prefix)).prefix
+        self._indexes = list(frame.layout.indexes_of(table, frame.version))
+        key, row = table._codec.key, table._codec.row
+        self._build_key, self._build_row = key.structure, row.structure
+        if question.checks_constraints:
+            self._build_key, self._build_row = map(_checking_builder, (key, row), _constrained_shapes(table))
+        self._zeros_max = 0
+        """The most zeros that a stored key starts with."""
+        while columns and columns.may_lack_zeros and key is STR and self._has_prefix("0" * (self._zeros_max + 1)):
+            self._zeros_max += 1
+
+    def _has_prefix(self, text: str) -> bool:
+        return any(True for _ in self._frame.state.scan(self._table._prefix + keys.encode_prefix(text)))
+
+    def check(self, at: int, content: Content) -> CheckedRow | None:
+        """Return None for a key without the prefix. Raise ``JsonError`` for an invalid record."""
+        table, subject, began_s = self._table, "key", perf_counter()
+        try:
+            plain, rest = self._reader.key(content)
+            stored_key = table._stored_key(key := table._codec.key.structure(plain))
+            if not stored_key.startswith(self._prefix):
+                return None
+            if len(stored_key) > KEY_BYTES_MAX:
+                raise JsonError(f"must encode to at most {KEY_BYTES_MAX - len(table._prefix)} bytes", subject)
+            self._build_key(plain)
+            subject = "row"
+            data = self._encoded(self._build_row(self._reader.row(rest)))
+            positions = self._unique_positions(data)
+        except JsonError as error:
+            error.subject = subject if type(error) is _Violation else error.subject
+            raise
+        except Exception as error:  # a constructor, a migration or an index function may raise anything
+            raise JsonError(f"cannot be stored or indexed: {error_text(error).decode():.300}", subject) from None
+        cost_s, old = perf_counter() - began_s, self._frame.state.get(stored_key)
+        if old is None:
+            self._check_zeros(key)
+        elif old == data or self._rewritten(old) == data:
+            return CheckedRow(at, stored_key, None, "", [], 0.0)
+        claims = [self._claim(index, position, stored_key) for index, position in positions]
+        return CheckedRow(at, stored_key, data, etag_of(old), claims, cost_s)
+
+    def _encoded(self, row: Any) -> bytes:
+        table, version, shape = self._table, self._frame.version, self._table._codec.row
+        data = table._encode_row(row, version)
+        if len(data) > VALUE_BYTES_MAX:
+            raise JsonError(f"must encode to at most {VALUE_BYTES_MAX:,} bytes, not {len(data):,}", "row")
+        if table._awaits_activation(version) and (
+            pack(shape.unstructure(table._decode_row(data))) != pack(shape.unstructure(row))
+        ):
+            raise JsonError(f"has a value that version {version} cannot store; activate the new version first", "row")
+        return data
+
+    def _unique_positions(self, data: bytes) -> list[tuple[Any, bytes]]:
+        """Compute a row's value in every index, and return the unique indexes with its position in each."""
+        row, found = self._table._decode_row(data), []
+        for index in self._indexes:
+            position = index._position(value := index._value_of(row))
+            if index._is_unique and value is not None:
+                found.append((index, position))
+        return found
+
+    def _rewritten(self, old: bytes) -> bytes | None:
+        """Return a stored row as it would be written now, which differs if it still awaits a migration."""
+        try:
+            self._unique_positions(old)
+        except Exception:
+            if self._indexes:  # only a scan finds its index entries
+                raise JsonError("is that of a stored row which the code cannot read; delete that row", "key") from None
+        with suppress(Exception):
+            return self._table._encode_row(self._table._decode_row(old), self._frame.version)
+        return None
+
+    def _check_zeros(self, key: Any) -> None:
+        if self._zeros_max and key.isdecimal() and key == (key.lstrip("0") or "0"):
+            for padded in ("0" * count + key for count in range(1, self._zeros_max + 1)):
+                if padded in self._table:
+                    raise JsonError(
+                        f"is {shown(key)}, and the table has {shown(padded)}, so a spreadsheet may have dropped the "
+                        "zeros; restore them, or pass --verbatim",
+                        "key",
+                    )
+
+    def _claim(self, index: Any, position: bytes, stored_key: bytes) -> Claim:
+        table = self._table
+        for key in index._keys(self._frame, position):
+            if (holder := table._prefix + key) != stored_key:
+                text = json_form.dumps(json_form.to_json(table._codec.key, table._key_of(holder)))
+                return Claim(index.name, position, holder, text[:200])
+        return Claim(index.name, position)
+
+
+def _constrained_shapes(table: Table[Any, Any]) -> list[Shape]:
+    """Return the shapes that a table's key and row would have as arguments. Only those have constraints."""
+    if "_constrained_shapes" not in vars(table):
+        declared, resolver = table._annotation, table._resolver.strict()
+        hints = typing.get_args(resolver.evaluate(declared, table.name) if type(declared) is str else declared)
+        try:
+            vars(table)["_constrained_shapes"] = [resolver.shape(hint, table.name) for hint in hints]
+        except TypeError as error:
+            raise ConfigError(f"the constraints cannot be checked ({error}); pass --skip-constraints") from None
+    shapes: list[Shape] = vars(table)["_constrained_shapes"]
+    return shapes
+
+
+def _checking_builder(shape: Shape, constrained: Shape) -> Callable[[Any], Any]:
+    """Return a function like ``shape.structure`` that raises ``_Violation``. Validators get copies of the values."""
+    needs_check = constraints.needs_check(constrained)
+    converted = [one for one in shape.fields if one.name in shape._checked_fields] if isinstance(shape, Record) else []
+
+    def build(plain: Any) -> Any:
+        try:
+            value = in_mode(Mode.INPUT, shape.structure, plain)
+            if needs_check:
+                constraints.check(constrained, shape.unstructure(value))
+        except Exception as error:
+            raise _located(constrained, plain, error) from None
+        for field in (one for one in converted if one.name in plain):
+            given, kept = field.shape.structure(plain[field.name]), getattr(value, field.name)
+            if pack(field.shape.unstructure(given)) != pack(field.shape.unstructure(kept)):
+                violation = _Violation(
+                    f"is {given!r:.60}, which the constructor of {shape.name} changes to {kept!r:.60}"
+                )
+                violation.path.append(field.name)
+                raise violation
+        return value
+
+    return build
+
+
+def _located(shape: Shape, plain: Any, error: Exception) -> _Violation:
+    """Find the innermost value that is refused. This is slow, so it runs only after ``error``."""
+    violation = _Violation(f"is invalid: {error!s:.300}")
+    try:
+        json_form.from_json(shape, form_of(shape).write(plain))
+    except JsonError as found:
+        violation.problem, violation.path = found.problem, found.path
+    return violation

@@ -309,6 +309,12 @@ class CommandsAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     version: int
 
 
+class SpellingsAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=18):
+    """For each ID of a ``SpellingsQuery`` that exists only in another spelling, that spelling."""
+
+    stored: dict[str, str]
+
+
 Answer = (
     NotFound
     | InvalidQuery
@@ -327,6 +333,7 @@ Answer = (
     | AdjustmentsPage
     | TermsAnswer
     | CommandsAnswer
+    | SpellingsAnswer
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -78,3 +78,6 @@ EVENTS_KEPT = 100_000
 """The number of events retained. A reader that falls further behind must resynchronise from the records."""
 
 LOG_TIME_MS_MAX = 2**62
+
+SPELLED_IDS_MAX = 200
+"""The most IDs in one ``SpellingsQuery``. Each takes a read for every number of leading zeros that stored IDs have."""

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from typing import Literal
+
 import msgspec
 
 from .commands import Wanted
 from .order_status import Status
+
+IdKind = Literal["order", "customer", "sku"]
+NUMERIC_ID = re.compile(r"[0-9]{1,64}(\.[0-9]{1,64})?")
+"""An ID that a spreadsheet takes for a number."""
 
 
 class ProductQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -151,6 +158,13 @@ class OrdersByIdQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, ta
     orders: list[str]
 
 
+class SpellingsQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):
+    """Find the stored IDs that differ only in zeros from some of up to ``SPELLED_IDS_MAX`` numeric IDs."""
+
+    kind: IdKind
+    ids: list[str]
+
+
 Query = (
     ProductQuery
     | ProductsQuery
@@ -171,6 +185,7 @@ Query = (
     | CommandsQuery
     | OrdersQuery
     | OrdersByIdQuery
+    | SpellingsQuery
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -25,11 +25,12 @@ from shop_sm.tools.csv_files.formula_escaping import keyword
 from shop_sm.tools.csv_files.order_spool import FileOrder, OrderSpool, open_spool
 from shop_sm.tools.csv_files.reader import Options, Reader
 from shop_sm.tools.csv_files.table import Format
-from shop_sm.tools.order_import import OrderImport, Tally
+from shop_sm.tools.lost_zeros import FileId, find_lost_zeros
+from shop_sm.tools.order_import import OrderImport, Tally, ids_of
 from shop_sm.tools.product_import import ProductImport
 
 from .connection import with_shop
-from .import_report import ProgressBar, Report, order_sums, product_sums, reading
+from .import_report import ProgressBar, Report, order_sums, other_orders, product_sums, reading
 from .load import DateOrder, DecimalMark, read_import
 
 File = Annotated[Path, Parameter(allow_leading_hyphen=True, help="A CSV file, or - for standard input.")]
@@ -45,6 +46,9 @@ Statuses = Annotated[
     Parameter(negative=(), metavar="WORD=STATUS", help="Read a status of the file as this one. Can be repeated."),
 ]
 DryRun = Annotated[bool, Parameter(help="Check the file and compare it with the shop, but write nothing.")]
+KeepIds = Annotated[
+    bool, Parameter(negative=(), help="Import an ID such as 17 as it is written, although the shop has 0017.")
+]
 
 EXPORTED_PER_PAGE = 500
 EXPORT_BUFFER_CHARS = 65_536
@@ -59,6 +63,7 @@ def import_product(
     decimal_mark: DecimalMark = None,
     date_order: DateOrder = None,
     update: bool = False,
+    keep_ids: KeepIds = False,
     dry_run: DryRun = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
@@ -88,14 +93,21 @@ def import_product(
             report.new, report.changed = len(job.new), len(job.changed)
             report.unchanged = len(found.products) - report.new - report.changed
             report.advice = "pass --update to change them" if job.changed and not update else ""
-            if (job.new or job.changed) and not (dry_run or report.advice):
+            if not keep_ids:
+                skus: list[FileId] = [("sku", one.product.sku, one.line) for one in found.products]
+                await check_zeros(sender, report, (one for one in skus if one[2] in job.new), skus)
+            if (job.new or job.changed) and not (dry_run or report.is_refused):
                 async with writing(sender):
                     await job.write(job.new | job.changed)
             report.written, report.differences, report.refusals = job.written, job.differences, job.refusals
             if dry_run:
                 report.sums = product_sums((one.product, one.stock or 0) for one in found.products)
             else:
-                report.sums = product_sums((one, one.on_hand) for one in (await job.read_back()).values())
+                catalogue = await job.read_back()
+                of_file = [known for one in found.products if (known := catalogue.get(one.product.sku))]
+                report.sums = product_sums((one, one.on_hand) for one in of_file)
+                if len(of_file) < len(catalogue):
+                    report.whole_shop = product_sums((one, one.on_hand) for one in catalogue.values()).sentences[0]
 
     with_shop(endpoints, timeout, run)
     return report.show(as_json=json)
@@ -111,6 +123,7 @@ def import_order(
     date_order: DateOrder = None,
     update: bool = False,
     skip_changed: bool = False,
+    keep_ids: KeepIds = False,
     dry_run: DryRun = False,
     endpoints: Endpoints = DEV_ENDPOINTS,
     timeout: Timeout = 10.0,
@@ -148,16 +161,28 @@ def import_order(
                 if job.changed > job.replaceable and not skip_changed:
                     ways_out = "--skip-changed" if update else "--update to replace them or --skip-changed to keep them"
                     report.advice = "correct the file" + ("" if is_by_line else f", or pass {ways_out}")
-                if (job.new or job.replaceable) and not (dry_run or report.advice):
+                if not keep_ids:
+                    await check_zeros(sender, report, job.ids_to_write(), ids_of(spool))
+                if (job.new or job.replaceable) and not (dry_run or report.is_refused):
                     if job.replaceable and not await sender.retried(shop.has_version_3):
                         raise Refused(f"nothing was imported: {NeedsUpgrade(3)}.")
                     async with writing(sender):
                         await job.write()
                 report.written, report.differences, report.refusals = job.written, job.differences, job.refusals
                 report.sums = order_sums(Tally.of(one.order for one in spool) if dry_run else await job.read_back())
+                if not dry_run:
+                    report.whole_shop = other_orders(await sender.retried(shop.totals), report.sums)
 
         with_shop(endpoints, timeout, run)
     return report.show(as_json=json)
+
+
+async def check_zeros(sender: Sender, report: Report, to_write: Iterable[FileId], in_file: Iterable[FileId]) -> None:
+    """Record the IDs that the shop has with other zeros, which stop the import."""
+    try:
+        report.lost_zeros = await find_lost_zeros(sender, to_write, in_file)
+    except CommandFailed:
+        report.notes.append("the leader runs an earlier release, so IDs were not checked for lost zeros, as in 0017")
 
 
 def read_cdnow(file: Path, options: Options, spool: OrderSpool) -> tuple[str, list[str]]:

@@ -12,7 +12,7 @@ import attrs
 
 from replog.cli_kit import ExitCode, done, note, print_json, print_text, stderr_console
 from replog.errors import ConfigError
-from shop_sm.answers import ProductAnswer
+from shop_sm.answers import ProductAnswer, Totals
 from shop_sm.commands import PutProduct
 from shop_sm.model.money import format_money
 from shop_sm.order_status import Status
@@ -115,6 +115,13 @@ def order_sums(tally: Tally) -> Summary:
     return Summary(sentences, {**fields, "by_status": by_name, "currencies": currencies})
 
 
+def other_orders(totals: Totals, of_file: Summary) -> str:
+    """Describe all orders of the shop, or return an empty string if it has only those of the file."""
+    count = sum(one.orders for one in totals.currencies)
+    revenue = " and ".join(format_money(one.revenue_minor, one.currency) for one in totals.currencies)
+    return "" if count == of_file.fields["orders"] else f"{counted(count, 'order')}, revenue {revenue}"
+
+
 @attrs.define
 class Report:
     """The result of importing a CSV file of products or orders, which is printed when the command ends.
@@ -123,6 +130,8 @@ class Report:
         noun: What was imported: ``product`` or ``order``.
         advice: What the user can do if the import stopped because the file conflicts with the shop's data.
         sums: The totals of the file's records as read back from the shop or, in a dry run, as read from the file.
+        whole_shop: The totals of all such records of the shop, if it has others than those of the file.
+        lost_zeros: The lines with an ID that the shop has with other zeros.
     """
 
     noun: str
@@ -137,11 +146,18 @@ class Report:
     differences: LineMessages = attrs.Factory(LineMessages)
     refusals: LineMessages = attrs.Factory(LineMessages)
     sums: Summary = attrs.Factory(lambda: Summary([], {}))
+    whole_shop: str = ""
+    lost_zeros: LineMessages = attrs.Factory(LineMessages)
+
+    @property
+    def is_refused(self) -> bool:
+        return bool(self.advice or self.lost_zeros.count)
 
     def show(self, *, as_json: bool) -> int:
         """Print the outcome, and return the exit code."""
         counts = {"new": self.new, "changed": self.changed, "unchanged": self.unchanged}
-        messages = {"notes": self.notes, "differences": self.differences.texts(), "refusals": self.refusals.texts()}
+        differences = self.lost_zeros.texts() + self.differences.texts()
+        messages = {"notes": self.notes, "differences": differences, "refusals": self.refusals.texts()}
         with done("the import has ended"):
             if as_json:
                 head = {"format": self.format, "dry_run": self.is_dry_run, **counts, "written": self.written}
@@ -153,9 +169,17 @@ class Report:
                 found = ", ".join(f"{count:,} {name}" for name, count in counts.items())
                 written = "dry run, nothing written" if self.is_dry_run else f"{self.written:,} written"
                 print_text(f"{self.format}: {found}; {written}")
-                print_text("the file holds " if self.is_dry_run else "the shop holds ", self.sums.sentences[0])
+                start = "from this file: " if self.whole_shop else "the shop holds "
+                print_text("the file holds " if self.is_dry_run else start, self.sums.sentences[0])
                 for sentence in self.sums.sentences[1:]:
                     print_text(sentence)
+                if self.whole_shop:
+                    print_text("the shop holds ", self.whole_shop)
+        if self.lost_zeros.count:
+            note(
+                f"refused: the shop has {counted(self.lost_zeros.count, 'ID')} with other zeros, which a spreadsheet "
+                "drops; write them as the shop does, or pass --keep-ids if they are different IDs"
+            )
         if self.advice:
             note(f"refused: the shop has {counted(self.changed, self.noun)} with other content; {self.advice}")
-        return ExitCode.REFUSED if self.advice or self.refusals.count else ExitCode.OK
+        return ExitCode.REFUSED if self.is_refused or self.refusals.count else ExitCode.OK

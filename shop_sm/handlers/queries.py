@@ -21,10 +21,18 @@ from shop_sm.answers import (
     OrdersPage,
     ProductAnswer,
     ProductsPage,
+    SpellingsAnswer,
     Totals,
 )
 from shop_sm.commands import COMMANDS_VERSION
-from shop_sm.limits import EVENTS_KEPT, IDENTIFIER_CHARS_MAX, LOG_TIME_MS_MAX, PAGE_MAX, SCANNED_PER_QUERY_MAX
+from shop_sm.limits import (
+    EVENTS_KEPT,
+    IDENTIFIER_CHARS_MAX,
+    LOG_TIME_MS_MAX,
+    PAGE_MAX,
+    SCANNED_PER_QUERY_MAX,
+    SPELLED_IDS_MAX,
+)
 from shop_sm.model import keys, records
 from shop_sm.model.context import load_context
 from shop_sm.model.records import ExplainedAdjustment, Product
@@ -47,12 +55,14 @@ from shop_sm.queries import (
     ProductQuery,
     ProductsQuery,
     Query,
+    SpellingsQuery,
     StatusOrdersQuery,
     StockQuery,
     TermsQuery,
     TotalsQuery,
 )
 
+from .id_spellings import other_spellings
 from .invariants import audit_page
 from .order_search import search_orders
 from .record_queries import (
@@ -82,6 +92,10 @@ def answer(view: StateView, query: Query) -> Answer:
                 return InvalidQuery("orders", f"must be at most {PAGE_MAX}")
             found = (find_order(view, order) for order in orders)
             return OrdersPage([order for order in found if isinstance(order, OrderAnswer)], b"")
+        case SpellingsQuery(ids=ids):
+            if len(ids) > SPELLED_IDS_MAX:
+                return InvalidQuery("ids", f"must be at most {SPELLED_IDS_MAX}")
+            return SpellingsAnswer(other_spellings(view, query))
         case CustomerQuery():
             return find_customer(view, query)
         case (

@@ -24,6 +24,7 @@ from .csv_files.import_diagnostics import LineMessages
 from .csv_files.order_spool import FileOrder
 from .csv_files.orders import as_imported, date_text
 from .csv_files.reader import Watch
+from .lost_zeros import FileId
 
 LINES_PER_WEIGHT = 8
 KEEP, ADD, REPLACE = range(3)
@@ -129,6 +130,12 @@ class OrderImport:
         """Yield the orders that ``compare`` found missing, in batches."""
         return self._orders_with(ADD)
 
+    def ids_to_write(self) -> Iterator[FileId]:
+        """Yield the IDs in the orders that ``write`` adds or replaces."""
+        for action in (ADD, REPLACE) if self.replaceable else (ADD,):
+            for batch in self._orders_with(action):
+                yield from ids_of(batch)
+
     async def write(self) -> None:
         async def write_batch(action: int, batch: list[FileOrder]) -> None:
             results = await self._sender.run([one.order if action == ADD else ReplaceOrder(one.order) for one in batch])
@@ -154,6 +161,14 @@ class OrderImport:
 
         await for_each(self._batches(), read_batch)
         return tally
+
+
+def ids_of(orders: Iterable[FileOrder]) -> Iterator[FileId]:
+    for one in orders:
+        yield "order", one.order.order, min(one.lines)
+        yield "customer", one.order.customer, min(one.lines)
+        for line, number in zip(one.order.lines, one.lines, strict=True):
+            yield "sku", line.sku, number
 
 
 def differences(one: FileOrder, known: OrderAnswer) -> Iterator[tuple[int, str]]:

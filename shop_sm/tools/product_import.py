@@ -41,11 +41,10 @@ class ProductImport:
         self.differences, self.refusals = LineMessages(), LineMessages()
 
     async def read_back(self) -> dict[str, ProductAnswer]:
-        """Read the products with the file's SKUs back from the shop, and return them."""
-        skus = {one.product.sku for one in self._products}
+        """Return all products of the shop, by SKU."""
 
         async def read() -> dict[str, ProductAnswer]:
-            return {product.sku: product async for product in self._sender.shop.products() if product.sku in skus}
+            return {product.sku: product async for product in self._sender.shop.products()}
 
         return await self._sender.retried(read)
 

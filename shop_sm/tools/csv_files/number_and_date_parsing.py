@@ -187,6 +187,11 @@ def _plain(cell: str) -> str:
     return " ".join(unicodedata.normalize("NFKC", unescaped(cell)).translate(PUNCTUATION).split())
 
 
+def is_zero(cell: str) -> bool:
+    """Return whether a cell is the number 0, such as ``0,00 €``."""
+    return set(_number(cell)[0].values()) == {0}
+
+
 def number_key(cell: str) -> object:
     """Return a value that is equal for two spellings of one number, such as ``5.5`` and ``5.50``."""
     readings, units = _number(cell)

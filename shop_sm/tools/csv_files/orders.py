@@ -33,7 +33,7 @@ from .formula_escaping import (
     unescaped,
 )
 from .import_diagnostics import FileError
-from .number_and_date_parsing import DAY_MS, number_key
+from .number_and_date_parsing import DAY_MS, is_zero, number_key
 from .order_spool import FileOrder, OrderSpool
 from .reader import Options, Reader, Watch, note_leading_zeros
 from .table import Format, Row, Table, bare_key_of, key_of, open_table
@@ -327,11 +327,15 @@ def order_cells(rows: Sequence[tuple[int, Row]], reader: Reader) -> Row:
     """Merge the CSV rows of one order, and return its order-level cells, such as the date and the customer.
 
     Raises ``ValueError`` if two rows give different values for such a cell. An empty cell is no conflict.
+    Neither is an amount of 0, because many exports have the order's amounts on one row and 0 on the others.
     """
     first_line, head = rows[0][0], dict(rows[0][1])
     for reader.line, row in rows[1:]:
         for field, cell in row.items():
             if cell and field not in OF_LINE and cell != head[field]:
+                if field in (*CHARGES, "order_total") and (is_nothing(cell) or is_nothing(head[field])):
+                    head[field] = cell if not head[field] or not is_nothing(cell) else head[field]
+                    continue
                 if head[field] and value_of(field, cell, reader) != value_of(field, head[field], reader):
                     raise ValueError(
                         f"{field} is {cell!r}, but {head[field]!r} on line {first_line}; "
@@ -340,6 +344,11 @@ def order_cells(rows: Sequence[tuple[int, Row]], reader: Reader) -> Row:
                 head[field] = head[field] or cell
     reader.line = first_line
     return head
+
+
+def is_nothing(amount: str) -> bool:
+    """Return whether an amount is empty, a dash or 0."""
+    return amount in NO_CHARGE or is_zero(amount)
 
 
 def value_of(field: str, cell: str, reader: Reader) -> object:

@@ -20,6 +20,7 @@ from shop_sm.model.money import format_amount
 from shop_sm.model.validation import check_imported_product
 
 from .formula_escaping import NO_VALUE, derived_id, escaped, keyword, read_text, with_digest, without_zero_fraction
+from .import_diagnostics import FileError
 from .number_and_date_parsing import DAY_MS
 from .reader import Options, Reader
 from .table import Format, Row, Table, key_of, open_table
@@ -86,6 +87,9 @@ WOOCOMMERCE = Format(
     ),
     required=("type", "name", "price", "parent|sale_price"),
 )
+WOOCOMMERCE_IN_PART = attrs.evolve(WOOCOMMERCE, required=("name", "price"), marker="price")
+"""An export with the columns that the merchant has chosen. A file that also fits ``PRODUCT_TABLE`` is read as that."""
+FORMATS = (SHOPIFY_PRODUCTS, WOOCOMMERCE, PRODUCT_TABLE, WOOCOMMERCE_IN_PART)
 IS_WITHDRAWN = {
     **dict.fromkeys(("on sale", "active", "published", "true", "yes", "1"), False),
     **dict.fromkeys(("withdrawn", "draft", "archived", "unlisted", "private", "inactive", "false", "no", "0"), True),
@@ -120,7 +124,7 @@ class ProductFile:
 def read_products(path: Path, options: Options) -> ProductFile:
     """Read and check a whole product file. Raises ``FileError``."""
     reader = Reader(options)
-    with open_table(path, (SHOPIFY_PRODUCTS, WOOCOMMERCE, PRODUCT_TABLE), options.columns, reader.findings) as table:
+    with open_table(path, FORMATS, options.columns, reader.findings) as table:
         rows = list(table.rows)
     reader.units, reader.currency_hint = table.units, table.currency_hint
     for _, row in rows:
@@ -131,8 +135,10 @@ def read_products(path: Path, options: Options) -> ProductFile:
             reader.notation.observe_date(row.get(field, ""))
     if table.format is SHOPIFY_PRODUCTS:
         rows = list(from_shopify(rows, reader))
-    elif table.format is WOOCOMMERCE:
-        if not key_of(table.headers["price"]).startswith("regularprice"):
+    elif table.format in (WOOCOMMERCE, WOOCOMMERCE_IN_PART):
+        if table.format is WOOCOMMERCE_IN_PART and table.headers.keys().isdisjoint(("sku", "id", "type")):
+            raise FileError("no column was recognised for sku; export it too, or name it with --column sku=HEADER")
+        if table.format is WOOCOMMERCE_IN_PART or not key_of(table.headers["price"]).startswith("regularprice"):
             reader.note_columns(table)  # a translation may have headers that are not recognised
         note_unknown_sale_dates(table, rows, reader)
         rows = list(from_woocommerce(rows, reader))
@@ -190,6 +196,9 @@ def is_withdrawn(reader: Reader, *rows: Row) -> bool:
 
 
 def status_cell(reader: Reader, *rows: Row) -> str:
+    """Return the status in the shop's own words. It is empty if the export was made without a column for it."""
+    if rows[0].keys().isdisjoint(("status", "published")):
+        return ""
     return "withdrawn" if is_withdrawn(reader, *rows) else "on sale"
 
 
@@ -234,7 +243,7 @@ def from_woocommerce(rows: Rows, reader: Reader) -> Iterator[tuple[int, Row]]:
     parents = {name: row for _, row in rows for name in (row.get("sku"), f"id:{post_id(row)}") if name}
     for line, row in rows:
         with reader.reading(line):
-            kind = row["type"].casefold()
+            kind = row.get("type", "simple").casefold()
             price = row["sale_price"] if is_sale_on(row, reader) else row["price"]
             if "variable" in kind:
                 continue  # its variations are the products

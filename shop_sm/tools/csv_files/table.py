@@ -54,6 +54,7 @@ class Format:
         required: The fields that identify the format. ``a|b`` requires one of the two.
         positions: The fields of a file without a header, by its number of columns.
         foreign: The advice for a file of another kind, by the headers that such a file has, separated by ``+``.
+        marker: A field whose header only this format has. The format is considered only for a file with that header.
     """
 
     name: str
@@ -61,6 +62,7 @@ class Format:
     required: Sequence[str]
     positions: Mapping[int, Sequence[str]] = attrs.Factory(dict)
     foreign: Mapping[str, str] = attrs.Factory(dict)
+    marker: str = ""
 
     def locate(self, header: Sequence[str], mapping: Mapping[str, str]) -> dict[str, int]:
         """Return the column of each field that ``header`` has. ``mapping`` overrides the format's headers."""
@@ -75,6 +77,11 @@ class Format:
                 if key and key in known:
                     found.setdefault(field, known.index(key))
         return found
+
+    def is_marked(self, lines: Iterable[Sequence[str]], mapping: Mapping[str, str]) -> bool:
+        """Return whether one of ``lines`` has the marker's header, and ``mapping`` does not use it for a field."""
+        names = set(map(key_of, self.columns[self.marker].split("|"))) - set(map(key_of, mapping.values()))
+        return any(bare_key_of(cell) in names for cells in lines for cell in cells)
 
     def missing(self, found: Mapping[str, int]) -> list[str]:
         return [fields for fields in self.required if found.keys().isdisjoint(fields.split("|"))]
@@ -140,6 +147,7 @@ def open_table(
 def _table(lines: Iterator[str], formats: Sequence[Format], mapping: Mapping[str, str], findings: Findings) -> Table:
     head = list(itertools.islice(lines, HEADER_WITHIN_LINES))
     splits = [(at, one, _split(line, one)) for at, line in enumerate(head) for one in SEPARATORS]
+    formats = [one for one in formats if not one.marker or one.is_marked((cells for _, _, cells in splits), mapping)]
     for (at, separator, header), format_ in itertools.product(splits, formats):
         if separator == " " and not format_.positions:
             continue

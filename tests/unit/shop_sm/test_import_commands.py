@@ -357,3 +357,74 @@ def test_a_reimport_after_a_return_reports_the_orders_as_unchanged(
     assert (log.shop.totals().currencies[0].revenue_minor, log.shop.violations()) == (400, [])
     for content in (SALES, shop("order", "export").out):
         assert run_import("order", content, "--json").fields["unchanged"] == 3
+
+
+def products_file(*skus: str) -> str:
+    return "sku,name,price,stock\n" + "".join(f"{sku},Tea,2.00,3\n" for sku in skus)
+
+
+def orders_file(*rows: str) -> str:
+    return "order,customer,sku,date,quantity,price\n" + "".join(f"{row},2026-02-20,1,2.00\n" for row in rows)
+
+
+@pytest.mark.parametrize(("stored", "given"), [("0017", "17"), ("17", "0017"), ("000", "0"), ("1.50", "1.5")])
+def test_a_sku_with_other_zeros_is_refused(run_import: Import, shop: Shop, stored: str, given: str) -> None:
+    run_import("product", products_file(stored))
+    done = run_import("product", products_file("new", given), "--update")
+    assert (done.code, f"line 3: sku is {given} in the file, but {stored}" in done.err) == (ExitCode.REFUSED, True)
+    assert exported(shop, "product", "sku") == [stored]
+    assert run_import("product", products_file(given), "--keep-ids", "--dry-run").code == 0
+    assert run_import("product", products_file(given, stored)).code == 0
+
+
+@pytest.mark.parametrize(
+    ("row", "stored"), [("123,0042,A", "000123"), ("9,42,A", "0042"), ("9,,17", "0017"), ("000123,42,A", "0042")]
+)
+def test_an_id_of_an_order_with_other_zeros_is_refused(run_import: Import, shop: Shop, row: str, stored: str) -> None:
+    run_import("product", products_file("0017"))
+    run_import("order", orders_file("000123,0042,A"))
+    done = run_import("order", orders_file(*(f"{number},,A" for number in range(1000, 1250)), row), "--update")
+    assert (done.code, "line 252" in done.err, f"but {stored} in" in done.err) == (ExitCode.REFUSED, True, True)
+    assert exported(shop, "order", "order", "customer") == ["000123 0042"]
+    assert run_import("order", orders_file(row), "--keep-ids", "--update", "--dry-run").code == 0
+
+
+def test_the_last_line_has_the_totals_of_the_whole_shop(run_import: Import) -> None:
+    products = [run_import("product", products_file(sku)).out for sku in "ab"]
+    assert products[1].splitlines()[-1] == "the shop holds 2 products, 6 units in stock worth 12.00 USD"
+    orders = [run_import("order", orders_file(f"{number},,a")).out for number in (1, 2)]
+    assert orders[1].splitlines()[-1] == "the shop holds 2 orders, revenue 4.00 USD"
+    assert [text.count("the shop holds") for text in products + orders] == [1] * 4
+
+
+@pytest.mark.parametrize("chosen", ["ID Type SKU Published Stock", "SKU", "SKU Parent", "Type SKU", "ID Stock"])
+def test_a_woocommerce_export_needs_only_some_columns(run_import: Import, shop: Shop, chosen: str) -> None:
+    cells = {"ID": "11", "Type": "simple", "SKU": "mug-11", "Published": "1", "Stock": "4", "Parent": ""}
+    header, row = ",".join(chosen.split()), ",".join(cells[name] for name in chosen.split())
+    run_import("product", "sku,name,price,status\nmug-11,Mug,1.00,withdrawn\n")
+    assert run_import("product", f'{header},Name,"Regular price"\n{row},Mug,9.50\n', "--update").code == 0
+    status = "on sale" if "Published" in chosen else "withdrawn"
+    assert exported(shop, "product", "sku", "price", "status") == [f"mug-11 9.50 {status}"]
+
+
+@pytest.mark.parametrize(("header", "cause"), [("SKU,Stock", "for name;"), ("Article,Name", "for sku;")])
+def test_a_woocommerce_export_names_the_column_that_it_lacks(run_import: Import, header: str, cause: str) -> None:
+    done = run_import("product", f"{header},Regular price\na,1,9.50\n")
+    assert (done.code, cause in done.err) == (ExitCode.USAGE, True)
+
+
+@pytest.mark.parametrize(
+    ("cells", "shipping"),
+    [
+        ("4.90 0 0.00", "4.90"),
+        ("0.00 - 4.90", "4.90"),
+        ("4.9 0 4.90", "4.90"),
+        ("0 0.00 -", "0.00"),
+        ("4.90 0 5", None),
+    ],
+)
+def test_a_charge_may_be_0_on_the_other_rows(run_import: Import, shop: Shop, cells: str, shipping: str | None) -> None:
+    rows = (f"1,2026-02-20,S{at},1,2.00,{cell}\n" for at, cell in enumerate(cells.split()))
+    done = run_import("order", "order,date,sku,quantity,price,order_shipping\n" + "".join(rows))
+    assert done.code == (0 if shipping else ExitCode.USAGE)
+    assert exported(shop, "order", "order_shipping")[:1] == ([shipping] if shipping else [])

@@ -1,14 +1,16 @@
-"""``bench export``: run ``replog table export`` on a large table beside writes, and measure elections and memory."""
+"""``bench export``: export or import a large table beside writes, and measure elections and memory."""
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 import sys
 import tempfile
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import trio
 
@@ -23,10 +25,20 @@ from replog.local_cluster import LocalCluster, local_cluster
 
 _ROWS_PER_COMMAND = 200
 _SAMPLE_S = 0.1
+_CALLS_PER_S = 100
+_CALLED_ROWS = 200
+"""The rows that the calls beside an import change. The imported rows follow them."""
+_VERIFY_TIMEOUT_S = 600
 
 
 @with_own_defaults
-def export(*, rows: Count = 1_000_000, clients: Count = 8, options: RunOptions = RunOptions(rounds=1)) -> int:  # noqa: B008 - frozen
+def export(
+    *,
+    rows: Count = 1_000_000,
+    clients: Count = 8,
+    import_as: Literal["jsonl", "csv"] | None = None,
+    options: RunOptions = RunOptions(rounds=1),  # noqa: B008 - frozen
+) -> int:
     """Export a table at a tenth of --rows and at its full size, while clients move money between its rows.
 
     The memory is the peak of the anonymous memory of the command, and of the node that has the most. It needs Linux. An
@@ -37,15 +49,19 @@ def export(*, rows: Count = 1_000_000, clients: Count = 8, options: RunOptions =
     Args:
         rows: Number of rows in the table.
         clients: Number of concurrent writers, each with one call in flight.
+        import_as: In place of the exports, import --rows indexed rows in this format, beside 100 calls a second.
     """
     with options.data_folder() as folder:
-        facts = trio.run(_measure, Path(tempfile.mkdtemp(dir=folder)), rows, clients)
-        problems = ("elections", "failed_calls", "wrong_exports")
+        scratch, name = Path(tempfile.mkdtemp(dir=folder)), "import" if import_as else "export"
+        facts = (
+            trio.run(_measure_import, scratch, rows, import_as)
+            if import_as
+            else trio.run(_measure, scratch, rows, clients)
+        )
+        problems = ("elections", "failed_calls", f"wrong_{name}s")
         failures = [f"{fact['rows']:,} rows: {fact[key]} {key}" for fact in facts for key in problems if fact[key]]
-        settings = options.settings(rows=rows, clients=clients)
-        with result_file(
-            "export", results=options.results, data=folder, settings=settings, facts=facts, failures=failures
-        ):
+        settings = options.settings(rows=rows, **({"import_as": import_as} if import_as else {"clients": clients}))
+        with result_file(name, results=options.results, data=folder, settings=settings, facts=facts, failures=failures):
             print_facts(facts, is_json=options.as_json)
     return exit_code(failures)
 
@@ -79,12 +95,73 @@ async def _export_beside_writes(
             except replog.ReplogError:
                 fact["failed_calls"] += 1
 
-    command = [sys.executable, "-m", "replog", "table", "export", "accounts", "--output", str(path)]
+    await _run_beside(cluster, client, ["export", "accounts", "--output", str(path)], [write] * clients, fact)
+    return fact | {"wrong_exports": int(not await trio.to_thread.run_sync(_is_consistent, path, rows))}
+
+
+async def _measure_import(folder: Path, rows: int, kind: str) -> list[dict[str, Any]]:
+    path = folder / f"import.{kind}"
+    note(f"writing a file of {rows:,} rows")
+    await trio.to_thread.run_sync(_write_accounts, path, rows, kind)
+    fact: dict[str, Any] = dict.fromkeys(("seconds", "command_mib", "node_mib", "writes", "failed_calls"), 0)
+    slowest_s = 0.0
+
+    async def call() -> None:
+        nonlocal slowest_s
+        began_s = trio.current_time()
+        try:
+            await client.call(Ledger.transfer, random.randrange(_CALLED_ROWS), random.randrange(_CALLED_ROWS))
+            fact["writes"] += 1
+        except replog.ReplogError:
+            fact["failed_calls"] += 1
+        slowest_s = max(slowest_s, trio.current_time() - began_s)
+
+    async def call_at_a_fixed_rate() -> None:
+        began_s = trio.current_time()
+        for count in itertools.count():
+            await trio.sleep_until(began_s + count / _CALLS_PER_S)
+            calls.start_soon(call)
+
+    async with (
+        local_cluster(state_machine="bench.load.scan_service:Ledger", data_dir=folder / "nodes") as cluster,
+        cluster.client() as client,
+    ):
+        await client.call(Ledger.open_accounts, 0, _CALLED_ROWS)
+        async with trio.open_nursery() as calls:  # a call that is in flight at the end still counts
+            await _run_beside(cluster, client, ["import", "accounts", str(path)], [call_at_a_fixed_rate], fact)
+        async with replog.connect(
+            cluster.endpoints, options=replog.ClientOptions(timeout_s=_VERIFY_TIMEOUT_S)
+        ) as reader:
+            is_right = await reader.call(Ledger.is_consistent, "len", _CALLED_ROWS + rows)
+            is_right &= await reader.call(Ledger.is_consistent, "index", _CALLED_ROWS + rows)
+    rates = {"rows_per_s": round(rows / fact["seconds"]), "slowest_call_ms": round(slowest_s * 1000)}
+    return [{"rows": rows, **fact, **rates, "wrong_imports": int(not is_right)}]
+
+
+def _write_accounts(path: Path, rows: int, kind: str) -> None:
+    """Write accounts whose owners are in random order. Their balances add up to 0 only if none is missing."""
+    with path.open("w") as file:
+        file.write("key,owner,balance\n" if kind == "csv" else "")
+        for at in range(rows):
+            key, owner, balance = _CALLED_ROWS + at, f"owner-{random.randrange(10**9):09d}", 1 if at else 1 - rows
+            line = json.dumps({"key": key, "row": {"owner": owner, "balance": balance}})
+            file.write(f"{key},{owner},{balance}\n" if kind == "csv" else f"{line}\n")
+
+
+async def _run_beside(
+    cluster: LocalCluster,
+    client: replog.Client,
+    words: list[str],
+    loads: list[Callable[[], Awaitable[None]]],
+    fact: dict[str, Any],
+) -> None:
+    """Run a command of ``replog table`` beside ``loads``, and record its time, the memory and any election."""
+    command = [sys.executable, "-m", "replog", "table", *words]
     ballot, began_s, pids = (await client.status()).ballot, trio.current_time(), list(cluster.pids.values())
     fact["node_before_mib"] = max(map(_anonymous_mib, pids))
     async with trio.open_nursery() as nursery:
-        for _ in range(clients):
-            nursery.start_soon(write)
+        for load in loads:
+            nursery.start_soon(load)
         process: Any = await nursery.start(trio.run_process, [*command, "--endpoints", ",".join(cluster.endpoints)])
         while process.returncode is None:
             fact["command_mib"] = max(fact["command_mib"], _anonymous_mib(process.pid))
@@ -94,7 +171,6 @@ async def _export_beside_writes(
         nursery.cancel_scope.cancel()
     fact["seconds"] = round(trio.current_time() - began_s, 1)
     fact["elections"] = int((await client.status()).ballot != ballot)
-    return fact | {"wrong_exports": int(not await trio.to_thread.run_sync(_is_consistent, path, rows))}
 
 
 def _anonymous_mib(pid: int) -> int:

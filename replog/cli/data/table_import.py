@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from cyclopts import Parameter
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 _Flag = Annotated[bool, Parameter(negative=(), show_default=False)]
 _Headers = Annotated[list[str] | None, Parameter(negative=(), metavar="HEADER")]
+_FORMATS: Final[dict[str, Literal["jsonl", "csv"]]] = {".csv": "csv", ".jsonl": "jsonl"}
 
 
 def import_rows(
@@ -71,7 +72,7 @@ def import_rows(
             indexes are still checked.
         prefix: Only keys that start with this string, these bytes, or the items of this tuple.
         reason: A note that stays in the log with the rows.
-        kind: The default is jsonl if the file starts with {, and otherwise csv.
+        kind: The default comes from the name .csv or .jsonl, and otherwise from the file's first character.
         encoding: The file's encoding, if it is not UTF-8, UTF-16 or Windows-1252.
         key: CSV: the key's column, if it is not named `key`. Repeat it for each item of a tuple.
         column: CSV: read a field from a column of another name. Can be repeated.
@@ -93,6 +94,7 @@ def import_rows(
 
     if overwrite and skip_existing:
         raise ConfigError("give --overwrite or --skip-existing, not both.")
+    kind = kind or _FORMATS.get(file.suffix.lower())
     options = ImportOptions(
         prefix=prefix,
         existing="overwrite" if overwrite else "skip" if skip_existing else "refuse",

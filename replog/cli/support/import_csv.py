@@ -16,7 +16,7 @@ import attrs
 
 from replog.client.data.table_import import Findings
 from replog.errors import ConfigError
-from replog.service.tools.json.csv_cells import CellStyle
+from replog.service.tools.json.csv_cells import QUOTED_EMPTY, CellStyle
 from replog.service.tools.json.json_scalars import closest, shown
 from replog.service.tools.queries.import_check import Columns, Content
 
@@ -127,6 +127,7 @@ class CsvFile:
         # No other program quotes the first name and only that one.
         self._is_export = first.quoted == [0] and re.fullmatch("_*key", first.cells[0]) is not None
         self._is_suspect = not (self._is_export or options.is_verbatim)
+        self._quotes_all = len(self._first.quoted) == len(self.header) > 1
         self.columns = self._match_header(is_record=fields is not None)
         self._used = sorted({*self.columns.key, *self.columns.fields.values()})
 
@@ -189,14 +190,20 @@ class CsvFile:
                     f"line {self._header_line}, column {at + 1}: {shown(header)} is no field of the row{hint} "
                     f"Pass --column {mapped} or --ignore {ignored}."
                 )
-        style = CellStyle(self._is_export, options.null is not None, options.decimal_mark)
+        style = CellStyle(
+            is_export=self._is_export,
+            is_null_explicit=options.null not in (None, QUOTED_EMPTY),
+            decimal_mark=options.decimal_mark,
+            quotes_all=self._quotes_all and self._is_suspect and options.null is None,
+        )
         return Columns(key, fields, style, may_lack_zeros=self._is_suspect)
 
     # --- the rows ---
 
     def records(self, invalid: Findings) -> Iterator[tuple[int, Content]]:
         """Yield each row with its first line, or report it in ``invalid``. The cells of unused columns are None."""
-        width, null, used = len(self.header), self._options.null or "", set(self._used)
+        width, used, is_any_empty_null = len(self.header), set(self._used), self._options.null == QUOTED_EMPTY
+        null = "" if is_any_empty_null else self._options.null or ""
         named_width = max([*used, *self._ignored]) + 1  # some programs end only the header with a separator
         for number, line in self._lines:
             record = cells, quoted, _ = _split(number, line, self._lines, self._separator, is_padded=self._is_padded)
@@ -210,20 +217,19 @@ class CsvFile:
             if problem is not None:
                 invalid.add(number, *problem)
                 continue
-            yield (
-                number,
-                [
-                    None if at not in used or (cell == null and at not in quoted) else self._text(cell)
-                    for at, cell in enumerate(cells)
-                ],
-            )
+            literal = () if is_any_empty_null else quoted
+            content = [
+                None if at not in used or (cell == null and at not in literal) else self._text(cell)
+                for at, cell in enumerate(cells)
+            ]
+            yield number, content
 
     def _is_empty(self, record: _Record) -> bool:
         """Return whether a row has no value. ``""`` is a value, unless the file puts quotes around every cell."""
         if "".join(record.cells).strip():
             return False
-        quotes_all = len(self._first.quoted) == len(self.header) > 1 and not "".join(record.cells)
-        return not record.quoted or quotes_all or len(record.cells) < len(self.header)
+        is_blank = self._quotes_all and not "".join(record.cells)
+        return not record.quoted or is_blank or len(record.cells) < len(self.header)
 
     def _problem(self, record: _Record) -> tuple[str, int | None] | None:
         """Return why a row of the right width is ambiguous or damaged, with the column."""

@@ -126,9 +126,12 @@ class TableImport:
         empty = AskImport(self.table.name, self.table.version, options.prefix, options.checks_constraints, columns, [])
         await reader.ask(empty, CheckedRecords)  # the columns and the prefix must fit even if there is no record
         for chunk in self._chunks(records, self._room_beside(empty)):
-            question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
-            self._keep([line for line, _ in chunk], await reader.ask(question, CheckedRecords))
-            progress(count := count + len(chunk))
+            while chunk:
+                question = msgspec.structs.replace(empty, records=[content for _, content in chunk])
+                answer = await reader.ask(question, CheckedRecords)
+                self._keep([line for line, _ in chunk], answer)
+                del chunk[: answer.count]
+                progress(count := count + answer.count)
         await anyio.to_thread.run_sync(self._find_duplicates)  # sorting must not hold up the session's heartbeats
 
     def _room_beside(self, empty_request: object) -> int:
@@ -155,7 +158,7 @@ class TableImport:
 
     def _keep(self, lines: Sequence[int], answer: CheckedRecords) -> None:
         report, existing, room, kept = self.report, self.options.existing, self._room_beside(self._batch([])), []
-        report.outside_prefix += len(lines) - len(answer.rows) - len(answer.problems)
+        report.outside_prefix += answer.count - len(answer.rows) - len(answer.problems)
         for problem in answer.problems:
             report.invalid.add(lines[problem.at], problem.text, problem.column)
             report.has_violations |= problem.is_constraint

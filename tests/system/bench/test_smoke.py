@@ -236,6 +236,13 @@ def test_an_export_is_measured_at_two_sizes(tmp_path: Path) -> None:
 
 
 @whole_only
+def test_an_import_is_measured_beside_calls(tmp_path: Path) -> None:
+    (line,), result = measured(tmp_path, "export", "--rows", "3000", "--import-as", "csv")
+    assert_reproducible(result, "import")
+    assert (line["rows"], line["wrong_imports"]) == (3000, 0)
+
+
+@whole_only
 def test_calls_are_measured_during_each_kind_of_migration(tmp_path: Path) -> None:
     lines, result = measured(tmp_path, "migration", "--rows", "2000")
     assert_reproducible(result, "migration")

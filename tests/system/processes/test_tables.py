@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Callable, Iterator
 from decimal import Decimal
@@ -51,6 +52,28 @@ def test_a_row_is_found_and_repaired(run: Run, client: blocking.Client) -> None:
     codes = [run("table", verb, "invoices", key).code for verb, key in (("delete", 1), ("get", 1), ("get", "x"))]
     assert codes == [0, 4, 2]
     assert run("table", "set", "notes", '["a", 1]', "--dryrun").code == 2
+
+
+def test_an_export_is_imported_from_a_pipe(
+    run: Run, replog: Replog, endpoints: tuple[str, ...], client: blocking.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for topic in ("moved", "moved too"):
+        client.call(Billing.note, topic, 1, "=1\n")
+    exported = run("table", "export", "notes", "--prefix", "moved", "--format", "csv").out
+    assert run("table", "delete", "notes", '["moved", 1]').code == 0
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(exported.encode())))
+    assert run("table", "import", "notes", "-", "--reason", "ticket 7", "--json").fields["written"] == 1
+    assert run("table", "export", "notes", "--prefix", "moved", "--format", "csv").out == exported
+    history = replog(
+        "history",
+        "notes",
+        '["moved", 1]',
+        "--state-machine",
+        "tests.unit.service.billing:Billing",
+        "--endpoints",
+        endpoints[0],
+    )
+    assert 'table import(reason="ticket 7")' in history.out
 
 
 def test_a_timer_is_listed_and_cancelled(run: Run, client: blocking.Client) -> None:

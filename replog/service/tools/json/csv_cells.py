@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
@@ -26,6 +25,7 @@ from .json_scalars import DIGITS_MAX, JsonError, shown, unfit
 CellReader = Callable[[str | None], Any]
 """Converts a cell to plain data, or raises ``JsonError``."""
 
+QUOTED_EMPTY: Final = '""'
 _LIKE_JSON: Final = re.compile(r'\s*([{\["]|(-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|true|false|null)\s*$)')
 _INTEGER: Final = re.compile(rf"[+-]?[0-9]{{1,{DIGITS_MAX}}}")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,17})?")
@@ -60,11 +60,13 @@ class CellStyle(msgspec.Struct, frozen=True):
     Attributes:
         is_export: ``replog table export`` wrote the file, so no cell has another program's spelling.
         is_null_explicit: A cell of None stands for a database's NULL, and never for an empty string.
+        quotes_all: Every cell has quotes, so an empty string may stand for None.
     """
 
     is_export: bool = False
     is_null_explicit: bool = False
     decimal_mark: str = "."
+    quotes_all: bool = False
 
 
 def spellings(key: Shape, row: Shape) -> list[Spelling]:
@@ -115,8 +117,16 @@ def cell_reader(shape: Shape, style: CellStyle, *, spells_null: bool = False) ->
         if cell:
             return _from_json_text(shape, cell) if spells_null and _is_null_or_quoted(cell) else read_text(cell)
         if cell is not None or not (is_nullable or style.is_null_explicit):
-            with suppress(JsonError):
-                return read_text("")
+            try:
+                empty = read_text("")
+            except JsonError:
+                pass
+            else:
+                if is_nullable and style.quotes_all:
+                    raise JsonError(
+                        f"may be None or empty; pass --null '{QUOTED_EMPTY}' if it is None, or else --verbatim"
+                    )
+                return empty
         if not is_nullable:
             raise JsonError(f"has no value, and its type {shape.name} does not allow None")
         return json_form.plain_from_json(shape, None)
@@ -163,11 +173,11 @@ def _integer(text: str) -> Any:
 
 
 def _number(text: str, decimal_mark: str) -> Any:
-    """Return a number as a ``Decimal``. A word is returned as text, because it may be one such as ``NaN``."""
+    """Return a number as a ``Decimal``. One that is not finite is returned as text."""
     has_other_mark = ("," if decimal_mark == "." else ".") in text
     if not has_other_mark and _NUMBER.fullmatch(with_point := text.replace(decimal_mark, ".")):
         return Decimal(with_point)
-    if text.lstrip("-")[:1].isalpha():
+    if text.lower() in _NOT_FINITE or re.fullmatch("-?(Infinity|s?NaN[0-9]*)", text):
         return _NOT_FINITE.get(text.lower(), text)
     advice = "; if the comma is the decimal mark, pass --decimal-mark ," if has_other_mark and "," in text else ""
     raise JsonError(f"must be a number such as 1234{decimal_mark}5, not {shown(text)}{advice}")

@@ -10,7 +10,7 @@ import typing
 from collections.abc import Callable
 from contextlib import suppress
 from time import perf_counter
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -33,6 +33,9 @@ from .key_ranges import RowFilter, key_range
 
 Content = str | list[str | None]
 """A record of a file: a line of JSON Lines, or the cells of a CSV row."""
+_ANSWER_BYTES: Final = 2**20
+_ANSWER_S: Final = 0.5
+"""An answer ends once its rows have that many bytes, or took that long. A short record can become a large, slow row."""
 
 
 class Columns(msgspec.Struct, frozen=True):
@@ -103,8 +106,12 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class CheckedRecords(msgspec.Struct, frozen=True):
-    """The answer to ``AskImport``. A record that is in neither list has a key without the prefix."""
+    """The answer to ``AskImport``. It covers the first ``count`` records, and the client asks again for the others.
 
+    A record that is in neither list has a key without the prefix.
+    """
+
+    count: int
     rows: list[CheckedRow]
     problems: list[Problem]
 
@@ -119,16 +126,20 @@ def check_rows(frame: Frame, table: Table[Any, Any], question: AskImport) -> Che
         raise RepairRefused(refusal)
     if question.version != frame.version:
         raise RepairRefused(f"version {frame.version} of the service was activated meanwhile; try again")
-    checker, answer = _Checker(frame, table, question), CheckedRecords([], [])
+    checker, rows, problems = _Checker(frame, table, question), list[CheckedRow](), list[Problem]()
+    size, ends_s = 0, perf_counter() + _ANSWER_S
     for at, content in enumerate(question.records):
+        if at and (size >= _ANSWER_BYTES or perf_counter() >= ends_s):
+            return CheckedRecords(at, rows, problems)
         frame.state.checkpoint()
         try:
             if row := checker.check(at, content):
-                answer.rows.append(row)
+                rows.append(row)
+                size += len(row.row or b"")
         except JsonError as error:
             text = str(error).encode(errors="backslashreplace").decode()
-            answer.problems.append(Problem(at, _column_of(error, question.columns), text, type(error) is _Violation))
-    return answer
+            problems.append(Problem(at, _column_of(error, question.columns), text, type(error) is _Violation))
+    return CheckedRecords(len(question.records), rows, problems)
 
 
 def _column_of(error: JsonError, columns: Columns | None) -> int | None:
@@ -147,7 +158,10 @@ class _JsonLines:
         self._codec = table._codec
 
     def key(self, line: Any) -> tuple[Any, Any]:
-        data = json_form.loads(line, "the line", is_exact=True)
+        try:
+            data = json_form.loads(line, "the line", is_exact=True)
+        except JsonError as error:  # the parser sees only this line, and would call it line 1
+            raise JsonError(error.problem.replace(": line 1 column", " at column"), error.subject) from None
         if type(data) is not dict or data.keys() != {"key", "row"}:
             raise JsonError('must be an object with "key" and "row", and nothing else', "the line")
         return json_form.plain_from_json(self._codec.key, data["key"], "key"), data["row"]

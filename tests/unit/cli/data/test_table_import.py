@@ -325,6 +325,15 @@ def test_an_invalid_file_writes_nothing(run_import: Import, content: str | bytes
     assert cause in done.err
 
 
+def test_an_empty_cell_is_ambiguous_if_all_cells_have_quotes(run_import: Import) -> None:
+    row, text = record(name=str, city=str | None), '"key","name","city"\n"1","",""\n'
+    done = run_import(service(int, row), "rows", text)
+    assert (done.code, "line 2, column 3" in done.err) == (2, True)
+    for options, city in ((["--null", '""'], None), (["--verbatim"], "")):
+        assert run_import(target := service(int, row), "rows", text, *options).code == 0
+        assert target.rows(target.table) == {1: row("", city)}
+
+
 def test_options_map_the_columns(run_import: Import) -> None:
     class Key(NamedTuple):
         day: date
@@ -455,6 +464,18 @@ def test_a_batch_is_limited_by_its_bytes_and_by_the_nodes_time(
     done = run_import(client, "rows", text + f"8,{'x' * 2000}\n")
     assert (done.code, "line 9: the row does not fit" in done.err) == (2, True)
     assert (run_import(client, "rows", text).code, client.batches) == (0, [3, 2, 2])
+
+
+@pytest.mark.parametrize("limit", ["_ANSWER_BYTES", "_ANSWER_S"])
+def test_the_records_after_a_full_answer_are_sent_again(
+    run_import: Import, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(import_check, limit, 0)
+    client = Client(Sandbox(Billing()))
+    with mock.patch.object(client, "query", wraps=client.query) as query:
+        assert "line 9" in run_import(client, "invoices", INVOICES + "x,a,1,\n").err
+    assert query.call_count > 8
+    assert run_import(client, "invoices", INVOICES, "--json").fields["written"] == 7
 
 
 def test_memory_does_not_grow_with_the_file(run_import: Import) -> None:

@@ -34,6 +34,7 @@ _BOOLEANS: Final = dict.fromkeys(("true", "t", "yes", "1"), True) | dict.fromkey
 _TIME: Final = re.compile(
     r"(?:([0-9]{4}-[0-9]{2}-[0-9]{2})[T ])?([0-9]{1,2})(:[0-9:.]+) ?(?:(Z|UTC)|([+-][0-9]{2})(?::?([0-9:]{2,5}))?)?"
 )
+_BELOW_MICROSECOND: Final = re.compile(r"\.[0-9]{6}0*[1-9]")
 _INTERVAL: Final = re.compile(
     r"(?:([+-]?[0-9]{1,9}) days?,? ?)?(?:([+-]?)([0-9]{1,12}):([0-5][0-9]):([0-5][0-9](?:\.[0-9]{1,6})?))?"
 )
@@ -185,6 +186,8 @@ def _number(text: str, decimal_mark: str) -> Any:
 
 def _iso_time(text: str) -> str:
     """Convert a time as SQL writes it, such as ``2030-01-31 09:30:00+01``, to ISO 8601. Other text is unchanged."""
+    if _BELOW_MICROSECOND.search(text):
+        raise JsonError(f"is {shown(text)}, and only microseconds can be stored; round it to six decimals")
     if not (found := _TIME.fullmatch(text)):
         return text
     day, hour, rest, utc, offset_hours, offset_rest = found.groups()

@@ -238,7 +238,8 @@ class _Checker:
         self._prefix = key_range(frame, table, None, RowFilter(prefix=question.prefix)).prefix
         self._indexes = list(frame.layout.indexes_of(table, frame.version))
         key, row = table._codec.key, table._codec.row
-        self._build_key, self._build_row = key.structure, row.structure
+        self._build_key: Callable[[Any], Any] = key.structure
+        self._build_row: Callable[[Any], Any] = row.structure
         if question.checks_constraints:
             self._build_key, self._build_row = map(_checking_builder, (key, row), _constrained_shapes(table))
         self._zeros_max = 0
@@ -262,7 +263,7 @@ class _Checker:
             self._build_key(plain)
             subject = "row"
             data = self._encoded(self._build_row(self._reader.row(rest)))
-            positions = self._unique_positions(data)
+            positions = self._unique_positions(stored_key, data)
         except JsonError as error:
             error.subject = subject if type(error) is _Violation else error.subject
             raise
@@ -271,7 +272,7 @@ class _Checker:
         cost_s, old = perf_counter() - began_s, self._frame.state.get(stored_key)
         if old is None:
             self._check_zeros(key)
-        elif old == data or self._rewritten(old) == data:
+        elif old == data or self._rewritten(stored_key, old) == data:
             return CheckedRow(at, stored_key, None, "", [], 0.0)
         claims = [self._claim(index, position, stored_key) for index, position in positions]
         return CheckedRow(at, stored_key, data, etag_of(old), claims, cost_s)
@@ -287,19 +288,19 @@ class _Checker:
             raise JsonError(f"has a value that version {version} cannot store; activate the new version first", "row")
         return data
 
-    def _unique_positions(self, data: bytes) -> list[tuple[Any, bytes]]:
+    def _unique_positions(self, stored_key: bytes, data: bytes) -> list[tuple[Any, bytes]]:
         """Compute a row's value in every index, and return the unique indexes with its position in each."""
-        row, found = self._table._decode_row(data), []
+        key, row, found = stored_key[len(self._table._prefix) :], self._table._decode_row(data), []
         for index in self._indexes:
-            position = index._position(value := index._value_of(row))
+            position = index._position(value := index._function_for(key)(row))
             if index._is_unique and value is not None:
                 found.append((index, position))
         return found
 
-    def _rewritten(self, old: bytes) -> bytes | None:
+    def _rewritten(self, stored_key: bytes, old: bytes) -> bytes | None:
         """Return a stored row as it would be written now, which differs if it still awaits a migration."""
         try:
-            self._unique_positions(old)
+            self._unique_positions(stored_key, old)
         except Exception:
             if self._indexes:  # only a scan finds its index entries
                 raise JsonError("is that of a stored row which the code cannot read; delete that row", "key") from None

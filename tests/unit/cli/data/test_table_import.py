@@ -426,6 +426,16 @@ def test_the_check_foresees_what_a_unique_index_does(run_import: Import, lines: 
     assert (done.code, bool(client.batches)) == (code, code == 0)
 
 
+def test_an_index_function_may_take_the_key(run_import: Import) -> None:
+    class Users(replog.Service):
+        names = replog.Table[tuple[str, int], str]()
+        by_name = names.index(lambda key, name: (key[0], name), unique=True)
+
+    text, options = "t,n,row\na,1,ann\nb,1,ann\n", ("--key", "t", "--key", "n")
+    assert run_import(Sandbox(Users()), "names", text, *options).code == 0
+    assert "line 4" in run_import(Sandbox(Users()), "names", text + "a,2,ann\n", *options, "--dry-run").err
+
+
 def interrupt(error: BaseException) -> None:
     raise error
 

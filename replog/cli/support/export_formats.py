@@ -53,6 +53,16 @@ def row_lines(
     return lines
 
 
+def is_export_header(names: Sequence[str], quoted: Sequence[int]) -> bool:
+    """Return whether an export wrote a header, given the columns that have quotes.
+
+    Other programs quote all names, or only those that need it. An export also quotes the key's name.
+    """
+    needed = [at for at, name in enumerate(names) if _NEEDS_QUOTES.search(name)]
+    is_distinct = len(quoted) < len(names) or len(names) == 1
+    return is_distinct and quoted == [0, *needed] and re.fullmatch("_*key", names[0]) is not None
+
+
 def is_escaped(cell: str) -> bool:
     """Return whether an export writes this cell for the text that follows its first character, an apostrophe."""
     return cell.startswith("'") and _cell(cell[1:]) == cell

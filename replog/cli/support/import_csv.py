@@ -20,7 +20,7 @@ from replog.service.tools.json.csv_cells import QUOTED_EMPTY, CellStyle
 from replog.service.tools.json.json_scalars import closest, shown
 from replog.service.tools.queries.import_check import Columns, Content
 
-from .export_formats import is_escaped, key_header
+from .export_formats import is_escaped, is_export_header, key_header
 from .import_file import RECORD_CHARACTERS_MAX, Lines
 
 _SEPARATORS: Final = ",;\t|"
@@ -124,8 +124,7 @@ class CsvFile:
         )
         self._first = _split(number, line, lines, self._separator, is_padded=True) if self._is_padded else first
         self.header = [cell.strip() for cell in self._first.cells]
-        # No other program quotes the first name and only that one.
-        self._is_export = first.quoted == [0] and re.fullmatch("_*key", first.cells[0]) is not None
+        self._is_export = is_export_header(first.cells, first.quoted)
         self._is_suspect = not (self._is_export or options.is_verbatim)
         self._quotes_all = len(self._first.quoted) == len(self.header) > 1
         self.columns = self._match_header(is_record=fields is not None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -21,8 +21,10 @@ from replog.service.tools.json import json_form
 from replog.service.tools.queries.data_queries import AskPlan, RowPlan
 
 from .data_reader import DataReader, PendingTimer, bytes_text
-from .import_spool import ImportSpool
 from .table_import import ImportOptions, TableImport, importable_table
+
+if TYPE_CHECKING:  # the other repairs must work in a Python that was built without sqlite3
+    from .import_spool import ImportSpool
 
 REASON_LENGTH_MAX: Final = 500
 _TIMER_ID: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{16}")

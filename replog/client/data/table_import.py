@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import bisect
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 import anyio.to_thread
 import attrs
@@ -22,7 +22,9 @@ from replog.errors import CommandFailed, NotAllowed, Overloaded, Refused, Storag
 from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content
 
 from .data_reader import DataReader, TableInfo
-from .import_spool import ImportSpool, PendingRow
+
+if TYPE_CHECKING:
+    from .import_spool import ImportSpool, PendingRow
 
 FINDINGS_KEPT_MAX: Final = 20
 _QUERY_RECORDS_MAX: Final = 2000

@@ -148,9 +148,7 @@ def test_rows_of_random_types_come_back(run_import: Import, seeds: range) -> Non
     assert tried >= len(seeds) / 2
 
 
-class Sparse(TypedDict):
-    text: NotRequired[str | None]
-    count: NotRequired[int]
+Sparse = TypedDict("Sparse", {"text": NotRequired[str | None], "item count": NotRequired[int]})
 
 
 def test_awkward_text_comes_back(run_import: Import) -> None:
@@ -172,7 +170,7 @@ def test_awkward_text_comes_back(run_import: Import) -> None:
     rows = {text: row(text, text, text, text, text.encode()) for text in texts}
     assert_comes_back(run_import, str | None, row, rows | {None: row("", None, 5, None, b"")})
     assert_comes_back(run_import, str, str | None, {text: text for text in texts} | {"key": "row", "": None})
-    sparse = [{}, {"text": None}, {"count": 0}, *({"text": text} for text in texts)]
+    sparse = [{}, {"text": None}, {"item count": 0}, *({"text": text} for text in texts)]
     assert_comes_back(run_import, int, Sparse, dict(enumerate(sparse)))
     assert_comes_back(run_import, None, int | None, {None: None})
     assert_comes_back(run_import, int, int, {})

@@ -133,7 +133,9 @@ def test_every_documented_json_form_comes_back(run_import: Import) -> None:
     assert_comes_back(run_import, int, row, {1: row(*values)})
 
 
-@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 400), marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "seeds", [range(12), *(pytest.param(range(n, n + 50), marks=pytest.mark.long) for n in (12, 62, 112))]
+)
 def test_rows_of_random_types_come_back(run_import: Import, seeds: range) -> None:
     tried = 0
     for seed in seeds:

@@ -186,19 +186,19 @@ class Applier:
         self.next_timer_ms = self._timers.next_ms
         """The log time of the earliest timer after the last applied slot, or None if no timer is pending."""
         if self.log_time_ms:
-            self._check_versions()
+            self._check_versions(Slot(self.applied_through + 1))
         if not self.is_stateless and self.refutation is None:
             check_state(machine, store, is_new=not self.log_time_ms)
 
-    def _check_versions(self) -> None:
+    def _check_versions(self, slot: Slot) -> None:
         """Stop applying if this node's state machine code does not support the version that the state needs.
 
-        If the code is too new for the state, a peer's newer snapshot may still work. The node then discards its state,
-        as it does after a digest mismatch. ``node.deploys.upgrades`` stops the node if no peer has such a snapshot.
+        A peer's newer snapshot may still work if the code is too new for the state, or lacks a version whose
+        preparation has been aborted since. The node then discards its state, as it does after a digest mismatch.
+        ``node.deploys.upgrades`` stops the node if no peer has such a snapshot.
         """
         if self.is_stateless:
             return
-        slot = Slot(self.applied_through + 1)
         self._gate.check(slot, self.versions)
         if self._gate.is_outdated:
             if not self.code:
@@ -332,6 +332,10 @@ class Applier:
                 if not isinstance(submission, Commands):
                     if isinstance(submission, ControlEntry):
                         yield from self._apply_control(submission, run, time_ms, is_first=is_first)
+                        if self.versions.newest_machine > self.local_versions.machine_max:
+                            self._check_versions(slot)
+                            self.applied_through = slot  # the state is refuted, so the rest of the slot does not matter
+                            return
                         continue
                     session_handler.apply(submission, run, time_ms)
                     if isinstance(submission, SessionSettings) and submission.key == SWITCH_KEY:
@@ -419,7 +423,7 @@ class Applier:
         if run.method_seconds:
             self._loop.methods.slots.append((slot, run.method_seconds))
         if is_first and self.log_time_ms:  # the first batch runs no command, because no session is open
-            self._check_versions()
+            self._check_versions(Slot(slot + 1))
 
     def _apply_control(self, entry: Control, run: SlotRun, time_ms: int, *, is_first: bool) -> Iterator[bool]:
         """Apply a log entry that is not a client's: a version change, a digest verification entry or a timer tick.

@@ -33,6 +33,8 @@ class MachineHooks:
 
     is_service: bool = False
     """Whether this is a ``Service``. It answers the built-in queries, and its preparations can be aborted."""
+    commands: tuple[str, ...] | None = None
+    """The sorted names of a service's commands, in all of its versions."""
     has_long_queries: bool = False
     """Whether a node may interrupt ``query`` at a read and run it again on a snapshot (``long_queries``)."""
     repair: Callable[[StagedState, Command], bytes] = _PLAIN_REPAIR

@@ -20,6 +20,7 @@ from types import FrameType, MappingProxyType
 from typing import Final
 
 import attrs
+from msgspec.structs import replace
 
 from replog.errors import Refused
 from replog.paxos.ballot import BEFORE_LOG, Slot
@@ -162,7 +163,9 @@ class Replay:
         code_state, commands, versions = applier.code_state, applier.commands_applied, applier.versions
         with defer_interrupts():
             outcomes = applier.apply(slot, value)
-        if applier.commands_applied != commands or applier.versions is not versions:
+        # The list of commands is not in the digest, so no certificate follows its change.
+        has_new_versions = applier.versions != replace(versions, commands=applier.versions.commands)
+        if applier.commands_applied != commands or has_new_versions:
             self._last_run_slot = slot
         if applier.refutation is not None:
             raise _refuted(applier.refutation, code_state)

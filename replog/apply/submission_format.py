@@ -188,6 +188,31 @@ Code = Annotated[str, Meta(max_length=80)]
 Digest = Annotated[bytes, Meta(max_length=64)]
 
 
+class RestartableStep(MigrateStep, frozen=True, tag=15):
+    """A step of a preparation or a reindex, which starts that work again if the code has changed since the last step.
+
+    Other code may convert or index the rows that were already visited differently. It needs cluster version 12.
+
+    Attributes:
+        leader_code, code_in_force: The leader's fingerprint, and the one in force. Either can change first in a deploy.
+    """
+
+    leader_code: Code
+    code_in_force: Code
+
+
+class ListCommands(ControlEntry, frozen=True, tag=16):
+    """Names the commands of a service that every connected member has. It needs cluster version 12.
+
+    Attributes:
+        is_from_all: Whether all members of that membership were connected. Only then does the entry add a command.
+    """
+
+    names: tuple[str, ...]
+    membership_version: Number
+    is_from_all: bool
+
+
 class Guard(ControlEntry, frozen=True, tag=12):
     """A log entry that holds back replies from this slot on, until the leader has logged an agreed state digest."""
 
@@ -232,6 +257,8 @@ VersionEntry = (
     | BeginActivation
     | AbortActivation
     | Reindex
+    | RestartableStep
+    | ListCommands
 )
 Control = VersionEntry | VerificationEntry | Tick
 """Every kind of ``ControlEntry``."""

@@ -148,6 +148,14 @@ def _check_uncached(owner: type, name: str, value: Any) -> None:
         )
 
 
+def unlisted_command(name: str) -> LookupError:
+    """Return the error for a command that the log does not list yet (``Versions.commands``)."""
+    return LookupError(
+        f"{name} is a new command, and cannot run until every member has it; `replog status` names the members to "
+        "start or to restart with the new code"
+    )
+
+
 class Layout:
     """The tables, indexes, commands and queries of one service class, by their stored or called names.
 
@@ -304,6 +312,11 @@ class Layout:
     def at(self, version: int) -> Layout:
         """Return the layout of the class that runs while ``version`` is active: this class or a previous one."""
         return self if self.previous is None or version > self.previous.version else self.previous.at(version)
+
+    def command_names(self) -> set[str]:
+        """Return the names of the commands of this class and of its previous classes."""
+        own = {name for name, method in self.methods.items() if any(form.is_command for form in method.forms())}
+        return own if self.previous is None else own | self.previous.command_names()
 
     def method(self, name: str, version: int, caller: int = 0) -> Method:
         """Return the method that a client's request names, like ``form``. Raise ``LookupError`` if it is internal."""

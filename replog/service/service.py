@@ -20,14 +20,14 @@ from replog.state_machine import Command, Migration, StateView, version_range
 
 from . import idempotency
 from .calls.methods import KeyedRequest, Method, Request, decode_request, encode_rejection
-from .class_members import Attachable, Layout, scope_of
+from .class_members import Attachable, Layout, scope_of, unlisted_command
 from .context import Frame, current_frame, entered, running
 from .schema import deploy_check, table_check
 from .schema import description as descriptions
 from .table_repair import ServiceRepairer
 from .tables.atomic import Fallback, savepoint
 from .tables.row_loans import check_loans
-from .timer_calls import prepare_timer
+from .timer_calls import prepare_timer, set_timer
 from .tools.queries import routes
 from .tools.queries.query_context import QueryContext
 from .values import keys
@@ -78,8 +78,8 @@ class Scheduling:
         """
         if not isinstance(delay, timedelta):
             raise TypeError(f"the delay must be a datetime.timedelta, not {type(delay).__name__}")
-        name, payload = prepare_timer(frame := _command_frame("a timer"), method, args, kwargs)
-        frame.state.schedule(name, max(0, frame.time_ms - -delay // _MILLISECOND), payload)
+        frame = _command_frame("a timer")
+        set_timer(frame, frame.time_ms - -delay // _MILLISECOND, method, args, kwargs)
 
     def at(self, when: datetime, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs) -> None:
         """Run a command once, when log time reaches ``when``. See ``after``.
@@ -95,8 +95,7 @@ class Scheduling:
         """
         if not isinstance(when, datetime) or when.utcoffset() is None:
             raise TypeError(f"the time must be a datetime with a time zone, not {when!r:.100}")
-        name, payload = prepare_timer(frame := _command_frame("a timer"), method, args, kwargs)
-        frame.state.schedule(name, max(0, -((_EPOCH - when) // _MILLISECOND)), payload)
+        set_timer(_command_frame("a timer"), -((_EPOCH - when) // _MILLISECOND), method, args, kwargs)
 
     def cancel(self, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs) -> None:
         """Cancel the timer with this command and these arguments, if there is one.
@@ -231,6 +230,7 @@ class Service(Scheduling, HookedMachine):
         layout = self._replog_layout
         return MachineHooks(
             is_service=True,
+            commands=tuple(sorted(layout.command_names())),
             has_long_queries=True,
             repair=functools.partial(_repair, layout),
             needs_preparation=lambda old, new: bool(layout.at(new).rebuilt_indexes(old, new)),
@@ -353,6 +353,8 @@ def _dispatch(
         time_ms = None
     elif not is_logged:
         raise TypeError(f"{method.name} is a command, and cannot run as a query")
+    elif (listed := state.versions.commands) is not None and method.name not in listed and not is_timer:
+        raise unlisted_command(method.name)
     token = running.set(frame := Frame(layout, state, version, time_ms, upcoming, caller, is_timer))
     try:
         reply = method.run(service, request.arguments)

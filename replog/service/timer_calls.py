@@ -10,21 +10,35 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 
 from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
+from .class_members import unlisted_command
 from .context import Frame
 from .values.value_codecs import Shape
 from .versions.converted_methods import ConvertedMethod
+from .versions.widened_timers import names_with_ints
 
 _NAME_BYTES_MAX: Final = 256
+
+
+def set_timer(frame: Frame, at_ms: int, target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Set or move the timer that calls ``target`` at log time ``at_ms``.
+
+    A call fails if some member may lack that command. A timer does not fail for this, because nobody could repeat it.
+    """
+    name, payload = prepare_timer(frame, target, args, kwargs)
+    listed = frame.state.versions.commands
+    if listed is not None and (command := method_of(target).name) not in listed and not frame.is_timer:
+        raise unlisted_command(command)
+    frame.state.schedule(name, max(0, at_ms), payload)
 
 
 def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, bytes]:
     """Return the name and payload of a timer that calls ``target``, which the caller then sets or cancels.
 
-    If an earlier version has set the same call under another name, this cancels that timer.
+    If earlier code has set the same call under another name, this cancels that timer.
     """
     method, version = method_of(target), frame.version
     if not method.is_command or method.name not in frame.layout.methods:
@@ -38,6 +52,10 @@ def prepare_timer(frame: Frame, target: object, args: tuple[Any, ...], kwargs: d
     for form in older:
         if isinstance(form, ConvertedMethod):
             _cancel_earlier(frame, form.converting, args, kwargs, method, name)
+    if frame.state.versions.cluster >= CLUSTER_VERSION_12:
+        for earlier_name in map(_shortened, names_with_ints(method, name)):
+            if frame.staged.has_timer(earlier_name):
+                frame.state.cancel(earlier_name)
     if version > 1 and (older or frame.state.versions.cluster >= CLUSTER_VERSION_11):
         payload = with_version(payload, version)
     return name if len(name) <= _NAME_BYTES_MAX else _shortened(name), payload

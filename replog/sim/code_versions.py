@@ -8,6 +8,7 @@ from functools import partial
 
 import attrs
 
+from replog.apply.machine_hooks import hooks_of
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State, StateMachine
 
@@ -28,15 +29,19 @@ class Code:
         fingerprint: If empty, the process does not take part in safe deploys.
         behaviour: Creates the state machine.
         by_slot: Other behaviours for single slots, as in code that branches on ``command.slot``.
+        common_commands: If the simulation adds a command to a service, the commands that the earlier code has too.
     """
 
     fingerprint: str
     behaviour: Behaviour
     by_slot: Mapping[Slot, Behaviour] = attrs.field(factory=dict)
+    common_commands: frozenset[str] | None = None
 
 
 def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behaviour: bool) -> list[Code]:
     """Return the code that a cluster starts with, followed by the code that may be deployed.
+
+    A service for replog's own tests can name its code from before a command was added, in ``_replog_earlier_code``.
 
     Args:
         deployed: The user's new state machine. Without one, the simulator makes up the changes.
@@ -46,6 +51,10 @@ def releases(workload: Workload, deployed: Behaviour | None, *, may_change_behav
     first = Code("old", behaviour)
     if deployed is not None:
         return [first, Code("new", deployed)]
+    if (earlier := getattr(behaviour(), "_replog_earlier_code", None)) is not None:
+        common = frozenset(hooks_of(earlier()).commands or ())
+        named = {"old": earlier, "added": behaviour, "harmless": behaviour}
+        return [Code(name, one, common_commands=common) for name, one in named.items()]
     codes = [first, Code("harmless", behaviour)]
     if may_change_behaviour and isinstance(workload, RegisterWorkload):
         codes.append(Code("reply", partial(_changed, behaviour, _change_reply)))

@@ -20,7 +20,7 @@ from itertools import takewhile
 
 import msgspec
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_10
+from replog.apply.deploys.versions import CLUSTER_VERSION_10, waiting_commands
 from replog.apply.offline_replay import repeat_interrupts
 from replog.apply.timers.timer_table import scan_timers
 from replog.errors import ConfigError, Lacking
@@ -283,7 +283,7 @@ class Simulation:
                 Violation(
                     "progress",
                     f"{limit_s:.0f} s after the faults ended the replicas still differ, "
-                    "a timer or migration is overdue, or a watcher's copy is stale",
+                    "a timer, migration or new command is overdue, or a watcher's copy is stale",
                 )
             )
 
@@ -337,9 +337,19 @@ class Simulation:
         leaders = [host for host in up if host.replica is not None and host.replica.is_leading]
         is_one = len(positions) == 1 and len(leaders) == 1 and self._is_fit(leaders[0], up)
         is_one = is_one and all(_is_verified(host) for host in up if not host.faults.is_state_full)
-        is_one = is_one and _has_migrated(leaders[0])
+        is_one = is_one and _has_migrated(leaders[0]) and self._has_listed_commands(leaders[0], up)
         is_one = is_one and self._has_fired_timers(leaders[0]) and self._are_copies_equal(leaders[0])
         return is_one and all(one.has_seen(max(positions), members) for one in self.followers)
+
+    def _has_listed_commands(self, leader: Host, up: list[Host]) -> bool:
+        """Return whether the cluster allows all of the leader's commands, or a member or a full disk holds one back."""
+        applier, states = leader.driver.applier, self.checker.members.newest.states
+        if not waiting_commands(applier.local_versions, applier.versions) or leader.driver.replica.is_storage_full:
+            return True
+        ready = {
+            host.node for host in up if host.driver.applier.local_versions.commands == applier.local_versions.commands
+        }
+        return not ready.issuperset(states)
 
     def _pending_timers(self) -> Findings:
         """Name the timers that a deploy leaves untested. A run lasts seconds, so it does not reach a distant timer."""
@@ -384,7 +394,7 @@ class Simulation:
         )  # also runs with ``python -m``, so importing the package must not import it
 
         slots = map(Slot, range(1, self.checker.chosen_through + 1))
-        unchanged = takewhile(lambda slot: self.checker.deploys.behaviour_at(slot) == self._codes[0].behaviour, slots)
+        unchanged = takewhile(lambda slot: self.checker.deploys.behaviour_at(slot) == self.workload.machine, slots)
         values = [self.checker.chosen[slot] for slot in unchanged]
         for hash_seed, digests in digests_under_hash_seeds(self._state_machine, self.session_options, values):
             for slot, digest in enumerate(digests, 1):

@@ -51,6 +51,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
         machine_min, machine_max: The range of versions that the state machine declares.
         oldest_machine: The oldest machine version that the node's state still needs (``Versions.oldest_machine``).
         durable_aborts: The number of aborted activations that the node's state on disk has passed.
+        commands_hash: A hash of the names of a service's commands. Empty for any other state machine.
     """
 
     release: Text = "0.1.0"
@@ -67,6 +68,7 @@ class Profile(msgspec.Struct, array_like=True, frozen=True):
     machine_max: Version = 1
     oldest_machine: Version = 1
     durable_aborts: Version = 0
+    commands_hash: Annotated[bytes, Meta(max_length=64)] = b""
 
     @property
     def required_version(self) -> int:

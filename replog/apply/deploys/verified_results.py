@@ -81,7 +81,7 @@ class Refutation(msgspec.Struct, array_like=True, frozen=True):
         digest, certified_digest: This node's digest after ``last_slot``, and the certified one.
         certified_code: The fingerprint of the code that computed the certified digest; empty if there were several.
         is_explained: Whether different code can be the cause. If not, the machine or the hardware is at fault.
-        is_outdated: Whether the cause is no certificate, but a machine version that the code has dropped.
+        is_outdated: Whether the cause is no certificate, but a machine version that the code lacks.
         is_by_record: Whether the cause is no certificate, but the node's own record of what it revealed.
     """
 

@@ -9,6 +9,8 @@
     AbortActivation    makes the following steps undo a preparation                          yes
     Reindex            starts steps that correct the index entries of a service              yes
     MigrateStep        runs the next step of the migration                                   yes
+    RestartableStep    the same, but from the beginning if the code has changed              yes
+    ListCommands       sets which commands of a service may run                              no
 
 If the migration begins with a preparation, the last step of that raises the machine version. That step is the point of
 no return. A dry run stops instead, and the last step of an abort ends the migration with the old version in force.
@@ -23,6 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from typing import Final, assert_never
 
 import msgspec
@@ -37,10 +40,12 @@ from replog.apply.submission_format import (
     ActivateMachine,
     BeginActivation,
     FoundCluster,
+    ListCommands,
     MalformedSubmission,
     MigrateStep,
     PrepareCluster,
     Reindex,
+    RestartableStep,
     VersionEntry,
     decode_submission,
     first_bytes_of,
@@ -60,6 +65,7 @@ from .versions import (
     LocalVersions,
     MigrationProgress,
     Versions,
+    commands_after,
     read_versions,
     unsupported_machine,
 )
@@ -91,19 +97,29 @@ class VersionGate:
         self.versions = read_versions(store)
         self._flushing = stored_version, self.versions.aborts
         """What ``local.durable`` and ``local.durable_aborts`` become when the running flush ends."""
-        self.local = LocalVersions(name, *version_range(machine), founding_version, stored_version, *self._flushing)
+        self.local = LocalVersions(
+            name, *version_range(machine), founding_version, stored_version, *self._flushing, self._hooks.commands
+        )
         loop.state.follow(self.versions)
 
     def check(self, slot: Slot, versions: Versions) -> None:
-        """Raise ``UnsupportedVersion`` if ``versions``, in force at ``slot``, are newer than this node's code."""
+        """Raise ``UnsupportedVersion`` if ``versions``, in force at ``slot``, are newer than this node's code.
+
+        A preparation that can be aborted makes the state ``is_outdated`` instead.
+        """
         _check_cluster_version(slot, versions.cluster)
-        if versions.newest_machine > self.local.machine_max:
+        needed = versions.machine if versions.cluster >= CLUSTER_VERSION_12 else versions.newest_machine
+        if needed > self.local.machine_max:
             raise unsupported_machine(self.local, versions, slot)
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the stored state needs an old state machine version that this node's code no longer supports."""
-        return self.versions.oldest_machine < self.local.machine_min
+        """Whether this node's code cannot go on from this state, although it may fit a later one.
+
+        The state needs a version that the code has dropped, or it is being prepared for one that the code lacks.
+        """
+        versions, local = self.versions, self.local
+        return versions.oldest_machine < local.machine_min or versions.newest_machine > local.machine_max
 
     def activation_problem(self, version: int) -> str:
         """Return why the state machine refuses to switch to ``version`` on the present state, or ""."""
@@ -155,13 +171,21 @@ class VersionGate:
                 if not is_possible or (version, reindexes) != (before.machine, before.reindexes):
                     return
                 after = replace(before, migration=MigrationProgress(version), reindexes=reindexes + 1)
+            case ListCommands():
+                if before.cluster >= CLUSTER_VERSION_12:  # the result does not depend on the code, so needs no digest
+                    self._set(replace(before, commands=commands_after(entry, before.commands, membership_version)))
+                return
+            case RestartableStep() if not before.has_restartable_steps:
+                return
             case MigrateStep(version, step):
                 progress = before.migration
                 if progress is None or progress.is_stopped:
                     return
                 if (version, step) != (before.newest_machine, progress.steps):
                     return
-                reply, has_failed = yield from self._loop.run_without_session(self._run_step, b"", run, time_ms)
+                progress = _restarted(progress, entry) if isinstance(entry, RestartableStep) else progress
+                run_step = partial(self._run_step, progress)
+                reply, has_failed = yield from self._loop.run_without_session(run_step, b"", run, time_ms)
                 after = _after_step(before, progress, reply, has_failed=has_failed)
             case _:
                 assert_never(entry)
@@ -223,10 +247,9 @@ class VersionGate:
             return replace(versions, migration=MigrationProgress(versions.machine, prepared_for=version))
         return replace(versions, machine=version, migration=MigrationProgress(versions.machine))
 
-    def _run_step(self, state: State, command: Command) -> bytes:
+    def _run_step(self, progress: MigrationProgress, state: State, command: Command) -> bytes:
         """Call the state machine's ``migrate_step``, and encode its result as a command's reply."""
-        progress, version = self.versions.migration, self.versions.newest_machine
-        assert progress is not None
+        version = self.versions.newest_machine
         migration = Migration(
             progress.from_version, version, progress.cursor, command.slot, command.time_ms, command.offset
         )
@@ -242,7 +265,7 @@ class VersionGate:
     def _set(self, versions: Versions) -> None:
         self.versions = versions
         self._loop.state.follow(versions)
-        self._store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
+        self._store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions, order="deterministic"))
         self._prepare(versions.cluster)
 
     # --- flush ---
@@ -264,6 +287,12 @@ def _aborted(versions: Versions, version: int) -> Versions:
     if progress.is_aborting:
         return replace(versions, migration=replace(progress, error=""))
     return replace(versions, migration=replace(progress, cursor=b"", error="", has_passed=False, is_aborting=True))
+
+
+def _restarted(progress: MigrationProgress, step: RestartableStep) -> MigrationProgress:
+    """Return the progress from which ``step`` goes on. That is the beginning if the last step had other code."""
+    codes = step.leader_code, step.code_in_force
+    return progress if codes == progress.codes else replace(progress, cursor=b"", codes=codes)
 
 
 def _after_step(versions: Versions, progress: MigrationProgress, reply: bytes, *, has_failed: bool) -> Versions:

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from replog.apply.submission_format import FoundCluster
+from replog.apply.submission_format import FoundCluster, ListCommands
 from replog.errors import UnsupportedVersion
 from replog.state_machine import StateMachine, version_range
 
@@ -23,7 +23,8 @@ CLUSTER_VERSION_11: Final = 11
 """Adds the changed results of release 0.3. After a deploy, a leader also waits for each member that may have sent
 replies which the new code has not reproduced yet."""
 CLUSTER_VERSION_12: Final = 12
-"""Adds the changed results of release 0.4. A preparation covers all data of a service, and can be aborted."""
+"""Adds the changed results of release 0.4. A preparation covers all data of a service, and can be aborted. The log
+lists a service's commands, so that adding one needs no version."""
 NEWEST_CLUSTER_VERSION: Final = CLUSTER_VERSION_12
 """Add a version whenever a change could make the same slot produce a different state or reply."""
 
@@ -53,6 +54,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
         is_dry_run: Whether the old version stays in force at the end of the preparation.
         has_passed: Whether a dry run has ended without a problem. It then waits to be aborted or started again.
         is_aborting: Whether the steps now delete what the preparation has written.
+        codes: The fingerprints that the last ``RestartableStep`` named.
     """
 
     from_version: int
@@ -64,6 +66,7 @@ class MigrationProgress(msgspec.Struct, array_like=True, frozen=True):
     is_dry_run: bool = False
     has_passed: bool = False
     is_aborting: bool = False
+    codes: tuple[str, ...] = ()
 
     @property
     def is_stopped(self) -> bool:
@@ -81,6 +84,8 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     """The number of activations whose abort has finished."""
     reindexes: int = 0
     """How often ``replog upgrade reindex`` has begun."""
+    commands: frozenset[str] | None = None
+    """The commands of a service that may run, because every member has had them. With None, all commands may run."""
 
     @property
     def oldest_machine(self) -> int:
@@ -108,6 +113,12 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
         return self.migration is not None and self.oldest_machine == self.newest_machine
 
     @property
+    def has_restartable_steps(self) -> bool:
+        """Whether the steps belong to a preparation or a reindex, which one code must do from start to end."""
+        is_checking = self.is_reindexing or (self.is_preparing and not self.is_aborting)
+        return is_checking and self.cluster >= CLUSTER_VERSION_12
+
+    @property
     def activation_phase(self) -> str:
         """What the cluster does for a version that is not in force yet, as ``replog upgrade status`` shows it."""
         if self.migration is None or not self.is_preparing:
@@ -127,6 +138,7 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
         prepared: The cluster version that the next flush stores. Releases that lack it refuse to open the state.
         durable: The value of ``prepared`` in the last completed flush.
         durable_aborts: The value of ``Versions.aborts`` in the last completed flush.
+        commands: The sorted names of the class's commands, or None if it is not a service.
     """
 
     machine: str = ""
@@ -136,6 +148,19 @@ class LocalVersions(msgspec.Struct, array_like=True, frozen=True):
     prepared: int = BASE_CLUSTER_VERSION
     durable: int = BASE_CLUSTER_VERSION
     durable_aborts: int = 0
+    commands: tuple[str, ...] | None = None
+
+
+def commands_after(entry: ListCommands, listed: frozenset[str] | None, membership_version: int) -> frozenset[str]:
+    """Return the commands that may run after ``entry``. Unless the leader has heard all members, it adds none."""
+    is_from_all = entry.is_from_all and entry.membership_version == membership_version
+    return frozenset(entry.names) if listed is None or is_from_all else listed.intersection(entry.names)
+
+
+def waiting_commands(local: LocalVersions, versions: Versions) -> tuple[str, ...]:
+    """Return the commands of a node's code that the cluster still refuses."""
+    listed = versions.commands
+    return () if listed is None else tuple(name for name in local.commands or () if name not in listed)
 
 
 def read_versions(store: Records) -> Versions:
@@ -155,7 +180,7 @@ def unsupported_machine(local: LocalVersions, versions: Versions, slot: int) -> 
     stop = "The node stops before that slot and loses nothing."
     if (newest := versions.newest_machine) > local.machine_max:
         phase = "being activated" if versions.is_preparing else "in force"
-        after_abort = " If the activation is aborted, the node can go back to this code once it has passed the abort."
+        after_abort = " To go back to this code, first run `replog upgrade abort` while the members have the new code."
         return UnsupportedVersion(
             f"this node's code is too old: {has}, but version {newest} is {phase} at slot {slot:,}. {stop} "
             f"Start it with code that has version {newest}.{after_abort if versions.is_preparing else ''}"

@@ -18,7 +18,7 @@ from replog.paxos.replication.log_time import SLEW
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import RestoredFrom, format_span
 
-from .deploy_advice import absence_warning, code_advice, deploy_halt, index_advice, outvoted
+from .deploy_advice import absence_warning, code_advice, command_advice, deploy_halt, index_advice, outvoted
 from .member_report import UNNAMED as UNNAMED
 from .member_report import MemberReport as MemberReport
 from .quorum_analysis import Gap, QuorumAnalysis, analyze_quorum, connected_peers_of
@@ -472,7 +472,7 @@ def _next_steps(analysis: QuorumAnalysis, witnesses: Sequence[str]) -> list[str]
             "check that every node runs the same, deterministic state machine "
             f'(see "a replica diverged" in docs/operate/disaster-recovery.md): {_divergence_advice(analysis)}.'
         )
-    steps += code_advice(members) + index_advice(members)
+    steps += code_advice(members) + index_advice(members) + command_advice(members, witnesses)
     if len(silent) == len(members):
         steps.append(
             "check the endpoints (--endpoints, REPLOG_ENDPOINTS) and start the nodes; if they are running, their "

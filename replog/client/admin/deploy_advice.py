@@ -7,8 +7,9 @@ from typing import Final, NamedTuple
 
 from replog.wire.status import NodeVersions
 
-from .member_report import MemberReport
+from .member_report import UNNAMED, MemberReport
 
+_SHOWN_COMMANDS_MAX: Final = 5
 _HALT_PAGE: Final = 'see "The cluster halts after a deploy" in docs/operate/deploy-problems.md.'
 _OUTVOTED_PAGE: Final = 'see "A node computes other results" in docs/operate/deploy-problems.md.'
 
@@ -110,6 +111,22 @@ def index_advice(members: Sequence[MemberReport]) -> list[str]:
     """Return what to do about the indexes that members have found not to match their rows."""
     found = (member.versions.index_problem for member in members if member.versions is not None)
     return [f"{problem}." for problem in dict.fromkeys(found) if problem]
+
+
+def command_advice(members: Sequence[MemberReport], witnesses: Sequence[str]) -> list[str]:
+    """Return the members that keep the cluster from running a new command, and what to do about them."""
+    full = [member for member in members if member.belongs and member.node not in (UNNAMED, *witnesses)]
+    waiting = {member.node: set(member.versions.waiting_commands) for member in full if member.versions is not None}
+    new = sorted(set().union(*waiting.values()))
+    steps = []
+    if lacking := [node for node, names in waiting.items() if names != set(new)]:
+        steps.append(f"restart {', '.join(lacking)} with the new code")
+    if absent := [member.node for member in full if member.versions is None]:
+        steps.append(f"start or remove {', '.join(absent)}")
+    if not (new and steps):
+        return []
+    names = ", ".join(new[:_SHOWN_COMMANDS_MAX]) + ", ..." * (len(new) > _SHOWN_COMMANDS_MAX)
+    return [f"{', and '.join(steps)}: the cluster refuses a new command until every member has it ({names})."]
 
 
 def _outvoted_steps(members: Sequence[MemberReport]) -> Iterator[str]:

@@ -23,7 +23,7 @@ from replog.wire.upgrade_messages import ProceedRequest, UpgradeAction, UpgradeA
 from replog.wire.version_negotiation import RELEASE, WIRE_VERSION_3, WIRE_VERSION_4, WIRE_VERSION_5
 
 from .cluster_report import ClusterReport
-from .deploy_advice import code_advice, index_advice
+from .deploy_advice import code_advice, command_advice, index_advice
 from .status_poll import poll_cluster
 
 _POLL_INTERVAL_S: Final = 0.1
@@ -148,7 +148,8 @@ def upgrade_status_of(report: ClusterReport) -> UpgradeStatus | None:
         activation_phase=newest.activation_phase,
         client_versions=_last_calls([versions for _, versions in answered]),
     )
-    return attrs.evolve(status, next_steps=(*(code_advice(rows) or _next_steps(status, full)), *index_advice(rows)))
+    steps = [*(code_advice(rows) or _next_steps(status, full)), *index_advice(rows)]
+    return attrs.evolve(status, next_steps=(*steps, *command_advice(rows, report.membership.witnesses)))
 
 
 def _last_calls(nodes: Sequence[NodeVersions]) -> dict[int, float]:

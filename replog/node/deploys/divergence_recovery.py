@@ -59,9 +59,9 @@ class DivergenceRecovery:
         self._replica.discard_state(applier.applied_through)
         self._refutation = refutation
         if refutation.is_outdated:
-            self._log.info(
-                "state_outdated", slot=refutation.first_slot, machine_version=applier.versions.oldest_machine
-            )
+            versions, machine_max = applier.versions, applier.local_versions.machine_max
+            lacking = versions.newest_machine if versions.newest_machine > machine_max else versions.oldest_machine
+            self._log.info("state_outdated", slot=refutation.first_slot, machine_version=lacking)
             self._fetch_at_s = now_s + self._replica.options.heartbeat_interval_s  # a peer's next flush may be needed
             return
         self.times_refuted += 1

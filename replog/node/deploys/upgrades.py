@@ -13,7 +13,8 @@ Activating a machine version takes one phase, because code that lacks the versio
 the membership that was checked, and has no effect if another membership precedes it in the log.
 
 An abort is done only when every member has flushed its last step. A member that restarts replays its log from the last
-flush, and the old code would stop at the slots of the preparation.
+flush, and the old code would stop at the slots of the preparation. A member that reaches those slots anyway, such as
+one that joins, fetches a snapshot from after the abort.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from replog.apply.deploys.versions import (
     Versions,
     describe_range,
     unsupported_machine,
+    waiting_commands,
 )
 from replog.apply.submission_format import (
     AbortActivation,
@@ -44,7 +46,7 @@ from replog.apply.submission_format import (
     MigrateStep,
     PrepareCluster,
     Reindex,
-    VersionEntry,
+    RestartableStep,
 )
 from replog.errors import UnsupportedVersion
 from replog.node.clients.position import NodePosition
@@ -55,10 +57,12 @@ from replog.paxos.replica import Replica
 from replog.wire.upgrade_messages import UpgradeAction, UpgradeAnswer, UpgradeRequest, UpgradeState
 from replog.wire.version_negotiation import CLIENT_PROFILE, TEXT_CHARACTERS_MAX, Profile
 
+from .command_list import CommandList, hash_of_commands
+
 REPEAT_S: Final = 1.0
 """How long a leader waits for a proposed entry to take effect before it proposes the entry again."""
 OUTDATED_WAIT_S: Final = 5.0
-"""How long a node whose code is too new for its state waits for a member that can send it a newer state."""
+"""How long a node whose code does not fit its state waits for a member that can send it a newer state."""
 _PYTHON: Final = platform.python_version()
 _NOT_APPLIED: Final = "the log entry is not applied yet"
 _AUDITED_NAMES: Final = {
@@ -68,7 +72,9 @@ _AUDITED_NAMES: Final = {
     UpgradeAction.REINDEX: "reindex",
 }
 
-_Plan = tuple[UpgradeState, str, VersionEntry | None]
+_ClusterEntry = FoundCluster | PrepareCluster | ActivateCluster
+_Entry = _ClusterEntry | ActivateMachine | BeginActivation | AbortActivation | Reindex | MigrateStep
+_Plan = tuple[UpgradeState, str, _Entry | None]
 """How far a request has come, the reason to report, and the entry to propose."""
 
 
@@ -87,6 +93,7 @@ def own_profile(applier: ApplierPort) -> Profile:
         machine_max=local.machine_max,
         oldest_machine=applier.versions.oldest_machine,
         durable_aborts=local.durable_aborts,
+        commands_hash=hash_of_commands(local.commands),
     )
 
 
@@ -103,7 +110,7 @@ def _is_empty(applier: ApplierPort) -> bool:
 
 
 def _is_outdated(applier: ApplierPort) -> bool:
-    """Return whether the applier has stopped because its state needs a machine version that the code has dropped."""
+    """Return whether the applier has stopped because its state needs a machine version that the code lacks."""
     return applier.refutation is not None and applier.refutation.is_outdated
 
 
@@ -111,8 +118,16 @@ def _machine_versions(versions: Versions) -> tuple[int, ...]:
     return versions.oldest_machine, versions.machine, versions.newest_machine, versions.aborts
 
 
-def _too_new(applier: ApplierPort) -> UnsupportedVersion:
-    return unsupported_machine(applier.local_versions, applier.versions, applier.applied_through + 1)
+def _unsupported(applier: ApplierPort) -> UnsupportedVersion:
+    assert applier.refutation is not None
+    return unsupported_machine(applier.local_versions, applier.versions, applier.refutation.first_slot)
+
+
+def _next_step(applier: ApplierPort, progress: MigrationProgress) -> MigrateStep:
+    versions, state = applier.versions, applier.code_state
+    if not versions.has_restartable_steps:
+        return MigrateStep(versions.newest_machine, progress.steps)
+    return RestartableStep(versions.newest_machine, progress.steps, applier.code, state.in_force if state else "")
 
 
 class Upgrades:
@@ -142,6 +157,7 @@ class Upgrades:
         """This node's profile. The object is replaced when the profile changes, and the peers must then be told."""
         self.profiles: dict[NodeId, Profile] = {}
         """The profiles of the connected peers."""
+        self.command_list = CommandList(replica, position, self.profiles)
         self._founding_version = min(self.profile.founding_version, self.profile.cluster_max)
         """A new cluster's first version: the newest that this node and every voter that it has met allow.
 
@@ -150,7 +166,7 @@ class Upgrades:
         self._versions, self._local = applier.versions, applier.local_versions
         self._is_busy = True
         """Whether ``step`` has work even if no version has changed."""
-        self._proposed: VersionEntry | None = None
+        self._proposed: _Entry | None = None
         self._repeat_at_s = 0.0
         """When the last proposed entry counts as lost, so that it may be proposed again."""
         self._unaudited: dict[str, Any] | None = None
@@ -158,7 +174,7 @@ class Upgrades:
         self._give_up_at_s = math.inf
         """When a node with an outdated state stops waiting for a snapshot."""
         if _is_outdated(applier) and len(replica.membership.members) == 1:
-            raise _too_new(applier)
+            raise _unsupported(applier)
 
     def on_peer_profile(self, peer: NodeId, profile: Profile) -> None:
         self.profiles[peer] = profile
@@ -173,7 +189,7 @@ class Upgrades:
         """Follow the applier's versions, and propose the next entry that is due. Return whether one was proposed.
 
         Raises:
-            UnsupportedVersion: The code is too new for this node's state, and no member has a newer state.
+            UnsupportedVersion: The code does not fit this node's state, and no member has a newer state that it fits.
         """
         applier = self._position.applier
         is_unchanged = applier.versions is self._versions and applier.local_versions is self._local
@@ -188,15 +204,19 @@ class Upgrades:
         if self.is_founding():
             return self._propose(FoundCluster(self._founding_version, applier.local_versions.machine_max), now_s)
         if progress is not None and not (progress.is_stopped or self._is_paused()):
-            return self._propose(MigrateStep(applier.versions.newest_machine, progress.steps), now_s)
+            return self._propose(_next_step(applier, progress), now_s)
         return False
 
     def is_newer_state_known(self) -> bool:
-        """Return whether a connected member's state needs no machine version that this node's code has dropped."""
-        return any(profile.oldest_machine >= self.profile.machine_min for profile in self.profiles.values())
+        """Return whether a connected member's state is past the machine versions that this node's code lacks."""
+        own, versions = self.profile, self._position.applier.versions
+        if versions.newest_machine > own.machine_max:
+            aborted = (profile for profile in self.profiles.values() if profile.durable_aborts > versions.aborts)
+            return any(own.machine_min <= profile.oldest_machine <= own.machine_max for profile in aborted)
+        return any(profile.oldest_machine >= own.machine_min for profile in self.profiles.values())
 
     def _await_snapshot(self, applier: ApplierPort, now_s: float) -> None:
-        """Wait for a peer's snapshot, because this node's state machine code is too new for its own state.
+        """Wait for a peer's snapshot, because this node's state machine code does not fit its own state.
 
         Raises ``UnsupportedVersion`` if no member has a state that this code can run, once all members have connected
         or the wait has timed out.
@@ -206,7 +226,7 @@ class Upgrades:
             return
         self._give_up_at_s = min(self._give_up_at_s, now_s + OUTDATED_WAIT_S)
         if now_s >= self._give_up_at_s or all(self._profiles_of(self._replica.membership.members).values()):
-            raise _too_new(applier)
+            raise _unsupported(applier)
 
     def _follow(self, applier: ApplierPort) -> None:
         """React to a change of the applier's versions: log it, schedule a flush and update the advertised versions."""
@@ -214,7 +234,8 @@ class Upgrades:
         is_switched = _machine_versions(before) != _machine_versions(versions)
         if is_switched or local.prepared > self._local.prepared:
             self._flush_soon()
-        if versions != before:
+        self.command_list.follow()
+        if versions != msgspec.structs.replace(before, commands=versions.commands):
             self._proposed = None
             self._log_change(before, versions)
             self._audit_done(versions)
@@ -322,6 +343,11 @@ class Upgrades:
                 return UpgradeState.REFUSED, reason, None
         if reason := _unreached(profiles):
             return UpgradeState.UNREACHED, reason, None
+        if waiting_commands(self._position.applier.local_versions, versions):  # the version may rely on them
+            if names := ", ".join(self.command_list.differing_members()):
+                reason = f"the commands of {names} differ from the leader's; deploy the same code everywhere first"
+                return UpgradeState.REFUSED, reason, None
+            return UpgradeState.WAITING, "the log does not list the new commands yet", None
         if reason := self._position.applier.activation_problem(target):
             return UpgradeState.REFUSED, reason, None
         if versions.cluster < CLUSTER_VERSION_12:
@@ -412,7 +438,7 @@ class Upgrades:
         established_at = self._replica.established_at
         return established_at is not None and self._position.applier.applied_through >= established_at
 
-    def _propose(self, entry: VersionEntry, now_s: float) -> bool:
+    def _propose(self, entry: _Entry, now_s: float) -> bool:
         """Propose ``entry``, unless it was proposed a moment ago. Return whether it was proposed."""
         if not self._is_current() or (entry == self._proposed and now_s < self._repeat_at_s):
             return False

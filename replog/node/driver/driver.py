@@ -246,7 +246,12 @@ class Driver:
         )
         self._parts_at_start: tuple[DriverPart, ...] = (self.apply_queue, self.peer_sender.thrifty, self.jobs.space)
         """The parts that run before a turn's events, in order."""
-        self._parts_before_effects: tuple[DriverPart, ...] = (self.watchers.retention, self.verifier)
+        self._command_list = self.upgrades.command_list
+        self._parts_before_effects: tuple[DriverPart, ...] = (
+            self.watchers.retention,
+            self.verifier,
+            self._command_list,
+        )
         """The parts that run after the events. The same turn carries out what they give to the Paxos core."""
         self._parts_at_end: tuple[DriverPart, ...] = (
             self.upgrades,
@@ -338,6 +343,8 @@ class Driver:
             self._handlers[type(event)](event)
             if left and self._is_over():
                 break
+        if self.now_s >= self._command_list.due_s:
+            self._command_list.step(self.now_s)  # its entry must precede the calls of a new command
         self.dispatcher.serve(self._is_over, self.now_s)
         for part in self._parts_before_effects:
             if self.now_s >= part.due_s:

@@ -7,7 +7,6 @@ no row uses it.
 from __future__ import annotations
 
 from collections.abc import Container, Iterator
-from itertools import islice
 from typing import Any, NamedTuple
 
 from replog.service.class_members import Layout
@@ -16,7 +15,7 @@ from replog.service.values import keys
 
 from .description import INDEX, ROW_VERSION, can_be_addition, tables_of
 from .facts import REMOVED, Facts, differences, outermost
-from .index_check import SAMPLED_ROWS, all_entries_match, entry_for, first_rows_match, stored_indexes
+from .index_check import all_entries_match, first_rows_match, stored_indexes
 
 
 class TableProblem(NamedTuple):
@@ -83,8 +82,6 @@ def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is
             joined with the newer code has no record of the older one, so it cannot know what was added.
     """
     found = list(_changed_tables(frame, stored, layout, is_start))
-    if is_start and not found:
-        found += _unconvertible_tables(frame)
     return (
         found
         if frame.state is None
@@ -112,20 +109,6 @@ def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_s
                 advised = frame.layout.tables[name]._advised_name
                 cause = f"without its migrate line, {advised} must be declared with row_version={before[path].text}"
             yield TableProblem(name, path, problem, cause)
-
-
-def _unconvertible_tables(frame: Frame) -> Iterator[TableProblem]:
-    """Yield each indexed table whose first rows this code could not read, because it would pass them through ``up``.
-
-    During a preparation the old code cannot start, so the node must accept this code until the rows are repaired.
-    """
-    for name, table in frame.layout.tables.items():
-        if name in frame.layout.unindexed or not table._awaits_activation(frame.version):
-            continue
-        rows = () if frame.state.versions.migration else islice(frame.state.scan(table._prefix), SAMPLED_ROWS)
-        if any(entry_for(frame, frame.layout.by_table[name][0], b"", data) is None for _, data in rows):
-            cause = f"up= in {table._advised_name}.migrate(...) raises for a stored row; correct it, or use previous="
-            yield TableProblem(name, "", "has a row that this code cannot read", cause)
 
 
 def _rows_fit(frame: Frame, table: Any) -> bool:

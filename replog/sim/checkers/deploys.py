@@ -12,6 +12,7 @@ other case is a violation too.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from replog.apply.deploys.verified_results import Basis, CodeState
@@ -47,6 +48,8 @@ class DeployChecker:
         self._doubt_through = BEFORE_LOG
         """Up to this slot, a record was lost or an operator went on without one."""
         self._hold_lost_through = BEFORE_LOG
+        self._commands_had: defaultdict[NodeId, set[str]] = defaultdict(set)
+        self._common_results: dict[tuple[Slot, bytes], tuple[bytes, NodeId]] = {}
         self._newest = CodeState()
         self._in_force = (BEFORE_LOG, "")
 
@@ -61,6 +64,24 @@ class DeployChecker:
                 f"{node_name(node)} and {node_name(other)} ran slot {slot} with the same code and state, "
                 "but got different state digests",
             )
+
+    def on_started(self, node: NodeId, commands: Iterable[str]) -> None:
+        """Record the commands of the code that a node has loaded."""
+        self._commands_had[node].update(commands)
+
+    def on_commands_added(self, slot: Slot, added: frozenset[str], members: Iterable[NodeId]) -> None:
+        """Check that each member has run code with the commands that ``slot`` allows."""
+        for member in members:
+            if lacking := added - self._commands_had[member]:
+                text = f"slot {slot} allows the command {min(lacking)}, which {node_name(member)} has never had"
+                raise violation("added command", text)
+
+    def on_computed_without_new_commands(self, node: NodeId, slot: Slot, before: bytes, digest: bytes) -> None:
+        """Check that code with and without an added command gives the same result while the log refuses the command."""
+        known, other = self._common_results.setdefault((slot, before), (digest, node))
+        if known != digest:
+            names = f"{node_name(node)} and {node_name(other)}"
+            raise violation("added command", f"{names} differ in slot {slot}, although no new command is allowed")
 
     def is_first_run(self, slot: Slot, behaviour: Behaviour) -> bool:
         """Return whether this code is not known to have computed ``slot`` on any node."""

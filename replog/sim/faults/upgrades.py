@@ -7,6 +7,7 @@ the leader must check that. ``host.version_selection`` makes the nodes restart w
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import NamedTuple
 
 from replog.apply.deploys.versions import BASE_CLUSTER_VERSION, Versions
 from replog.paxos.ballot import NodeId
@@ -22,12 +23,24 @@ _ROLLING_RESTART_RATE = 0.8
 """The probability that a request is accompanied by the restart of a node that runs outdated code."""
 _SERVICE_SLOTS_MIN = 4
 """A service is upgraded only after this many slots, so that its first version has stored rows to migrate."""
-_ABORT_RATE = 0.3
-"""The probability that a request during a preparation aborts it."""
-_DRY_RUN_RATE = 0.3
 _REINDEX_RATE = 0.05
-_ABORTS_MAX = 2
-"""After this many aborts the operator only activates, so that the migration also gets its turn."""
+
+
+class _Habit(NamedTuple):
+    """How an operator treats a service's activation.
+
+    Attributes:
+        abort_rate: The probability that a request during a preparation aborts it. A passed dry run is always aborted.
+        aborts_max: After this many aborts the operator only activates, so that the migration also gets its turn.
+    """
+
+    abort_rate: float
+    dry_run_rate: float
+    aborts_max: int
+
+
+_HABITS = (_Habit(0.3, 0.3, 2), _Habit(0.0, 1.0, 1), _Habit(1.0, 0.0, 1))
+"""Each seed draws one. With mixed requests alone, few runs would last until a dry run passes or an abort ends."""
 
 
 class UpgradeOperator:
@@ -43,6 +56,7 @@ class UpgradeOperator:
         self._failures = 0
         machine = next(iter(targets.hosts.values())).workload.machine()
         self._tries = targets.scheduler.stream("dry runs") if isinstance(machine, Service) else None
+        self._habit = targets.scheduler.stream("upgrade habit").choice(_HABITS)
         self._slots_min = _SERVICE_SLOTS_MIN if isinstance(machine, Service) else 0
 
     def start(self) -> None:
@@ -75,11 +89,12 @@ class UpgradeOperator:
         """Choose what to ask for. Only a service has dry runs, aborts and indexes."""
         if self._tries is not None and not versions.reindexes and self._tries.random() < _REINDEX_RATE:
             return UpgradeAction.REINDEX
-        if self._tries is None or versions.aborts >= _ABORTS_MAX:
+        if self._tries is None or versions.aborts >= self._habit.aborts_max:
             return UpgradeAction.ACTIVATE
-        if versions.is_preparing and self._tries.random() < _ABORT_RATE:
+        has_passed = versions.activation_phase == "passed"
+        if has_passed or (versions.is_preparing and self._tries.random() < self._habit.abort_rate):
             return UpgradeAction.ABORT
-        is_dry_run = machine_version and self._tries.random() < _DRY_RUN_RATE
+        is_dry_run = machine_version and self._tries.random() < self._habit.dry_run_rate
         return UpgradeAction.DRY_RUN if is_dry_run else UpgradeAction.ACTIVATE
 
     def watch(self, healed: Collection[NodeId]) -> None:

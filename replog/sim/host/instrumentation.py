@@ -39,7 +39,9 @@ FLUSHES_LATE_MAX = 10
 """The most flush intervals for which applied state may stay unflushed while the disk is healthy."""
 _PREPARATION_START, _ACTIVATION_START = first_bytes_of(PrepareCluster), first_bytes_of(ActivateCluster)
 _NOTICES = {kind.value: kind for kind in NoticeKind}
-_VERSION_EVENTS = frozenset({"versions_activated", "migration_paused", "migration_finished", "state_outdated"})
+_VERSION_EVENTS = frozenset(
+    {"versions_activated", "activation_aborted", "migration_paused", "migration_finished", "state_outdated"}
+)
 _COUNTED = {
     NoticeKind.DAMAGE_REPAIRED: "damage_repaired",
     NoticeKind.STATE_TRANSFER_BEGAN: "state_transfer",
@@ -133,6 +135,7 @@ class WatchedApplier(Applier):
             code=code.fingerprint,
             record=host.record,
         )
+        host.checker.deploys.on_started(host.node, self.local_versions.commands or ())
         self._time_slice.step_max = options.step_max
         self._unverified: deque[tuple[Slot, bytes]] = deque()
         self._query_clock_s = 0.0
@@ -151,7 +154,7 @@ class WatchedApplier(Applier):
         super().begin(slot, value)
         self._check_release(slot, value)
         self._before = self.digest, self.code_state
-        self._cluster_version_before = self.versions.cluster
+        self._versions_before = self.versions
         behaviour = self._code.by_slot.get(slot)
         self._flaky_machine.machine = self._machine_of_code if behaviour is None else behaviour()
         if self._detector.is_enabled:  # watching is slow, so only the first replica that runs a slot does it
@@ -190,8 +193,9 @@ class WatchedApplier(Applier):
         if self._code.fingerprint:
             behaviour = self._code.by_slot.get(slot, self._code.behaviour)
             checker.deploys.on_computed(node, slot, digest_before, self.digest, behaviour)
+        self._report_commands(digest_before)
         if state_before is not None and state is not None and state.certified_slot > state_before.certified_slot:
-            checker.deploys.on_certificate(slot, state_before, state, self._cluster_version_before)
+            checker.deploys.on_certificate(slot, state_before, state, self._versions_before.cluster)
         if state is not None and state is not state_before:
             checker.deploys.on_code_state(slot, state)
         self._unverified.append((slot, self.digest))
@@ -199,6 +203,19 @@ class WatchedApplier(Applier):
             verified, digest = self._unverified.popleft()
             if not checker.deploys.is_overruled(verified, slot):
                 checker.on_applied(node, verified, digest)
+
+    def _report_commands(self, digest_before: bytes) -> None:
+        """Report what the finished slot shows about a command that a deploy adds."""
+        before, after, common = self._versions_before.commands, self.versions.commands, self._code.common_commands
+        if before is None or after is None or common is None:
+            return
+        checker, slot = self._host.checker, self.applied_through
+        if before | after <= common:
+            checker.deploys.on_computed_without_new_commands(self._host.node, slot, digest_before, self.digest)
+        elif added := after - before:
+            self._host.count["command_added"] += 1
+            members = (self.membership or checker.members.released[0]).states
+            checker.deploys.on_commands_added(slot, added, members)
 
     def run(self, is_over: Callable[[], bool]) -> list[Outcome] | None:
         host = self._host
@@ -217,7 +234,8 @@ class WatchedApplier(Applier):
         host.commands_failed += self.commands_failed - failed_before
         host.count["timer_fired"] += self.timers_fired - fired_before
         host.spent_s += host.options.apply_s
-        if outcomes is not None and not self.is_stateless:
+        is_abandoned = self.versions.newest_machine > self.local_versions.machine_max  # the node awaits a snapshot
+        if outcomes is not None and not self.is_stateless and not is_abandoned:
             self._report_slot()
         return outcomes
 

@@ -14,6 +14,7 @@ from replog.apply.outcomes import SessionOpened
 from replog.apply.submission_format import Commands, OpenSession, session_key
 from replog.errors import StorageFull
 from replog.node.assembly import Origin, assemble_driver
+from replog.node.driver.startup_reconciliation import reconcile
 from replog.node.interface.address_book import Route
 from replog.node.interface.authorization import ALL_ROLES, Role
 from replog.node.interface.events import (
@@ -21,6 +22,7 @@ from replog.node.interface.events import (
     ClientOpened,
     FloorInstalled,
     LogTrimmed,
+    PeerClosed,
     PeerMessages,
     PeerOpened,
     SlotsRead,
@@ -81,10 +83,19 @@ class FakeClientLink:
 class DrivenNode:
     """One driver and all of its ports. Disk operations complete immediately unless jobs are in ``held_jobs``."""
 
-    def __init__(self, cluster: Drivers, number: NodeId, machine: StateMachine, node: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        cluster: Drivers,
+        number: NodeId,
+        machine: StateMachine,
+        node: Mapping[str, Any],
+        stopped: DrivenNode | None = None,
+    ) -> None:
         self.number = number
-        self.store = MemoryStateStore()
-        self.log = SimLogStore(bytes(16), number, number.to_bytes(16, "big"), cluster.membership)
+        self.store: MemoryStateStore = stopped.store if stopped else MemoryStateStore()
+        self.log: SimLogStore = (
+            stopped.log if stopped else SimLogStore(bytes(16), number, number.to_bytes(16, "big"), cluster.membership)
+        )
         self.link = FakeClientLink(1)
         self._others: dict[int, FakeClientLink] = {}
         self.sent: list[tuple[NodeId, Message]] = []
@@ -93,6 +104,7 @@ class DrivenNode:
         self.is_state_full = False
         self.is_partitioned = False
         """Whether the node is partitioned from all its peers."""
+        self.is_stopped = False
         self.drops: Callable[[Message], bool] = lambda _message: False
         """Whether a message that this node sends is lost."""
         self.is_compacting = False
@@ -101,12 +113,13 @@ class DrivenNode:
         self.is_log_short = False
         self.shrunk_through: Slot | None = None
         self._cluster = cluster
+        positions = self.store.durable_through, self.store.installed_through
         origin = Origin(
             node=number,
             seeds={member: f"n{member}:1" for member in cluster.membership.members},
             paxos=PaxosOptions(are_invariants_checked=True),
             options=NodeOptions(**{"flush_interval_s": 1000.0, "scrub_interval_s": 1000.0, **node}),
-            recovered=self.log.recover(),
+            recovered=reconcile(self.log, *positions, None) if stopped else self.log.recover(),
             seed=number,
             now_s=cluster.clock.now_s,
             time_ms=int(cluster.clock.now_s * 1000),
@@ -179,7 +192,7 @@ class DrivenNode:
         self.sent += [(peer, message) for message in messages]
         other = self._cluster[peer]
         arriving = [message for message in messages if not self.drops(message)]
-        if arriving and not (self.is_partitioned or other.is_partitioned):
+        if arriving and not (self.is_partitioned or other.is_partitioned or other.is_stopped):
             other.driver.put(PeerMessages(self.number, arriving))
 
     def bytes_received(self, peer: NodeId) -> int:
@@ -240,7 +253,7 @@ class Drivers:
         codes: Mapping[int, str] = {},
         **node: Any,
     ) -> None:
-        self.codes = codes
+        self.codes, self._options = codes, node
         self.founding_version = founding_version
         self.clock = Clock()
         self.membership = Membership(1, tuple(NodeId(number) for number in range(1, count + 1)))
@@ -258,7 +271,25 @@ class Drivers:
 
     @property
     def nodes(self) -> list[DrivenNode]:
-        return list(self._nodes.values())
+        """The nodes that are running."""
+        return [node for node in self._nodes.values() if not node.is_stopped]
+
+    def stop(self, number: int) -> None:
+        """Kill a node. Its state goes back to the last flush."""
+        self[number].is_stopped = True
+        self[number].store.crash()
+        for other in self.nodes:
+            other.driver.put(PeerClosed(NodeId(number)))
+
+    def start(self, number: int, machine: StateMachine, code: str) -> DrivenNode:
+        """Start a stopped node with other code, and connect it to the running nodes."""
+        self.codes, others = {**self.codes, number: code}, self.nodes
+        node = self._nodes[NodeId(number)] = DrivenNode(self, NodeId(number), machine, self._options, self[number])
+        node.driver.put(ClientOpened(node.link.number))
+        for other in others:
+            node.driver.put(PeerOpened(other.number, profile=other.driver.upgrades.profile))
+            other.driver.put(PeerOpened(node.number, profile=node.driver.upgrades.profile))
+        return node
 
     def settle(self) -> None:
         """Run turns until no node has work at the current time."""

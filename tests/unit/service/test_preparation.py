@@ -351,3 +351,12 @@ def test_a_row_of_a_version_that_the_code_lacks_is_an_error_from_cluster_version
     for is_scan in (False, True):
         with pytest.raises(replog.CommandFailed, match=f"row type of version {row_version}"):
             sandbox.call(Cleaned.read, is_scan)
+
+
+def test_a_row_that_up_cannot_convert_stops_the_activation_and_not_the_start():
+    class Numbers(replog.Service, version=2):
+        rows = replog.Table[int, int]()
+        rows.migrate(to=2, old=str, up=int, down=str)
+        by_value = rows.index(abs, since=2)
+
+    assert "rows[1]" in run(deployed(Numbers, 1, "x"))

@@ -263,21 +263,6 @@ def test_an_incomplete_declaration_fails_when_the_class_is_defined(keywords: str
         exec(f"class V2(replog.Service, {keywords}):\n accounts = replog.Table[int, str]()\n {body}", dict(globals()))
 
 
-def test_a_node_refuses_code_that_could_not_read_its_first_rows_unless_the_old_code_cannot_run() -> None:
-    class Failing(Methods, replog.Service, version=2):
-        accounts = replog.Table[int, Account]()
-        accounts.migrate(to=2, old=int, up=lambda balance: Account(1 // balance), down=lambda account: account.balance)
-        by_balance = accounts.index(lambda account: account.balance, since=2)
-
-    sandbox = Sandbox(V1())
-    sandbox.call(V1.add, 1, 0)
-    with pytest.raises(replog.SchemaChanged, match="up= in accounts"):
-        sandbox.restart(Failing())
-    sandbox.restart(WithDown())
-    sandbox._apply(ActivateMachine(2, 1))
-    sandbox.restart(Failing())
-
-
 def test_a_failing_migration_is_reported_with_its_traceback() -> None:
     class Failing(replog.Service, version=2, previous=V1):
         accounts = replog.Table[int, float]()

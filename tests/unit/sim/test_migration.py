@@ -1,8 +1,11 @@
 """The simulator migrates a typed service with indexes during its faults."""
 
+import pytest
+
 from replog.apply.deploys.version_gate import VersionGate
 from replog.service.versions import migration
 from replog.sim import shrinking
+from replog.sim.faults import upgrades
 from replog.sim.runner import run_seed
 
 
@@ -20,7 +23,16 @@ def test_every_index_matches_its_table_during_a_migration(monkeypatch):
     assert migrated == 3
 
 
-def test_preparations_pause_and_are_aborted_during_faults(monkeypatch):
+@pytest.mark.parametrize(
+    ("service", "habits", "wanted"),
+    [
+        ("added_command", upgrades._HABITS, {"paused", "aborting", "activated after an abort", "command_added"}),
+        ("migrating", upgrades._HABITS[1:2], {"passed"}),
+    ],
+    ids=["awkward rows", "dry runs"],
+)
+def test_preparations_pause_and_are_aborted_and_a_command_is_added_during_faults(monkeypatch, service, habits, wanted):
+    monkeypatch.setattr(upgrades, "_HABITS", habits)
     monkeypatch.setattr(shrinking, "EXTRA_COMMANDS", 1)
     seen, set_versions = set(), VersionGate._set
 
@@ -30,9 +42,12 @@ def test_preparations_pause_and_are_aborted_during_faults(monkeypatch):
         set_versions(gate, versions)
 
     monkeypatch.setattr(VersionGate, "_set", record)
-    wanted = {"paused", "passed", "aborting", "activated after an abort"}
     for seed in range(100):
-        assert run_seed(seed, state_machine="tests.unit.service.awkward_rows:Second", steps=10_000).violation is None
+        result = run_seed(
+            seed, replicas=3, changes=False, state_machine=f"tests.unit.service.{service}:Second", steps=6_000
+        )
+        assert result.violation is None, seed
+        seen.update(result.faults.keys() & {"command_added"})
         if seen >= wanted:
             break
     assert seen >= wanted

@@ -2,14 +2,20 @@
 
 import sys
 from collections import defaultdict
+from itertools import chain
+from random import Random
 
 from .deployment import Deployment, Violation, small_steps
+from .pairs import Pair
 
 
 def main(seeds: str = "0:500") -> int:
     outcomes: dict[str, list[int]] = defaultdict(list)
+    by_pair: dict[Pair, list[int]] = defaultdict(list)
+    for seed in range(*map(int, seeds.split(":"))):
+        by_pair[Pair.draw(Random(seed))].append(seed)
     with small_steps():
-        for seed in range(*map(int, seeds.split(":"))):
+        for seed in chain.from_iterable(by_pair.values()):
             try:
                 outcomes[Deployment(seed).run()].append(seed)
             except Exception as violation:
@@ -18,7 +24,7 @@ def main(seeds: str = "0:500") -> int:
                     print(f"seed {seed}, {Deployment(seed).pair}: {violation!s:.600}")
                 outcomes[kind].append(seed)
     for outcome, found in sorted(outcomes.items()):
-        print(f"{len(found):6,}  {outcome}; first seed {found[0]}")
+        print(f"{len(found):6,}  {outcome}; first seed {min(found)}")
     return any(outcome.startswith("VIOLATION") for outcome in outcomes)
 
 

@@ -21,7 +21,7 @@ from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.service import migration  # this path also exists in release 0.3, so the same seeds can run against it
 from replog.testing import Sandbox
 
-from .pairs import TIMER_CHANGES, Classes, Fields, Pair, fields_of, row_of
+from .pairs import TIMER_CHANGES, Fields, Pair, classes_of, fields_of, row_of
 
 ROWS = 24
 """More than a starting node samples."""
@@ -69,7 +69,7 @@ class Deployment:
     def __init__(self, seed: int) -> None:
         self._random = random = Random(seed)
         self.pair = Pair.draw(random)
-        self._classes, self._model = Classes(self.pair), Model(self.pair)
+        self._classes, self._model = classes_of(self.pair), Model(self.pair)
         self._sandbox = Sandbox(self._classes.old())
         self._awkward_rate = random.choice((0.0, 0.1, 0.4))
         self._is_deployed = self._is_active = False
@@ -84,8 +84,7 @@ class Deployment:
             self._sandbox.restart(classes.new(has_spare_table=pair.style != "undeclared")())
         except replog.SchemaChanged as error:
             is_undeclared = pair.style != "previous" and not pair.changes.isdisjoint({"index_function", "timer"})
-            is_unreadable = pair.style == "down" and self._model.bad_keys()
-            require(is_undeclared or is_unreadable, "a declared change was refused", error)
+            require(is_undeclared, "a declared change was refused", error)
             return self._roll_back("refused at the deploy")
         self._is_deployed = True
         if pair.style != "previous" and "index_function" in pair.changes:

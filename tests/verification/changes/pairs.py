@@ -6,6 +6,7 @@ generated migration use them.
 
 import dataclasses
 import enum
+import functools
 from collections.abc import Callable
 from datetime import timedelta
 from random import Random
@@ -111,6 +112,7 @@ class Classes:
     def __init__(self, pair: Pair) -> None:
         self._pair = pair
         self.old_row, self.new_row = _row_class(frozenset()), _row_class(pair.changes)
+        self._service = functools.cache(self._create_service)
         self.old = self._service("old")
 
     def new(self, *, has_spare_table: bool = False) -> Any:
@@ -121,7 +123,7 @@ class Classes:
         """Return the new class without its migrations, as it is deployed when they have ended."""
         return self._service("cleaned up")
 
-    def _service(self, stage: str, has_spare_table: bool = False) -> Any:
+    def _create_service(self, stage: str, has_spare_table: bool = False) -> Any:
         pair, is_new, old_row = self._pair, stage != "old", self.old_row
         changes = pair.changes if is_new else frozenset()
         row_class, timer = self.new_row if is_new else old_row, TIMER_CHANGES[pair.timer]
@@ -184,3 +186,7 @@ class Classes:
                 return [key for key, _ in getattr(self, name).scan()]
 
         return Generated
+
+
+classes_of = functools.lru_cache(maxsize=1)(Classes)
+"""Building the classes takes longer than a deployment, so seeds with the same pair run one after another."""

@@ -74,8 +74,8 @@ MUTANTS = (
     _mutant(
         "code may drop a machine version while its rows are still being migrated",
         GATE,
-        "self.versions.oldest_machine <",
-        "self.versions.machine <",
+        "versions.oldest_machine < local",
+        "versions.machine < local",
         APPLIER_TESTS,
     ),
     _mutant(

@@ -9,6 +9,7 @@ import textwrap
 from collections.abc import Mapping
 from typing import Any
 
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
 from replog.service.calls.parameter_defaults import as_written
 from replog.service.schema.description import INTERNAL, UNTIL, form_for, key_for, serves
 from replog.service.schema.facts import REMOVED, Facts, differences, type_at
@@ -17,6 +18,7 @@ from replog.service.schema.rejection_finder import rejection_classes
 from .code_writer import TODO, is_same, pair_by_type
 from .comparison import Comparison, Verdict, is_library, summary
 from .table_changes import previous_differs
+from .unfinished_code import timer_setters
 
 
 def report_methods(comparison: Comparison, broken: Mapping[str, str]) -> None:
@@ -84,15 +86,33 @@ def _decorator(comparison: Comparison, name: str, keywords: str) -> None:
 def _report_added(comparison: Comparison, name: str, *, is_gated: bool) -> None:
     method = comparison.layout.methods[name]
     subject = f"{'command' if method.is_command else 'query'} {name}"
-    classes = {fact.code.partition(" = ")[0] for fact in (comparison.new.methods or {})[name].values()}
-    needs_version = method.is_command or any(one.annotation in classes for one in comparison.introduced)
-    if not needs_version or is_gated or is_library(method.function) or "previous" in comparison.keywords:
+    if is_gated or is_library(method.function) or "previous" in comparison.keywords:
         comparison.report("safe", subject, "is new")
-        return
-    advice = "A call during the deploy would run on some nodes and fail on others. since= refuses it until all have it."
-    comparison.report("missing", subject, "is new", advice)
-    comparison.require_version()
-    _decorator(comparison, name, f"since={comparison.target}")
+    elif advice := _why_version_is_needed(comparison, name):
+        comparison.report("missing", subject, "is new", advice)
+        comparison.require_version()
+        _decorator(comparison, name, f"since={comparison.target}")
+    else:
+        advice = "The cluster refuses it until every member has it." if method.is_command else ""
+        comparison.report("safe", subject, "is new", advice)
+
+
+def _why_version_is_needed(comparison: Comparison, name: str) -> str:
+    """Return why a new method needs ``since=``, or "" if it does not."""
+    method, state = comparison.layout.methods[name], comparison.state
+    classes = {fact.code.partition(" = ")[0] for fact in (comparison.new.methods or {})[name].values()}
+    if any(one.annotation in classes for one in comparison.introduced):
+        return "It uses a type of the new version. since= refuses it until that version is active."
+    if not method.is_command:
+        return ""
+    if setters := timer_setters(comparison, method, comparison.old.methods or {}):
+        return f"Its timers change what {' and '.join(setters)} did so far, and a change of behaviour needs a version."
+    if state is not None and state.versions.cluster < CLUSTER_VERSION_12:
+        return (
+            "A call during the deploy would run on some nodes and fail on others. since= refuses it until all have it. "
+            "After `replog upgrade finalize`, the cluster does that without a declaration."
+        )
+    return ""
 
 
 def _report_older_form(comparison: Comparison, key: str, broken: Mapping[str, str]) -> None:

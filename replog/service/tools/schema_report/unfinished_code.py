@@ -10,7 +10,7 @@ import builtins
 import dis
 import inspect
 import sys
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from types import CodeType, FunctionType
 from typing import Any, Final
 
@@ -58,14 +58,19 @@ def report_early_timers(comparison: Comparison) -> None:
         deployed = next((form for form in method.forms() if form.since <= active), None)
         if not method.is_command or (deployed is not None and not has_other_parameters(deployed, method)):
             continue
-        own = method.function.__name__
-        if setters := [one.__name__ for one in _running(comparison, method) if own in _timer_targets(one)]:
+        if setters := timer_setters(comparison, method, comparison.layout.methods):
             comparison.report(
                 "missing",
                 f"command {name}",
                 f"has timers that {' and '.join(setters)} would set or cancel before version {method.since} is active",
                 _early_timer_advice(comparison, method, deployed),
             )
+
+
+def timer_setters(comparison: Comparison, method: Method, roots: Container[str]) -> list[str]:
+    """Return the functions that set or cancel a timer of ``method``, and that the methods named ``roots`` can reach."""
+    own = method.function.__name__
+    return [one.__name__ for one in _running(comparison, method, roots) if own in _timer_targets(one)]
 
 
 def _early_timer_advice(comparison: Comparison, method: Method, deployed: Method | None) -> str:
@@ -84,10 +89,10 @@ def _early_timer_advice(comparison: Comparison, method: Method, deployed: Method
     return f"The command does not exist before that version. Name {condition}.{replaced}"
 
 
-def _running(comparison: Comparison, method: Method) -> Iterator[FunctionType]:
+def _running(comparison: Comparison, method: Method, roots: Container[str]) -> Iterator[FunctionType]:
     """Yield the functions of ``method``'s class that can run while the deployed version is active.
 
-    The search starts at the commands and queries, and follows their calls. It skips a function that reads
+    The search starts at the methods named ``roots``, and follows their calls. It skips a function that reads
     ``self.version``, because that function probably handles both versions.
     """
     layout, owner = comparison.layout, comparison.layout.cls if method.part is None else type(method.part)
@@ -99,7 +104,7 @@ def _running(comparison: Comparison, method: Method) -> Iterator[FunctionType]:
     reached = [
         form.function
         for one in layout.methods.values()
-        if one.part is method.part
+        if one.part is method.part and one.name in roots
         for form in [form for form in one.forms() if form.since <= comparison.active][:1]
     ]
     for function in reached:

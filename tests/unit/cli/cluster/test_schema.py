@@ -136,7 +136,6 @@ NEEDING_DECLARATIONS = {
     "renamed result field": {"total": "amount"},
     "result that becomes a scalar": {"-> Receipt": "-> int", "Receipt(total=int(count * 3))": "count * 3"},
     "renamed method with a renamed result field": {"def buy(": "def purchase(", "total": "amount"},
-    "new command": {END: NEW_COMMAND},
     "command that becomes internal": {"command\n    def _release": "command(internal=True)\n    def _release"},
     "renamed row field": {"title": "caption"},
     "renamed nested field": {"label": "text"},
@@ -175,6 +174,7 @@ SAFE = {
     "enum member": {"    LARGE = 2\n": "    LARGE = 2\n    HUGE = 3\n"},
     "table": {"    holds = ": "    carts = replog.Table[str, int]()\n    holds = "},
     "part": {"    holds = ": "    settings = KV[str]()\n    holds = "},
+    "command": {END: NEW_COMMAND},
     "query": {END: NEW_COMMAND.replace("command", "query")},
     "rejection": {
         "raise SoldOut(name)": "raise SoldOut(name) if name else Empty()",
@@ -309,6 +309,23 @@ def test_a_proposed_decorator_does_not_seem_to_replace_the_present_keywords(proj
     printed = project.check(project.file).out
     assert '@replog.command(..., name="_release")' in printed
     assert '@replog.query(name="held")' in printed
+
+
+def test_a_new_command_needs_a_version_only_if_a_deployed_one_sets_its_timers(project: Project) -> None:
+    set_clear = "self.at(self.now, self.clear)"
+    project.edit({END: NEW_COMMAND + f"\n    @replog.command\n    def plan(self) -> None:\n        {set_clear}\n"})
+    assert project.check().code == 0
+    project.edit({SET_TIMER: f"{SET_TIMER}; {set_clear}"})
+    assert "@replog.command(since=2)\n    def clear(" in project.check().out
+
+
+def test_a_new_command_needs_a_version_until_the_upgrade_is_finalized(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replog.testing.NEWEST_CLUSTER_VERSION", 11)
+    project.cluster = Sandbox(project.old.Shop())
+    project.edit(SAFE["command"])
+    assert "@replog.command(since=2)\n    def clear(" in project.check().out
 
 
 def test_an_ordinary_change_takes_three_steps(project: Project) -> None:

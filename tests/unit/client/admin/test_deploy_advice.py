@@ -85,3 +85,17 @@ def test_a_wait_for_a_removed_or_wiped_member_does_not_advise_starting_it():
 def test_a_warning_that_several_nodes_share_is_shown_once():
     report = report_of(up(1, warnings=("it rains.",)), up(2), up(3, warnings=("it rains.",)))
     assert (report.verdict, report.next_steps) == ("healthy", ("n1, n3: it rains.",))
+
+
+def test_the_members_that_hold_a_new_command_back_are_named():
+    waiting = attrs.evolve(NEW, waiting_commands=("close",))
+    report = report_of(up(1, versions=waiting), up(2, versions=OLD), up(3, versions=waiting))
+    (step,) = report.next_steps
+    assert (report.verdict, step.startswith("restart n2 with the new code:"), "close" in step) == (
+        "healthy",
+        True,
+        True,
+    )
+    report = report_of(up(1, versions=waiting), up(2, versions=waiting), down(3))
+    assert any(step.startswith("start or remove n3:") for step in report.next_steps)
+    assert not report_of(*(up(number, versions=waiting) for number in (1, 2, 3))).next_steps

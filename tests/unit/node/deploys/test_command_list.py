@@ -1,0 +1,217 @@
+"""A new command of a service runs once every member has it, without a version."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from itertools import count
+
+import msgspec
+import pytest
+
+import replog
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, NEWEST_CLUSTER_VERSION, commands_after
+from replog.apply.outcomes import Replies
+from replog.apply.submission_format import ListCommands, decode_submission
+from replog.paxos.ballot import Slot
+from replog.paxos.values import Batch, decode_value
+from replog.wire.upgrade_messages import UpgradeState
+from tests.unit.node.drivers import DrivenNode, Drivers
+
+from .test_upgrades import ask, exchange_profiles, follower_of
+
+SECRETS = (number.to_bytes(16) for number in count())
+
+
+class Old(replog.Service):
+    rows = replog.Table[str, int]()
+
+    @replog.command
+    def put(self) -> None:
+        self.rows["put"] = self.rows.get("put", 0) + 1
+
+    @replog.command
+    def later(self, name: str) -> None:
+        self.after(timedelta(seconds=5), getattr(self, name))
+
+
+class New(Old):
+    @replog.command
+    def added(self) -> None:
+        self.rows["added"] = self.rows.get("added", 0) + 1
+
+    @replog.command
+    def repeat(self) -> None:
+        self.after(timedelta(seconds=5), self.repeat)
+
+
+class Refactored(Old):
+    @replog.query
+    def size(self) -> int:
+        return len(self.rows)
+
+
+class Versioned(Old, version=2):
+    @replog.command(since=2)
+    def added(self) -> None:
+        self.rows["added"] = 1
+
+
+class Wrong(replog.Service):
+    rows = replog.Table[str, int]()
+
+
+def running(cls: type[replog.Service] = Old, nodes: int = 3, version: int = NEWEST_CLUSTER_VERSION) -> Drivers:
+    codes = dict.fromkeys(range(1, nodes + 1), cls.__name__)
+    cluster = Drivers(nodes, lambda _clock: cls(), version, codes, flush_interval_s=0.05)
+    assert call(cluster, "put")
+    return cluster
+
+
+def idle(cluster: Drivers, duration_s: float = 0.5) -> None:
+    end_s = cluster.clock.now_s + duration_s
+    cluster.until(lambda: cluster.clock.now_s >= end_s)
+
+
+def deploy(cluster: Drivers, cls: type[replog.Service], *numbers: int) -> None:
+    for number in numbers:
+        idle(cluster)
+        cluster.stop(number)
+        cluster.start(number, cls(), cls.__name__)
+    idle(cluster)
+
+
+def connected(cluster: Drivers) -> DrivenNode:
+    leader = cluster.wait_for_leader()
+    leader.open_session(next(SECRETS))
+    return leader
+
+
+def has_run(cluster: Drivers, leader: DrivenNode, name: str, /, **arguments: object) -> bool:
+    leader.link.received.clear()
+    leader.submit(msgspec.msgpack.encode((name, arguments)))
+    cluster.until(lambda: leader.received(Replies))
+    return not leader.received(Replies)[0].failed
+
+
+def call(cluster: Drivers, name: str, /, **arguments: object) -> bool:
+    """Return whether a command succeeds. No node may compute another result than the others."""
+    result = has_run(cluster, connected(cluster), name, **arguments)
+    idle(cluster)
+    assert len({(node.driver.applied_through, node.driver.applier.digest) for node in cluster.nodes}) == 1
+    assert not any(node.driver.verifier.recovery.times_refuted for node in cluster.nodes)
+    return result
+
+
+def batches_with_a_list(cluster: Drivers) -> list[list[object]]:
+    values = [decode_value(record.value) for record in cluster[1].driver.read_log(Slot(1), Slot(999), 999)]
+    batches = [list(map(decode_submission, value.submissions)) for value in values if isinstance(value, Batch)]
+    return [batch for batch in batches if any(isinstance(entry, ListCommands) for entry in batch)]
+
+
+@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
+def test_a_new_command_and_its_timers_are_refused_until_the_last_member_has_it(order: tuple[int, ...]) -> None:
+    cluster = running()
+    for number in order:
+        assert not call(cluster, "added")
+        assert not call(cluster, "later", name="added")
+        assert call(cluster, "put")
+        deploy(cluster, New, number)
+    assert call(cluster, "added")
+    assert call(cluster, "later", name="added")
+
+
+def test_unchanged_commands_cost_no_slot() -> None:
+    cluster = running()
+    deploy(cluster, Refactored, 1, 2, 3)
+    assert call(cluster, "put")
+    (batch,) = batches_with_a_list(cluster)
+    assert len(batch) > 1
+
+
+def test_an_absent_member_holds_a_command_back_and_the_first_call_after_its_return_runs() -> None:
+    cluster = running()
+    deploy(cluster, New, 1, 2)
+    cluster.stop(3)
+    assert not call(cluster, "added")
+    leader = connected(cluster)
+    cluster.start(3, New(), "New")
+    assert has_run(cluster, leader, "added")  # the connection and the call reach the leader in one turn
+
+
+def test_a_single_node_runs_a_new_command_at_once() -> None:
+    cluster = running(nodes=1)
+    cluster.stop(1)
+    cluster.start(1, New(), "New")
+    assert call(cluster, "added")
+
+
+def test_a_member_that_catches_up_with_the_new_code_also_refuses_the_earlier_calls() -> None:
+    cluster = running()
+    cluster.stop(number := follower_of(cluster).number)
+    assert not call(cluster, "added")
+    cluster.start(number, New(), "New")
+    assert call(cluster, "put")
+
+
+def test_after_a_rollback_the_command_is_new_again() -> None:
+    cluster = running()
+    deploy(cluster, New, 1, 2, 3)
+    assert call(cluster, "added")
+    deploy(cluster, Old, 1, 2, 3)
+    deploy(cluster, New, 1, 2)
+    assert not call(cluster, "added")
+
+
+def test_one_member_with_wrong_code_takes_no_command_away() -> None:
+    cluster = running()
+    deploy(cluster, Wrong, follower_of(cluster).number)
+    assert has_run(cluster, connected(cluster), "put")
+
+
+def test_a_pending_timer_goes_on_when_its_command_leaves_the_list() -> None:
+    cluster = running(New)
+    assert call(cluster, "repeat")
+    leader = cluster.wait_for_leader()
+    cluster.stop(follower_of(cluster).number)
+    leader.driver.replica.submit(msgspec.msgpack.encode(ListCommands(("later", "put"), 1, is_from_all=False)))
+    cluster.until(lambda: leader.driver.applier.timers_fired)
+    assert "repeat" not in leader.driver.applier.versions.commands
+    assert (leader.driver.applier.timers_pending, leader.driver.applier.counts()["timers_failed"]) == (1, 0)
+
+
+def test_an_entry_that_was_checked_against_another_membership_adds_nothing() -> None:
+    entry = ListCommands(("added", "put"), 1, is_from_all=True)
+    assert commands_after(entry, frozenset({"put", "gone"}), 1) == {"added", "put"}
+    assert commands_after(entry, frozenset({"put", "gone"}), 2) == {"put"}
+
+
+def test_a_command_with_since_also_waits_for_its_version() -> None:
+    cluster = running()
+    deploy(cluster, Versioned, 1, 2, 3)
+    assert not call(cluster, "added")
+    ask(cluster, cluster.wait_for_leader(), 2)
+    idle(cluster)
+    assert call(cluster, "added")
+
+
+def test_a_version_is_not_activated_while_its_commands_are_refused() -> None:
+    class Other(Versioned, version=2):
+        @replog.command
+        def other(self) -> None:
+            pass
+
+    cluster = running()
+    deploy(cluster, Other, 1)
+    deploy(cluster, Versioned, 2, 3)
+    assert ask(cluster, cluster.wait_for_leader(), 2).state is UpgradeState.REFUSED
+
+
+def test_the_list_begins_when_the_upgrade_of_replog_is_finalized() -> None:
+    cluster = running(version=CLUSTER_VERSION_11)
+    leader = cluster.wait_for_leader()
+    assert not batches_with_a_list(cluster)
+    while ask(cluster, leader).state is not UpgradeState.DONE:
+        idle(cluster)
+        exchange_profiles(cluster)
+    deploy(cluster, New, 1, 2)
+    assert not call(cluster, "added")

@@ -1,0 +1,110 @@
+"""Nodes get other code while a preparation runs, or after it was aborted."""
+
+from __future__ import annotations
+
+import pytest
+
+import replog
+from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.apply.submission_format import MigrateStep
+from replog.errors import UnsupportedVersion
+from replog.service.versions import migration
+from replog.wire.upgrade_messages import UpgradeAction
+from tests.unit.node.drivers import Drivers
+
+from .test_command_list import call, deploy, idle
+from .test_upgrades import ask, exchange_profiles, follower_of
+
+ROWS = 12
+
+
+class Texts(replog.Service):
+    rows = replog.Table[int, str]()
+
+    @replog.command
+    def fill(self) -> None:
+        self.rows.update({key: str(key + 1) for key in range(ROWS)})
+
+
+def numbers(factor: int) -> type[replog.Service]:
+    class Numbers(replog.Service, version=2, previous=Texts):
+        rows = replog.Table[int, int]()
+        rows.migrate(to=2, old=str, up=lambda text: int(text) * factor)
+        by_value = rows.index(lambda number: number)
+
+        @replog.invariant
+        def has_right_entries(self) -> bool:
+            return all([key for key, _ in self.by_value.find((key + 1) * factor)] == [key] for key in range(ROWS))
+
+    Numbers.__name__ += str(factor)
+    return Numbers
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(migration, "STEP_KEYS_MAX", 2)
+
+
+def deployed(nodes: int) -> Drivers:
+    codes = dict.fromkeys(range(1, nodes + 1), "Texts")
+    cluster = Drivers(nodes, lambda _clock: Texts(), NEWEST_CLUSTER_VERSION, codes, flush_interval_s=0.05)
+    assert call(cluster, "fill")
+    deploy(cluster, numbers(1), *codes)
+    return cluster
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("is_unsure", [False, True])
+def test_a_preparation_starts_again_with_other_code(nodes: int, is_unsure: bool) -> None:
+    cluster = deployed(nodes)
+    leader = cluster.wait_for_leader()
+    propose = leader.driver.upgrades._propose
+    leader.driver.upgrades._propose = lambda entry, now_s: (
+        not (isinstance(entry, MigrateStep) and entry.step == 4) and propose(entry, now_s)
+    )
+    ask(cluster, leader, 2)
+    idle(cluster)
+    assert leader.driver.applier.versions.is_preparing
+    assert any(leader.store.scan(b"rows#", b"rows$"))
+    for number in range(1, nodes + 1):
+        cluster.stop(number)
+    for number in range(1, nodes + 1):
+        cluster.start(number, numbers(100)(), f"unsure-{number}" if is_unsure else "corrected")
+    cluster.until(lambda: not any(node.driver.applier.versions.migration for node in cluster.nodes))
+    for node in cluster.nodes:
+        assert (node.driver.applier.versions.machine, node.driver.applier.violations()) == (2, [])
+        assert len(list(node.store.scan(b"rows#", b"rows$"))) == ROWS
+
+
+@pytest.mark.parametrize("has_flushed_a_step", [False, True])
+def test_a_member_with_the_old_code_skips_an_aborted_preparation_with_a_snapshot(has_flushed_a_step: bool) -> None:
+    cluster = deployed(3)
+    leader, late = cluster.wait_for_leader(), follower_of(cluster)
+    late.is_partitioned = not has_flushed_a_step
+    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    idle(cluster)
+    cluster.stop(late.number)
+    ask(cluster, leader, action=UpgradeAction.ABORT)
+    idle(cluster)
+    assert leader.driver.upgrades.profile.durable_aborts == 1
+    late = cluster.start(late.number, Texts(), "Texts")
+    late.is_compacting = True
+    cluster.until(lambda: late.snapshots_installed and not late.driver.applier.is_refuted)
+    assert call(cluster, "fill")
+    assert (late.driver.applier.versions.aborts, late.driver.verifier.problem) == (1, "")
+
+
+def test_the_old_code_stops_while_no_member_has_aborted_the_preparation() -> None:
+    cluster = deployed(3)
+    leader, late = cluster.wait_for_leader(), follower_of(cluster)
+    late.is_partitioned = True
+    ask(cluster, leader, 2, action=UpgradeAction.DRY_RUN)
+    idle(cluster)
+    exchange_profiles(cluster)
+    cluster.stop(late.number)
+    late = cluster.start(late.number, Texts(), "Texts")
+    with pytest.raises(UnsupportedVersion, match="upgrade abort"):
+        idle(cluster, 2.0)
+    late.store.crash()
+    late.is_stopped = True
+    assert cluster.start(late.number, Texts(), "Texts").driver.applier.versions.migration is None

@@ -19,7 +19,7 @@ from replog.service.context import Frame, current_frame, has_cluster_version, ru
 from replog.service.values import keys
 from replog.service.values.annotations import Resolver
 from replog.service.values.record_codecs import Keyed, Record
-from replog.service.values.value_codecs import ANY, Mismatch, Shape, pack, unpack
+from replog.service.values.value_codecs import ANY, Choice, Mismatch, Shape, pack, unpack
 from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 
 from .index import Duplicate as Duplicate  # release 0.2 defined it here
@@ -52,6 +52,8 @@ class _Codec(NamedTuple):
     is_mutable: bool
     old_rows: dict[int, Shape]
     """The row shape before each migration, by the version that it migrates to."""
+    constant_keys: dict[int, bytes]
+    """If the keys are enum members or literals, their stored forms by ``id``, which is faster than an enum's hash."""
 
 
 def row_version_checked(row_version: int) -> int:
@@ -177,7 +179,9 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             for one in self._migrations
         }
         decode_key = keys.decoder(key, self._prefix, f"the key of the table {self.name}")
-        return _Codec(key, decode_key, row, is_mutable, old_rows)
+        constants = key.values if type(key) is Choice else ()
+        constant_keys = {id(value): self._prefix + keys.encode(value) for value in constants}
+        return _Codec(key, decode_key, row, is_mutable, old_rows, constant_keys)
 
     @cached_property
     def _batch_codec(self) -> BatchCodec:
@@ -188,6 +192,8 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _stored_key(self, key: object) -> bytes:
         if type(key) is not (shape := self._codec.key).unchecked_class:
+            if stored_key := self._codec.constant_keys.get(id(key)):
+                return stored_key
             try:
                 shape.unstructure(key)
             except Mismatch as error:
@@ -340,9 +346,10 @@ class Table(MutableMapping[K, V], Generic[K, V]):
             self._write(frame, stored_key, data)
 
     def __delitem__(self, key: K) -> None:
-        if key not in self:
+        stored_key, frame = self._stored_key(key), running.get(None) or current_frame("a table")
+        if len(stored_key) > KEY_BYTES_MAX or frame.state.get(stored_key) is None:
             raise KeyError(key)
-        self._write(current_frame("a table"), self._stored_key(key), None)
+        self._write(frame, stored_key, None)
 
     def _write(self, frame: Frame, stored_key: bytes, data: bytes | None) -> None:
         """Store or delete a row with its index entries. Nothing is written if an index refuses the row."""

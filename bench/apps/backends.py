@@ -20,7 +20,7 @@ class LockBackend(Protocol):
 
 
 class DataBackend(Protocol):
-    """Tables and a job queue. Reads return rows in the driver's own form, so that no conversion is measured."""
+    """Tables and a job queue. Reads return rows in the driver's own form, except for ``page_objects``."""
 
     async def add_users(self, count: int) -> None:
         """Store revision 0 of the users with ids below ``count``."""
@@ -31,11 +31,20 @@ class DataBackend(Protocol):
     def user(self, id: int) -> Awaitable[Any]:
         """Read a user's row, or None."""
 
-    def page(self, start: int) -> Awaitable[Sequence[Any]]:
+    def scan(self, start: int) -> Awaitable[Sequence[Any]]:
         """Read the rows of ``PAGE_ROWS`` consecutive users."""
 
+    def page(self, start: int) -> Awaitable[Sequence[Any]]:
+        """Read the same rows, each as a sequence that begins with the id."""
+
+    def page_objects(self, start: int) -> Awaitable[Sequence[tuple[int, User]]]:
+        """Read the same rows as ids and ``User`` objects."""
+
     def as_user(self, row: Any) -> User:
-        """Convert a row that ``user`` or ``page`` returned."""
+        """Convert a row that one of these reads returned."""
+
+    def count(self, city_prefix: str) -> Awaitable[int]:
+        """Count the users whose city starts with a prefix."""
 
     async def open_accounts(self, start: int, stop: int) -> None:
         """Create a range of accounts, each with the opening balance."""

@@ -19,14 +19,17 @@ from bench.load.slices import read_command_line
 
 from .backends import ConnectBlocking, DataBackend, LockBackend
 from .blocking_transfers import BlockingTransfers
-from .workloads import Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+from .workloads import Counts, Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
 
 Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[DataBackend | LockBackend]]
 
 _WORKLOADS: dict[str, Callable[[LoadPlan], Workload[Any]]] = {
     "save": Saves,
     "row": RowReads,
+    "scan": PageReads,
     "page": PageReads,
+    "page_objects": PageReads,
+    "count": Counts,
     "transfer": Transfers,
     "job": Jobs,
     "lock": Handovers,

@@ -44,7 +44,9 @@ INSERT INTO users VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
 ON CONFLICT (id) DO UPDATE SET ({_FIELDS}) = ($2, $3, $4, $5, $6, $7, $8, $9)
 """
 _USER = f"SELECT {_FIELDS} FROM users WHERE id = $1"
-_PAGE = f"SELECT {_FIELDS} FROM users WHERE id >= $1 AND id < $1 + {PAGE_ROWS} ORDER BY id"
+_SCAN = f"SELECT {_FIELDS} FROM users WHERE id >= $1 AND id < $1 + {PAGE_ROWS} ORDER BY id"
+_PAGE = f"SELECT id, {_FIELDS} FROM users WHERE id >= $1 ORDER BY id LIMIT {PAGE_ROWS}"
+_COUNT = "SELECT count(*) FROM users WHERE city >= $1 AND city < $2"
 _OPEN_ACCOUNTS = (
     f"INSERT INTO accounts SELECT id, 'owner' || id, {OPENING_BALANCE} FROM generate_series($1::int, $2 - 1) id"
 )
@@ -92,11 +94,20 @@ class PostgresqlBackend:
         rows = await self._run(_USER, id)
         return rows[0] if rows else None
 
+    def scan(self, start: int) -> Awaitable[list[Any]]:
+        return self._run(_SCAN, start)
+
     def page(self, start: int) -> Awaitable[list[Any]]:
         return self._run(_PAGE, start)
 
+    async def page_objects(self, start: int) -> list[tuple[int, User]]:
+        return [(id, User(*fields)) for id, *fields in await self._run(_PAGE, start)]
+
     def as_user(self, row: Any) -> User:
-        return User(*row)
+        return row[1] if isinstance(row[1], User) else User(*tuple(row)[-len(attrs.fields(User)) :])
+
+    async def count(self, city_prefix: str) -> int:
+        return int((await self._run(_COUNT, city_prefix, city_prefix + "\U0010ffff"))[0][0])
 
     async def open_accounts(self, start: int, stop: int) -> None:
         await self._run(_OPEN_ACCOUNTS, start, stop)

@@ -36,11 +36,19 @@ class ReplogBackend:
     def user(self, id: int) -> Awaitable[User | None]:
         return self._client.call(App.user, id)
 
-    def page(self, start: int) -> Awaitable[list[User]]:
-        return self._client.call(App.page, start)
+    def scan(self, start: int) -> Awaitable[list[User]]:
+        return self._client.call(App.scan, start)
 
-    def as_user(self, row: User) -> User:
-        return row
+    async def page(self, start: int) -> list[tuple[int, User]]:
+        return (await self._client.call(App.page, start)).rows
+
+    page_objects = page
+
+    def as_user(self, row: User | tuple[int, User]) -> User:
+        return row if isinstance(row, User) else row[1]
+
+    def count(self, city_prefix: str) -> Awaitable[int]:
+        return self._client.call(App.count, city_prefix)
 
     async def open_accounts(self, start: int, stop: int) -> None:
         for ids in _ranges(start, stop):

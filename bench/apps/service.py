@@ -60,8 +60,16 @@ class App(replog.Service):
         return self.users.get(id)
 
     @replog.query
-    def page(self, start: int) -> list[User]:
+    def scan(self, start: int) -> list[User]:
         return [user for _, user in self.users.scan(start=start, stop=start + PAGE_ROWS)]
+
+    @replog.query
+    def page(self, start: int) -> replog.Page[int, User]:
+        return self.users.page(PAGE_ROWS, start=start)
+
+    @replog.query
+    def count(self, city_prefix: str) -> int:
+        return self.by_city.count(prefix=city_prefix)
 
     @replog.command
     def open_accounts(self, start: int, stop: int) -> None:

@@ -76,7 +76,7 @@ class Saves(_OnUsers):
 
     async def verify(self) -> None:
         backend = self._backends[0]
-        rows = [row for start in range(0, self._plan.keys, PAGE_ROWS) for row in await backend.page(start)]
+        rows = [row for start in range(0, self._plan.keys, PAGE_ROWS) for row in await backend.scan(start)]
         if len(rows) != self._plan.keys:
             raise WrongResult(f"the table has {len(rows)} rows instead of {self._plan.keys}")
         for id, revision in self._saved.items():
@@ -106,13 +106,28 @@ class RowReads(_OnUsers):
 
 
 class PageReads(RowReads):
-    """Reads pages that start at random rows."""
+    """Reads pages that start at random rows. ``plan.work`` names the backend's method."""
 
     _ROWS = PAGE_ROWS
 
     async def _operate(self, backend: DataBackend, caller: int) -> None:
         start = self._rng.randrange(self._plan.keys - PAGE_ROWS + 1)
-        self._replies.append((start, await backend.page(start)))
+        self._replies.append((start, await getattr(backend, self._plan.work)(start)))
+
+
+class Counts(_OnUsers):
+    """Counts all users through the index of their cities."""
+
+    def __init__(self, plan: LoadPlan) -> None:
+        super().__init__(plan)
+        self._answers: set[int] = set()
+
+    async def _operate(self, backend: DataBackend, caller: int) -> None:
+        self._answers.add(await backend.count("City"))
+
+    async def verify(self) -> None:
+        if wrong := self._answers - {self._plan.keys}:
+            raise WrongResult(f"a count of {self._plan.keys} rows returned {min(wrong)}")
 
 
 def random_transfers(accounts: int, changes: Counter[int]) -> Iterator[tuple[int, int, int]]:

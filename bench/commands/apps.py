@@ -67,7 +67,10 @@ _ROWS = {
     "transfer": _Row("Transfer, 64 callers", "transfer", 64),
     "hot-transfer": _Row("Transfer among 10 hot rows, 64 callers", "transfer", 64, keys=10),
     "read": _Row("Read a row, 64 callers", "row", 64),
-    "page": _Row("Read a page of 100 rows, 4 callers", "page", 4),
+    "page": _Row("Read 100 rows as a `Page`, 4 callers", "page", 4),
+    "page-objects": _Row("The same `Page`, if the other client also builds objects", "page_objects", 4),
+    "scan": _Row("Read 100 rows as a list from `scan`, 4 callers", "scan", 4),
+    "count": _Row("Count 10,000 index entries, 1 caller", "count", 1),
     "blocking": _Row("Transfer, 8 blocking processes", "blocking_transfer", 8),
     "jobs": _Row(f"Push, take and finish a job, {WORKERS} workers", "job", 2 * WORKERS),
     **{f"lock-{count}": _Row(f"Lock handover, {count} contenders", "lock", count) for count in (4, 16, 64)},
@@ -85,7 +88,7 @@ def apps(
     pools: Numbers = (16, 64),
     options: RunOptions = RunOptions(rounds=10, seconds=0.5, warmup=0.3),  # noqa: B008 - frozen
 ) -> int:
-    """Compare a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about eight minutes.
+    """Compare a typed service, a job queue and a lock with PostgreSQL and etcd. Takes about ten minutes.
 
     Every system has three servers and Python clients, and acknowledges a write when two servers have fsynced it. All
     clusters keep running and take turns under load: --rounds slices of --seconds for each row. Each workload verifies
@@ -173,28 +176,48 @@ async def _count_commands(system: System, folder: Path) -> float:
 
 @attrs.frozen
 class _Result:
-    """The outcome of one row: each system's operations per second, and replog's rate divided by the peer's."""
+    """The outcome of one row.
+
+    Attributes:
+        rates: Each system's operations per second.
+        ratio: replog's rate divided by the peer's.
+        cpu_us: For each system, the CPU microseconds of one operation in each server, busiest first, and in the client.
+    """
 
     name: str
     rates: dict[str, float]
     ratio: Ratio
+    cpu_us: dict[str, tuple[list[float], float]]
 
     @classmethod
     def of(cls, name: str, series: Sequence[Series]) -> _Result:
         """Compare replog with the peer's fastest number of connections."""
         slowest_first = sorted(series, key=lambda each: throughput(each.rounds))
-        slices = {each.system: each.rounds for each in slowest_first if each.label == name}
+        fastest = {each.system: each for each in slowest_first if each.label == name}
+        slices = {system: each.rounds for system, each in fastest.items()}
+        cpu_us = {system: (each.server_cpu_us_per_op(), each.client_cpu_us_per_op) for system, each in fastest.items()}
         pairs = paired(slices.get(Replog.name, ()), slices.get(_ROWS[name].peer, ()))
         rates = {system: throughput(each) for system, each in slices.items()}
-        return cls(name, rates, estimate_ratio(pairs, throughput))
+        return cls(name, rates, estimate_ratio(pairs, throughput), cpu_us)
 
     def as_json(self) -> dict[str, Any]:
-        return {"row": self.name, "ops_per_s": self.rates, **self.ratio.as_json("ours_ops_ratio")}
+        cpu_us = {system: {"servers": servers, "client": client} for system, (servers, client) in self.cpu_us.items()}
+        return {"row": self.name, "ops_per_s": self.rates, "cpu_us_per_op": cpu_us} | self.ratio.as_json(
+            "ours_ops_ratio"
+        )
 
     def cells(self, systems: Sequence[str]) -> list[str]:
         rates = [number(self.rates[name]) if name in self.rates else "" for name in systems]
         interval = " ({:.2f}\N{EN DASH}{:.2f})".format(*self.ratio.interval) if self.ratio.interval else ""
-        return [_ROWS[self.name].title, *rates, number(self.ratio.value, 2) + interval]
+        ratio = "level" if self.ratio.verdict == "inconclusive" else number(self.ratio.value, 2)
+        row = _ROWS[self.name]
+        return [row.title, *rates, ratio + interval, self._cpu_text(Replog.name), self._cpu_text(row.peer)]
+
+    def _cpu_text(self, system: str) -> str:
+        if system not in self.cpu_us:
+            return ""
+        servers, client = self.cpu_us[system]
+        return f"{' + '.join(map(number, servers))}; {number(client)}"
 
 
 def _show(
@@ -208,6 +231,7 @@ def _show(
         print_series(series, _COLUMNS, is_json=False)
         names = [f"{_PEERS[name]} {about['version']}" if name in _PEERS else name for name, about in systems.items()]
         headings = ["Operations a second", *names, "replog's rate against the other"]
+        headings += ["replog's CPU \N{MICRO SIGN}s: servers; client", "The other's"]
         print()
         print_line(f"| {' | '.join(headings)} |")
         print_line(f"{'|---' * len(headings)}|")

@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 
 from bench.apps.service import OPENING_BALANCE, PAGE_ROWS, User, make_user
-from bench.apps.workloads import Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+from bench.apps.workloads import Counts, Handovers, Jobs, PageReads, RowReads, Saves, Transfers, Workload
+from bench.commands.apps import _Result
+from bench.confidence_intervals import Ratio
 from bench.errors import WrongResult
 from bench.load.plan import LoadPlan
 
-PLAN = LoadPlan(outstanding=4, connections=2, keys=2 * PAGE_ROWS, warmup_s=0.0, seconds=0.001)
+PLAN = LoadPlan(outstanding=4, connections=2, keys=2 * PAGE_ROWS, work="page", warmup_s=0.0, seconds=0.001)
 OPERATIONS = 20
 
 
@@ -47,6 +49,12 @@ class MemoryBackend:
     async def page(self, start: int) -> list[User]:
         await asyncio.sleep(0)
         return [self._users[id] for id in range(start, start + PAGE_ROWS - (self._fault == "short page"))]
+
+    scan = page_objects = page
+
+    async def count(self, city_prefix: str) -> int:
+        await asyncio.sleep(0)
+        return sum(user.city.startswith(city_prefix) for user in self._users.values()) - (self._fault == "short count")
 
     def as_user(self, row: User) -> User:
         return row
@@ -101,6 +109,7 @@ def run(kind: type[Workload[Any]], fault: str) -> None:
         (Saves, "lost write"),
         (RowReads, "other row"),
         (PageReads, "short page"),
+        (Counts, "short count"),
         (Transfers, "lost write"),
         (Jobs, "runs twice"),
         (Jobs, "job stays"),
@@ -112,6 +121,15 @@ def test_a_workload_rejects_only_a_faulty_system(kind: type[Workload[Any]], faul
     run(kind, fault="")
     with pytest.raises(WrongResult):
         run(kind, fault)
+
+
+@pytest.mark.parametrize(("interval", "text"), [((0.9, 1.9), "level"), ((1.1, 1.9), "1.40"), (None, "1.40")])
+def test_a_ratio_whose_interval_includes_1_is_reported_as_level(
+    interval: tuple[float, float] | None, text: str
+) -> None:
+    result = _Result("page", {"replog": 7.0}, Ratio(1.4, interval, 5), {"replog": ([1200.0, 30.0], 50.0)})
+    _, rate, ratio, *cpu = result.cells(["replog"])
+    assert (rate, ratio.split()[0], cpu) == ("7", text, ["1,200 + 30; 50", ""])
 
 
 def test_a_failing_worker_ends_the_load_instead_of_blocking_it() -> None:

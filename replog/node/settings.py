@@ -143,8 +143,9 @@ class NodeOptions:
     during a write on the event loop stops the leader's heartbeats, so an election replaces it instead of a handover.
     """
     thrift_s: float = attrs.field(default=0.005, validator=ge(0.0))
-    """At low load, the delay before a command is sent to the peers that are not needed for its quorum. The delay is
-    about five times as long while consecutive commands commit on time. With 0, all peers receive it immediately.
+    """At low load, the delay before a command is sent to the peers that are not needed for its quorum. If commits
+    are slower, the delay grows to twice their time, up to ten times this value. It is about five times as long while
+    consecutive commands commit on time. With 0, all peers receive a command immediately.
     """
     gather_s: float = attrs.field(default=0.02, validator=ge(0.0))
     """A follower without clients applies committed slots in batches, at this interval. With 0 it does not batch."""

@@ -8,9 +8,13 @@ iteration, as one frame and one write. The driver is woken for them only if it h
 This is the "thrifty" optimization of Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian
 Parliaments* (SOSP 2013), except that every peer eventually receives everything.
 
-While consecutive commands are chosen in time, each restarts the delay, up to ``KEPT_TIMES_MAX`` times ``thrift_s`` in
+While consecutive commands are chosen in time, each restarts the delay, up to ``KEPT_TIMES_MAX`` times the delay in
 total. If the preferred voters are slow, buffering is suspended for a while and then other voters are preferred. The
 delay never changes which messages a peer receives or their order, so it needs no knowledge of ballots.
+
+With slow disks or a slow network, no voter answers within ``thrift_s``. So the commands that all voters get during a
+suspension are timed, and the delay grows to twice their commit time. While it is above ``thrift_s``, one command in
+``TIMED_INTERVAL`` goes to all voters. That updates the delay, and the voter that completed its quorum is preferred.
 """
 
 from __future__ import annotations
@@ -32,6 +36,10 @@ _SUSPENSION_FACTOR_MAX = 100
 preferred voters are slow, so that a single disk stall causes only a short one.
 """
 
+DELAY_FACTOR_MAX = 10
+"""The longest delay, as a multiple of ``thrift_s``. A preferred voter that hangs holds up one command for this long."""
+TIMED_INTERVAL = 32
+
 KEPT_TIMES_MAX = 5
 KEPT_MESSAGES_MAX = 64
 """With this many messages buffered for one peer, buffering stops and they are sent with the next message."""
@@ -41,9 +49,10 @@ class Thrifty:
     """Briefly buffers the messages for peers that a quorum does not need.
 
     Args:
-        keep_s: How long to buffer a message; 0 disables buffering.
+        keep_s: The shortest time to buffer a message; 0 disables buffering.
         send: Sends one frame to a peer.
         is_chosen: Returns whether a slot is known to be chosen.
+        decisive: Returns the voter whose answer completed the latest quorum.
     """
 
     def __init__(
@@ -51,9 +60,11 @@ class Thrifty:
         keep_s: float,
         send: Callable[[NodeId, list[Message]], None],
         is_chosen: Callable[[Slot], bool],
+        decisive: Callable[[], NodeId | None] = lambda: None,
     ) -> None:
         self._order: list[NodeId] = []
-        self._keep_s = keep_s
+        self._keep_s = self._keep_s_min = keep_s
+        self._decisive = decisive
         self._send = send
         self._is_chosen = is_chosen
         self._kept: dict[NodeId, list[Message]] = {}
@@ -63,8 +74,13 @@ class Thrifty:
         self._preferred: list[NodeId] = []
         self._suspension_factor = 1
         self._suspended_until_s = 0.0
+        self._timed_slot: Slot | None = None
+        """The slot whose commit is being timed. Meanwhile, ``step`` is due in every driver iteration."""
+        self._timed_from_s = self._last_step_s = 0.0
+        self._untimed_count = 0
+        self._send_s = math.inf
         self.due_s = math.inf
-        """The time from which ``step`` has something to send."""
+        """The time from which ``step`` has something to do."""
         self.deadline_s = math.inf
         """The latest time to call ``step``. It is after ``due_s``, because another driver iteration usually comes
         in between.
@@ -88,12 +104,18 @@ class Thrifty:
             needed: How many of them form a quorum with this node.
             now_s: Monotonic seconds.
         """
-        if not self._keep_s or len(reachable) <= needed or now_s < self._suspended_until_s:
+        if not self._keep_s or len(reachable) <= needed:
+            return ()
+        self._untimed_count += self._keep_s > self._keep_s_min
+        if now_s < self._suspended_until_s or self._untimed_count >= TIMED_INTERVAL:
+            if self._timed_slot is None:
+                self._timed_slot, self._untimed_count = slot, 0
+                self._timed_from_s = self._last_step_s = self.due_s = now_s
             return ()
         for kept in self._kept.values():
             if len(kept) >= KEPT_MESSAGES_MAX:
                 return ()
-        if self.due_s == math.inf:
+        if self._send_s == math.inf:
             self._kept_until_s = now_s + KEPT_TIMES_MAX * self._keep_s
             self._preferred = [peer for peer in self._order if peer in reachable][:needed]
             self._watch(slot, now_s)
@@ -103,8 +125,9 @@ class Thrifty:
 
     def _watch(self, slot: Slot, now_s: float) -> None:
         self._first_slot = slot
-        self.due_s = now_s + self._keep_s
-        self.deadline_s = self.due_s + self._keep_s / 2
+        self._send_s = now_s + self._keep_s
+        self.due_s = self._send_s if self._timed_slot is None else now_s
+        self.deadline_s = self._send_s + self._keep_s / 2
 
     def keep(self, peer: NodeId, messages: list[Message]) -> None:
         """Buffer messages for a peer that the quorum does not need."""
@@ -116,10 +139,28 @@ class Thrifty:
         return messages if kept is None else kept + messages
 
     def step(self, now_s: float) -> bool:
-        """Send the buffered messages if their delay has elapsed."""
-        if now_s < self.due_s:
-            return False
-        self.due_s = self.deadline_s = math.inf
+        """Finish timing a commit, and send the buffered messages if their delay has elapsed."""
+        if self._timed_slot is not None:
+            self._time_commit(self._timed_slot, now_s)
+        if now_s >= self._send_s:
+            self._send_kept(now_s)
+        self.due_s = self._send_s if self._timed_slot is None else now_s
+        return False
+
+    def _time_commit(self, slot: Slot, now_s: float) -> None:
+        """Adapt the delay once ``slot`` is chosen. An iteration begins with ``step``, so the previous one chose it."""
+        took_s, self._last_step_s = self._last_step_s - self._timed_from_s, now_s
+        keep_s_max = DELAY_FACTOR_MAX * self._keep_s_min
+        if not self._is_chosen(slot) and took_s < keep_s_max:
+            return
+        self._timed_slot = None
+        mean_s = (self._keep_s + min(2 * took_s, keep_s_max)) / 2  # so that one unusual commit counts only half
+        self._keep_s = max(mean_s, self._keep_s_min)
+        if self._keep_s > self._keep_s_min and (fastest := self._decisive()) in self._order:
+            self._order.sort(key=lambda peer: peer != fastest)
+
+    def _send_kept(self, now_s: float) -> None:
+        self._send_s = self.deadline_s = math.inf
         if self._is_chosen(self._first_slot):
             self._suspension_factor = max(1, self._suspension_factor // 2)
         else:
@@ -129,7 +170,6 @@ class Thrifty:
         kept, self._kept = self._kept, {}
         for peer, messages in kept.items():
             self._send(peer, messages)
-        return False
 
 
 LONE_COMMAND_BYTES = 512
@@ -147,6 +187,7 @@ class PeerSender:
             options.thrift_s,
             peers.send,
             lambda slot: slot <= replica.local_state.chosen_through,
+            lambda: replica.peers.decisive,
         )
 
     @property

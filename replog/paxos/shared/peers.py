@@ -193,7 +193,7 @@ class Peers(dict[NodeId, Peer]):
         self.voters: tuple[Peer, ...] = ()
         self.guests: dict[NodeId, Peer] = {}
         self.decisive = node
-        """The voter that last completed a quorum for this node's proposals. It affects no decision. Set by Inflight."""
+        """The voter that last completed a quorum for this node's proposals. Paxos never reads it. Set by Inflight."""
         self._checked_for: Membership | None = None
         self._others_wanted: list[NodeId] = []
         self._voters_checked: tuple[Peer, ...] = ()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.node.driver.peer_sender import KEPT_MESSAGES_MAX, KEPT_TIMES_MAX, Thrifty
+from replog.node.driver.peer_sender import DELAY_FACTOR_MAX, KEPT_MESSAGES_MAX, KEPT_TIMES_MAX, Thrifty
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.messages import FetchSnapshot, Message
 from tests.unit.node.in_process_cluster import DEADLINE_S, eventually, running_cluster
@@ -27,7 +27,10 @@ class Wire:
         self.sent: list[tuple[int, list[Message]]] = []
         self.chosen_through = 0
         self.now_s = 10.0
-        self.thrift = Thrifty(keep_s, lambda peer, batch: self.sent.append((peer, batch)), self._is_chosen)
+        self.decisive = NodeId(0)
+        self.thrift = Thrifty(
+            keep_s, lambda peer, batch: self.sent.append((peer, batch)), self._is_chosen, lambda: self.decisive
+        )
         self.thrift.follow(sorted(PEERS))
 
     def _is_chosen(self, slot: Slot) -> bool:
@@ -48,6 +51,23 @@ class Wire:
             self.now_s = self.thrift.deadline_s
             self.thrift.step(self.now_s)
         self.now_s = end_s
+
+    def commit(self, answer_s: dict[int, float]) -> tuple[set[int], float]:
+        """Run a command until the first peer answers it. Return the peers that got it at once, and its latency."""
+        self._begin_turn()
+        began_s, sent_count, asked = self.now_s, len(self.sent), self.propose(self.chosen_through + 1)
+        answers = [(began_s + answer_s[peer], peer) for peer in asked]
+        while self.thrift.deadline_s < min(answers)[0]:
+            self.wait(self.thrift.deadline_s - self.now_s + 1e-9)
+            answers += [(self.now_s + answer_s[peer], peer) for peer, _ in self.sent[sent_count:]]
+        self.now_s, peer = min(answers)
+        self._begin_turn()
+        self.chosen_through, self.decisive = self.chosen_through + 1, NodeId(peer)
+        return asked, self.now_s - began_s
+
+    def _begin_turn(self) -> None:
+        if self.now_s >= self.thrift.due_s:
+            self.thrift.step(self.now_s)
 
 
 @pytest.fixture
@@ -103,6 +123,28 @@ def test_a_slow_reply_causes_a_broadcast_and_then_another_preferred_peer(wire: W
     assert wire.propose(2) == {2, 3}
     wire.wait(200 * KEEP_S)
     assert wire.propose(3) == {3}
+
+
+@pytest.mark.parametrize("factor", [0.5, 1.2, 2, 4, 8])
+@pytest.mark.parametrize(("fast", "slow"), [(2, 3), (3, 2)])
+def test_the_slower_peer_is_spared_whatever_a_commit_takes(wire: Wire, factor: float, fast: int, slow: int) -> None:
+    answer_s = {fast: factor * KEEP_S, slow: 2.2 * factor * KEEP_S}
+    asked = [wire.commit(answer_s)[0] for _ in range(200)][100:]
+    assert asked.count({fast}) >= 90
+    assert {slow} not in asked
+
+
+def test_the_delay_follows_the_commit_time_down_and_has_a_limit(wire: Wire) -> None:
+    for answer_s, held_up_s_max in [(100 * KEEP_S, 1.5 * DELAY_FACTOR_MAX * KEEP_S), (KEEP_S / 4, 1.5 * KEEP_S)]:
+        for _ in range(1000):
+            wire.commit({2: answer_s, 3: answer_s})
+        wire.wait(2000 * KEEP_S)
+        wire.commit({2: 0.0, 3: 0.0})
+        wire.wait(2000 * KEEP_S)
+        assert len(asked := wire.propose(wire.chosen_through + 1)) == 1
+        wire.sent.clear()
+        wire.wait(held_up_s_max + 1e-6)
+        assert [peer for peer, _ in wire.sent] == list(PEERS - asked)
 
 
 @pytest.mark.parametrize("reachable", [frozenset({NodeId(2)}), frozenset({NodeId(3)}), frozenset[NodeId]()])

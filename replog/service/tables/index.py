@@ -14,19 +14,18 @@ import hashlib
 from collections.abc import Callable, Iterator
 from datetime import date
 from functools import partial
-from itertools import islice
 from operator import itemgetter
 from types import EllipsisType
 from typing import Any, Final, Generic, TypeVar
 from uuid import UUID
 
 from replog.errors import Rejected
-from replog.service.context import Frame, current_frame
+from replog.service.context import Frame, current_frame, running
 from replog.service.values import keys
 
 from .index_functions import takes_key, tuple_length
 from .pages import KeyRange, Page, PageRequest
-from .row_batches import BATCH_ROWS_MIN, StoredRow, batches
+from .row_batches import StoredRow
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -180,7 +179,7 @@ class Index(Generic[K, V, _I]):
         shared, first, last = self._selected("count", value, start, stop, prefix)
         frame, _ = self._frame_and_table()
         if (source := self._source(frame)) is None:
-            return sum(1 for _ in self._entries(frame, shared, first, last))
+            return sum(1 for _ in self._keys(frame, shared, first, last))
         return frame.state.count(source + shared, first and source + first, last and source + last)
 
     def _selected(self, what: str, value: Any, start: Any, stop: Any, prefix: Any) -> KeyRange:
@@ -231,22 +230,16 @@ class Index(Generic[K, V, _I]):
         return partial(self._value_of, table._key_of(table._prefix + key)) if self._takes_key else self._value_of
 
     def _frame_and_table(self) -> tuple[Frame, Any]:
-        frame = current_frame("an index")
+        frame = running.get(None) or current_frame("an index")
         if not self._prefix:
             raise RuntimeError("an index must be assigned to a class attribute of its service or part")
         return frame, frame.layout.tables[self._table.name]
 
     def _rows(self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
         frame, table = self._frame_and_table()
-        entries = self._entries(frame, prefix, start, stop, bool(reverse))
+        stored_keys = map(table._prefix.__add__, self._keys(frame, prefix, start, stop, bool(reverse)))
         scan = frame.index_scans = frame.index_scans + 1
-        is_batched = frame.time_ms is None and table._reads_batches(frame)
-        stored_keys = map(table._prefix.__add__, map(_KEY, islice(entries, BATCH_ROWS_MIN) if is_batched else entries))
-        rows: Iterator[tuple[K, V]] = table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))
-        if is_batched:
-            rest = ([row for row in _rows_of(frame, table, batch) if row[1]] for batch in batches(entries))
-            rows = table._decode_scan(rows, rest)
-        return rows
+        return table._lend_all(frame, _rows_at_start(frame, scan, stored_keys))  # type: ignore[no-any-return]
 
     def _source(self, frame: Frame) -> bytes | None:
         """Return the key prefix of the copy that lookups must read: ``b""``, or ``COPY`` while the index is rebuilt.
@@ -271,24 +264,18 @@ class Index(Generic[K, V, _I]):
         self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
     ) -> Iterator[bytes]:
         """Iterate over the encoded keys of the rows whose index entries have ``prefix`` and lie within the bounds."""
-        return map(_KEY, self._entries(frame, prefix, start, stop, reverse))
-
-    def _entries(
-        self, frame: Frame, prefix: bytes, start: bytes | None = None, stop: bytes | None = None, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over those entries, each with the encoded key of its row."""
         source = b"" if frame.layout.version == 1 else self._source(frame)
         if source:
             prefix, start, stop = source + prefix, start and source + start, stop and source + stop
         if source is not None:
-            return frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse)
+            return map(_KEY, frame.state.scan(prefix, start=start, stop=stop, is_reverse=reverse))
         table = frame.layout.tables[self._table.name]
         rows = ((stored_key[len(table._prefix) :], data) for stored_key, data in frame.state.scan(table._prefix))
         entries = ((self._entry(key, table._decode_row(data)), key) for key, data in rows)
         wanted = [
             (at, key) for at, key in entries if at.startswith(prefix) and (start or b"") <= at < (stop or b"\xff")
         ]
-        return iter(sorted(wanted, reverse=reverse))
+        return map(_KEY, sorted(wanted, reverse=reverse))
 
     def _duplicates(self, frame: Frame, source: bytes, entry: bytes, key: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the entry and encoded key of each other row that a unique index has for the value of ``entry``.
@@ -315,8 +302,11 @@ class Index(Generic[K, V, _I]):
             return []
         if self._is_unique and value is not None:
             source = b"" if frame.layout.version == 1 else self._source(frame)
-            same = self._entries(frame, position) if source is None else frame.state.first_rows(source + position, 2)
-            if any(map(key.__ne__, map(_KEY, same))):
+            if source is None:
+                holders = self._keys(frame, position)
+            else:
+                holders = map(_KEY, frame.state.first_rows(source + position, 2))
+            if any(map(key.__ne__, holders)):
                 raise Duplicate(self.name, value)
         end = key if len(key) <= ORDERED_BYTES_MAX else shortened(key)
         moves: list[tuple[bytes, bytes | None]] = [(old_position + end, None)] if old else []

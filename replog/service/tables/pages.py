@@ -14,7 +14,7 @@ import base64
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice
+from itertools import chain, compress, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -170,7 +170,8 @@ class PageRequest:
             # A filter gets few rows at a time, so that a slow one lets the node pause the query.
             count = min(max(wanted - len(found), 2 * count), _FILTERED_ROWS_MAX if self._where else _READ_ROWS_MAX)
             entries = state.first_rows(prefix, count, start, stop, self._is_reverse)
-            pairs = [pair for pair in zip(map(_FIRST, entries), load(entries), strict=True) if pair[1][1]]
+            rows = load(entries)
+            pairs = list(compress(zip(map(_FIRST, entries), rows, strict=True), map(_SECOND, rows)))
             found += islice(pairs if self._where is None else _matching(pairs, table, self._where), wanted - len(found))
             if len(entries) < count:
                 break

@@ -1,4 +1,4 @@
-"""Handles the rows that a query reads in batches: decodes them together, or copies their bytes into the reply.
+"""Handles the rows of a page in a query: decodes them together, or copies their bytes into the reply.
 
 Commands use neither way, and nor does a query that was submitted to the log (``Reader.is_local``). A batch with an
 unusual row is left to the table's own codec. Such a row may await its migration, or have a field that the class has
@@ -7,10 +7,9 @@ dropped.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -18,23 +17,13 @@ from replog.service.values import keys
 from replog.service.values.batch_decoding import plan_of, tagged_decoder
 from replog.service.values.value_codecs import Shape, pack
 
-_T = TypeVar("_T")
 StoredRow = tuple[bytes, bytes]
 """A row's key and value in the state."""
 
 BATCH_ROWS_MIN: Final = 16
-"""Fewer rows are decoded one by one. A scan decodes this many that way first, because most lookups take only a few."""
-_SCAN_BATCH_ROWS: Final = 32
+"""Fewer rows are decoded faster one by one."""
 _FIRST: Final = itemgetter(0)
 _SECOND: Final = itemgetter(1)
-
-
-def batches(items: Iterator[_T]) -> Iterator[list[_T]]:
-    """Split the rest of a scan into batches. They are small, because the query may stop at any row."""
-    size = BATCH_ROWS_MIN
-    while batch := list(islice(items, size)):
-        yield batch
-        size = _SCAN_BATCH_ROWS
 
 
 class BatchCodec:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import typing
 from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence, ValuesView
 from functools import cached_property
-from itertools import islice
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
@@ -25,7 +24,7 @@ from replog.state_machine import KEY_BYTES_MAX, VERSION_MAX
 from .index import Duplicate as Duplicate  # release 0.2 defined it here
 from .index import Index
 from .pages import KeyRange, Page, PageRequest
-from .row_batches import BATCH_ROWS_MIN, BatchCodec, StoredRow, batches
+from .row_batches import BATCH_ROWS_MIN, BatchCodec, StoredRow
 from .row_loans import check_overwrite
 
 K = TypeVar("K")
@@ -270,11 +269,6 @@ class Table(MutableMapping[K, V], Generic[K, V]):
         decoded = self._batch_codec.decode(rows) if len(rows) >= BATCH_ROWS_MIN else None
         return decoded or ((self._codec.decode_key(stored_key), self._decode_row(data)) for stored_key, data in rows)
 
-    def _decode_scan(self, first: Iterator[tuple[K, V]], rest: Iterator[list[StoredRow]]) -> Iterator[tuple[K, V]]:
-        yield from first
-        for batch in rest:
-            yield from self._decode_batch(batch)
-
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
         """Decode stored keys and rows lazily, as ``_key_of`` and ``_lend`` do."""
         decode_key, structure, current = self._codec.decode_key, self._codec.row.structure, self._row_version
@@ -479,10 +473,7 @@ class Table(MutableMapping[K, V], Generic[K, V]):
 
     def _rows(self, shared: bytes, first: bytes | None, last: bytes | None, reverse: bool) -> Iterator[tuple[K, V]]:
         frame = current_frame("a table")
-        rows = frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse))
-        if frame.time_ms is None and self._reads_batches(frame):
-            return self._decode_scan(self._lend_all(frame, islice(rows, BATCH_ROWS_MIN)), batches(rows))
-        return self._lend_all(frame, rows)
+        return self._lend_all(frame, frame.state.scan(shared, start=first, stop=last, is_reverse=bool(reverse)))
 
     def _bound(self, bound: object) -> bytes:
         is_partial = isinstance(bound, tuple) and any(issubclass(cls, tuple) for cls in self._codec.key.classes)

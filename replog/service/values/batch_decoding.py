@@ -10,15 +10,13 @@ never use it, so that an upgrade of msgspec cannot change a replicated result.
 
 from __future__ import annotations
 
-import dataclasses
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import chain, compress, islice, repeat
+from itertools import chain, compress, islice, repeat, starmap
 from operator import attrgetter, is_not, itemgetter
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
-import attrs
 import msgspec
 
 from replog.apply.deploys.versions import CLUSTER_VERSION_11
@@ -26,18 +24,19 @@ from replog.service.context import has_cluster_version
 
 from .ordered_sets import OrderedSet
 from .pydantic_models import ModelRecord
-from .record_codecs import Field, Record, constructor_parameters, may_hold_sets
-from .record_kinds import declared_fields
+from .record_codecs import Field, Record, may_hold_sets
+from .record_kinds import declared_fields, slot_setter
 from .value_codecs import Choice, Converted, Exact, Fixed, Float, Integer, Items, Nullable, Pairs, Shape
 
 _Convert = Callable[[Iterable[Any]], Iterable[Any]]
+_Setter = Callable[[Any, Any], None]
 _Build = Callable[[list[Any], list[Iterable[Any]]], list[Any]]
 """Makes records from their structs, and from one converted column for each field."""
 
 _OMITTED: Final = object()
 _FLOAT: Final = Annotated[float, msgspec.Meta(gt=-(2**53), lt=2**53)]
 """msgspec would round a larger int that is stored for a float. The bounds also leave NaN to the shape."""
-REPLY_BYTES_MIN: Final = 256
+REPLY_BYTES_MIN: Final = 512
 """A shorter reply has too few values to repay the fixed cost of each column."""
 
 
@@ -199,34 +198,27 @@ def _builder(record: Record) -> _Build | None:
     if not all(field.name.isidentifier() for field in record.fields):  # msgspec refuses some other names
         return None
     if isinstance(record, ModelRecord):
-        return partial(_models, record) if cls.__new__ is object.__new__ else None
+        return partial(_models, record) if record.is_filled else None
     if record.construct is not cls:
         return None
-    if constructor_parameters(cls, record.fields) is not None and _only_assigns(record):
-        return partial(_filled, cls, [field.name for field in record.fields])
+    if record.is_filled:
+        return partial(_filled, cls, [(field.name, slot_setter(cls, field.name)) for field in record.fields])
     aliases = [field.alias for field in record.fields]
     return lambda _, columns: [
         cls(**given) for given in map(dict, map(zip, repeat(aliases), zip(*columns, strict=True)))
     ]
 
 
-def _only_assigns(record: Record) -> bool:
-    """Return whether the generated constructor of a record only assigns its arguments, so that it can be skipped."""
-    cls: Any = record.classes[0]
-    if cls.__new__ is not object.__new__ or not (record.is_frozen or cls.__setattr__ is object.__setattr__):
-        return False
-    if not attrs.has(cls):
-        return dataclasses.is_dataclass(cls) and all(field.init for field in dataclasses.fields(cls))
-    is_hash_cached = attrs.inspect(cls).hashability is attrs.ClassProps.Hashability.HASHABLE_CACHED
-    has_hook = hasattr(cls, "__attrs_pre_init__") or any(field.validator for field in attrs.fields(cls))
-    return all(field.init for field in attrs.fields(cls)) and not is_hash_cached and not has_hook
-
-
-def _filled(cls: type, names: Sequence[str], structs: list[Any], columns: list[Iterable[Any]]) -> list[Any]:
+def _filled(
+    cls: type, setters: Sequence[tuple[str, _Setter | None]], structs: list[Any], columns: list[Iterable[Any]]
+) -> list[Any]:
     """Make one instance for each struct without its constructor, and assign one column to each attribute."""
     records: list[Any] = list(map(object.__new__, repeat(cls, len(structs))))
-    for name, column in zip(names, columns, strict=True):
-        deque(map(object.__setattr__, records, repeat(name), column), maxlen=0)
+    for (name, setter), column in zip(setters, columns, strict=True):
+        if setter is not None:
+            deque(starmap(setter, zip(records, column, strict=False)), maxlen=0)
+        else:
+            deque(map(object.__setattr__, records, repeat(name), column), maxlen=0)
     return records
 
 
@@ -239,4 +231,4 @@ def _models(record: ModelRecord, structs: list[Any], columns: list[Iterable[Any]
         "__pydantic_fields_set__": map(OrderedSet, map(compress, repeat(names), is_stored)),
         **dict.fromkeys(record.unused_slots, repeat(None)),
     }
-    return _filled(record.classes[0], list(attributes), structs, list(attributes.values()))
+    return _filled(record.classes[0], list(zip(attributes, repeat(None))), structs, list(attributes.values()))

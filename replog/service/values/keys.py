@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
 from . import value_codecs
+from .source_code import SourceCode
 from .value_codecs import INT, SCALARS, STR, Shape
 
 _END, _NONE, _BYTES, _STR, _TUPLE, _UUID, _DATE, _NAIVE, _AWARE, _DURATION = (bytes([tag]) for tag in range(10))
@@ -30,6 +31,12 @@ _EPOCHS: Final = {_NAIVE: datetime(1970, 1, 1), _AWARE: datetime(1970, 1, 1, tzi
 _HEADS: Final = {count: _POSITIVE + (count - 1 + _EXPONENT_BIAS).to_bytes(2) for count in range(1, 21)}
 """The tag and exponent of a positive integer, by its number of digits."""
 _DIGIT_COUNTS: Final = {head: count for count, head in _HEADS.items()}
+_PATTERNS: Final = {
+    INT: rb"(?:\x13\x80([\x00-\x12])([0-9]{1,19})\x00|\x12)",
+    STR: rb"\x03([^\x00]*)\x00\x00",
+    SCALARS[UUID]: rb"\x05(.{16})",
+}
+"""The encodings of usual values: an int from 0 with up to 19 digits, a string without a zero byte, and a UUID."""
 _SUPPORTED: Final = "str, bytes, a number, UUID, datetime, date, timedelta, an Enum, None, or a tuple of these"
 
 
@@ -159,44 +166,71 @@ def decoder(shape: Shape, prefix: bytes, where: str) -> Callable[[bytes], Any]:
         content, _, rest = data[start:].partition(_END)
         return content[1:].decode() if rest == _END and content[:1] == _STR else decode_any(data)
 
-    return decode_int if shape is INT else decode_str if shape is STR else decode_any
+    return (
+        decode_int
+        if shape is INT
+        else decode_str
+        if shape is STR
+        else _usual_first(_UsualKeys(shape, prefix), decode_any)
+    )
 
 
-_PATTERNS: Final = {
-    INT: rb"(?:\x13\x80([\x00-\x12])([0-9]{1,19})\x00|\x12)",
-    STR: rb"\x03([^\x00]*)\x00\x00",
-    SCALARS[UUID]: rb"\x05(.{16})",
-}
-"""The encodings of usual values: an int from 0 with up to 19 digits, a string without a zero byte, and a UUID."""
+class _UsualKeys:
+    """The usual keys of a type, as a regular expression: single values or tuples of ``_PATTERNS``.
+
+    Attributes:
+        pattern: Matches one such key, with the table's prefix. It is empty if the type has other parts.
+    """
+
+    def __init__(self, shape: Shape, prefix: bytes) -> None:
+        self._is_tuple, self.code = type(shape) is value_codecs.Fixed, SourceCode(f"the key {shape.name}")
+        self._parts = shape.parts if self._is_tuple else [shape]
+        self.pattern = b""
+        if self._parts and all(part in _PATTERNS for part in self._parts):
+            items = b"".join(_PATTERNS[part] for part in self._parts)
+            self.pattern = re.escape(prefix) + (_TUPLE + items + _END if self._is_tuple else items)
+
+    def source(self, *, is_plain: bool) -> str:
+        """Return an expression for the key, or its plain data, from the ``groups`` of a match."""
+        items, at = [], 0
+        for part in self._parts:
+            item = f"groups[{at}]"
+            if part is INT:
+                item = f"(int(groups[{at + 1}].ljust({item}[0] + 1, b'0')) if {item} else 0)"
+            elif part is STR:
+                item += ".decode()"
+            elif not is_plain:
+                item = f"{self.code.name_of(UUID, 'UUID')}(bytes={item})"
+            items.append(item)
+            at += 2 if part is INT else 1
+        return f"({', '.join(items)},)" if self._is_tuple else items[0]
+
+
+def _usual_first(usual: _UsualKeys, decode_any: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    if not usual.pattern:
+        return decode_any
+    code = usual.code
+    lines = [
+        f"if (found := {code.name_of(re.compile(usual.pattern, re.DOTALL).fullmatch, 'match')}(data)) is None:",
+        f"    return {code.name_of(decode_any, 'decode_any')}(data)",
+        "groups = found.groups()",
+        f"return {usual.source(is_plain=False)}",
+    ]
+    return code.function("decode_key", "data", lines)
 
 
 def plain_decoder(shape: Shape, prefix: bytes) -> Callable[[Sequence[bytes]], list[Any] | None]:
-    """Return a function that converts many stored keys to the plain data of ``shape``, with no call for each key.
-
-    It returns None unless all keys are usual values, or tuples of them.
-    """
-    is_tuple = type(shape) is value_codecs.Fixed
-    parts = shape.parts if is_tuple else [shape]
-    if not parts or not all(part in _PATTERNS for part in parts):
+    """Return a function that converts many stored keys to the plain data of ``shape``, or to None if one is unusual."""
+    usual = _UsualKeys(shape, prefix)
+    if not usual.pattern:
         return lambda _: None
-    items = b"".join(_PATTERNS[part] for part in parts)
-    match = re.compile(re.escape(prefix) + (_TUPLE + items + _END if is_tuple else items), re.DOTALL).fullmatch
-
-    def decode_all(stored_keys: Sequence[bytes]) -> list[Any] | None:
-        matches: list[Any] = list(map(match, stored_keys))
-        if not matches or None in matches:
-            return None
-        groups: Iterator[Any] = zip(*map(re.Match.groups, matches), strict=True)
-        columns: list[Iterable[Any]] = []
-        for part in parts:
-            if part is INT:
-                pairs = zip(next(groups), next(groups), strict=True)
-                columns.append([int(digits.ljust(power[0] + 1, b"0")) if digits else 0 for power, digits in pairs])
-            else:
-                columns.append(map(bytes.decode, next(groups)) if part is STR else next(groups))
-        return list(zip(*columns, strict=True) if is_tuple else columns[0])
-
-    return decode_all
+    # No encoding is a prefix of another, so each match is one whole key, until the last group matches an unusual one.
+    find_all = usual.code.name_of(re.compile(usual.pattern + b"|(.+)", re.DOTALL).findall, "find_all")
+    lines = [
+        f"found = {find_all}(b''.join(stored_keys))",
+        f"return None if found and found[-1][-1] else [{usual.source(is_plain=True)} for groups in found]",
+    ]
+    return usual.code.function("decode_keys", "stored_keys", lines)
 
 
 def restorer(shape: Shape, where: str) -> Callable[[Any], Any]:

@@ -23,7 +23,8 @@ from .codec_rules import Mode, has_rules_of_version_12, mode
 from .lazy_annotations import signature_of
 from .ordered_sets import OrderedSet
 from .record_codecs import Field, Record
-from .record_kinds import ABSENT, is_field_info, is_model, model_fields
+from .record_kinds import ABSENT, is_field_info, is_model, model_fields, slot_setter
+from .source_code import SourceCode
 from .value_codecs import SCALARS, Choice, Invalid, Mismatch, Shape, unpack
 
 _PLAIN_CLASSES: Final[Mapping[str, type]] = {
@@ -103,8 +104,6 @@ class ModelRecord(Record):
 
     def __init__(self, cls: Any, *, is_frozen: bool) -> None:
         self._origin, self._declared = origin_of(cls)[0], list(model_fields(cls))
-        self._names, self._aliases = [one.name for one in self._declared], [one.alias for one in self._declared]
-        self._declared_defaults = [one.default for one in self._declared]
         super().__init__(cls, self._filled, is_frozen=is_frozen)
         self.name = self._origin.__name__
         self.unused_slots = () if cls.__pydantic_root_model__ else ("__pydantic_extra__", "__pydantic_private__")
@@ -113,13 +112,24 @@ class ModelRecord(Record):
         super()._generate(fields)
         self._defaults = {field.name: field.default for field in fields}
         vars(self).pop("unstructure", None)
-        vars(self).pop("structure", None)
+        if not self.is_filled:
+            vars(self).pop("structure", None)
+
+    def _can_be_filled(self) -> bool:
+        cls: Any = self.classes[0]
+        return cls.__new__ is object.__new__ and not any(slot_setter(cls, field.name) for field in self.fields)
+
+    def _filling_lines(self, attributes: Mapping[str, str], code: SourceCode) -> list[str]:
+        stored = (
+            f"{code.name_of(OrderedSet, 'OrderedSet')}({code.name_of(set(attributes), 'names')}.intersection(plain))"
+        )
+        slots = {"__pydantic_fields_set__": stored, **dict.fromkeys(self.unused_slots, "None")}
+        return super()._filling_lines({**attributes, **slots}, code)
 
     def _filled(self, /, **arguments: Any) -> Any:
         cls: Any = self.classes[0]
         model = cls.__new__(cls)
-        values = map(arguments.get, self._aliases, self._declared_defaults)
-        _set(model, "__dict__", dict(zip(self._names, values, strict=True)))
+        _set(model, "__dict__", {one.name: arguments.get(one.alias, one.default) for one in self._declared})
         _set(model, "__pydantic_fields_set__", set())
         for name in self.unused_slots:
             _set(model, name, None)

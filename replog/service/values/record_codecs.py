@@ -19,7 +19,16 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_11
 from replog.service.context import has_cluster_version, running
 
 from .codec_rules import Mode, has_current_rules, mode
-from .record_kinds import ABSENT, DeclaredField, has_written_constructor, mutable_ids, restored
+from .record_kinds import (
+    ABSENT,
+    DeclaredField,
+    declared_fields,
+    has_written_constructor,
+    mutable_ids,
+    only_assigns,
+    restored,
+    slot_setter,
+)
 from .source_code import SourceCode, indented, is_plain_name
 from .value_codecs import SCALARS, Constraint, Dynamic, Mismatch, Shape, pack, unpack
 
@@ -59,6 +68,7 @@ class Record(Shape):
         create: Like ``construct``, but for a new value. It runs the validators of a pydantic model.
         arguments: The shapes of a generic class's type arguments.
         validator: The ``RecordValidator`` through which callers let pydantic validate the record.
+        is_filled: Whether decoding assigns the fields itself, because the constructor would do no more.
     """
 
     fields: Sequence[Field] = ()
@@ -66,7 +76,7 @@ class Record(Shape):
     validator: Any
     _twins: Sequence[Record] = ()
     """The copies that ``with_constraints`` made of a recursive record while it was empty. ``define`` completes them."""
-    is_complete = False
+    is_complete = is_filled = False
 
     def __init__(self, cls: type, construct: Callable[..., Any], *, is_frozen: bool) -> None:
         self.name, self.classes, self.construct, self.is_frozen = cls.__name__, (cls,), construct, is_frozen
@@ -112,13 +122,14 @@ class Record(Shape):
         return self._structure(plain)
 
     def _generate(self, fields: Sequence[Field]) -> None:
-        code = SourceCode(self.name)
+        code, leads_to_cycle = SourceCode(self.name), any(part.leads_to_cycle for part in self.parts)
+        self.is_filled = not leads_to_cycle and self._can_be_filled()
         variables = {
             f"_{one.name}" if is_plain_name(f"_{one.name}") else f"field{i}": one for i, one in enumerate(fields)
         }
         self._unstructure = code.function("unstructure", "value", self._unstructure_lines(variables, code))
         self._structure = code.function("structure", "plain", self._structure_lines(variables, code))
-        if not any(part.leads_to_cycle for part in self.parts):
+        if not leads_to_cycle:
             vars(self).update(unstructure=self._unstructure, structure=self._structure)
 
     # --- encoding ---
@@ -209,7 +220,9 @@ class Record(Shape):
         if required:
             reads = (f"{variable} = plain[{field.name!a}]" for variable, field in required.items())
             lines += ["try:", *indented(reads), "except KeyError:", f"    {refusal} from None"]
-        parameters = constructor_parameters(self.construct, self.fields)
+        parameters = _parameters(self.construct, self.fields)
+        if self.is_filled:
+            parameters = _Parameters((), (), {field.alias: field.default for field in declared_fields(self.classes[0])})
         if parameters is None:
             lines.append("arguments = {}")
         targets = {
@@ -222,6 +235,9 @@ class Record(Shape):
                     lines += ["else:", f"    {variable} = {code.name_of(parameters.defaults[field.alias], 'default')}"]
         for variable, field in required.items():
             lines += _conversion_lines(field, variable, targets[variable], code)
+        if self.is_filled:
+            by_name = {field.name: variable for variable, field in variables.items()}
+            return [*lines, *self._filling_lines({field.name: by_name[field.name] for field in self.fields}, code)]
         arguments = "**arguments" if parameters is None else parameters.arguments(variables)
         construction = f"{code.name_of(self.construct, 'cls')}({arguments})"
         by_alias = ", ".join(f"{field.alias!a}: {variable}" for variable, field in variables.items())
@@ -234,6 +250,23 @@ class Record(Shape):
             "except Exception as error:",
             f"    return {code.name_of(self, 'record')}._restored({given}, error)",
         ]
+
+    def _can_be_filled(self) -> bool:
+        cls = self.classes[0]
+        return self.construct is cls and only_assigns(cls) and _parameters(cls, self.fields) is not None
+
+    def _filling_lines(self, attributes: Mapping[str, str], code: SourceCode) -> list[str]:
+        """Return statements that make an instance without its constructor. ``attributes`` has their expressions."""
+        cls, assign = self.classes[0], code.name_of(object.__setattr__, "assign")
+        lines, items = [f"record = {code.name_of(object.__new__, 'new')}({code.name_of(cls, 'cls')})"], []
+        for name, value in attributes.items():
+            if setter := slot_setter(cls, name):
+                lines.append(f"{code.name_of(setter, 'set')}(record, {value})")
+            else:
+                items.append(f"{name!a}: {value}")
+        if items:
+            lines.append(f"{assign}(record, '__dict__', {{{', '.join(items)}}})")
+        return [*lines, "return record"]
 
     def _restored(self, arguments: Mapping[str, Any], error: Exception) -> Any:
         """Build a stored record without its constructor, which has raised ``error``.
@@ -375,7 +408,7 @@ class _Parameters(NamedTuple):
         )
 
 
-def constructor_parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
+def _parameters(cls: Any, fields: Sequence[Field]) -> _Parameters | None:
     """Return the parameters of a class whose constructor is one Python function of exactly the fields, or else None.
 
     Such a class can be called by position and with its own defaults, which is faster than a dict of keywords. This

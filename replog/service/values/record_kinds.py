@@ -222,6 +222,30 @@ def has_written_constructor(cls: type) -> bool:
     return any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
 
 
+def only_assigns(cls: Any) -> bool:
+    """Return whether the constructor of an attrs class or dataclass does nothing but store its arguments."""
+    if attrs.has(cls):
+        is_hash_cached = attrs.inspect(cls).hashability is attrs.ClassProps.Hashability.HASHABLE_CACHED
+        has_hook = hasattr(cls, "__attrs_pre_init__") or any(field.validator for field in attrs.fields(cls))
+        is_plain = all(field.init for field in attrs.fields(cls)) and not (is_hash_cached or has_hook)
+        is_frozen = attrs.inspect(cls).is_frozen
+    elif dataclasses.is_dataclass(cls):
+        is_plain, is_frozen = all(field.init for field in dataclasses.fields(cls)), cls.__dataclass_params__.frozen
+    else:
+        return False
+    if not is_plain or checked_fields(cls) or cls.__new__ is not object.__new__:
+        return False
+    members = [inspect.getattr_static(cls, field.name, None) for field in declared_fields(cls)]
+    has_setter = any(hasattr(type(one), "__set__") and type(one) is not types.MemberDescriptorType for one in members)
+    return not has_setter and (is_frozen or cls.__setattr__ is object.__setattr__)
+
+
+def slot_setter(cls: type, name: str) -> Callable[[Any, Any], None] | None:
+    """Return the function that assigns a slot of an instance, or None if the attribute is in its ``__dict__``."""
+    member = inspect.getattr_static(cls, name, None)
+    return member.__set__ if type(member) is types.MemberDescriptorType else None
+
+
 def restored(cls: Any, arguments: Mapping[str, Any]) -> Any:
     """Return a record with the given constructor arguments as its fields, although the constructor refuses them.
 

@@ -138,6 +138,53 @@ def test_each_kind_of_record_gets_its_whole_state(values):
     assert list(map(state, in_batch(shape, plains))) == [state(shape.structure(plain)) for plain in plains]
 
 
+class Upper:
+    def __set__(self, record, value):
+        vars(record)["name"] = value.upper()
+
+    def __get__(self, record, _):
+        return "" if record is None else vars(record)["name"]
+
+
+@dataclasses.dataclass(frozen=True)
+class Described:
+    name: str = Upper()
+
+
+@attrs.frozen
+class Slotted:
+    _first: tuple[int, ...] = attrs.Factory(tuple)
+
+
+@attrs.frozen(slots=False)
+class Mixed(Slotted):
+    name: str = ""
+
+
+@attrs.frozen
+class Checked:
+    name: str = attrs.field(validator=attrs.validators.max_len(0))
+
+
+@dataclasses.dataclass
+class Noting:
+    name: str
+
+    def __setattr__(self, name, value):
+        vars(self).update({name: value, "is_changed": True})
+
+
+@pytest.mark.parametrize("cls", [Described, Mixed, Noting, Hashed, Derived])
+def test_a_decoded_record_is_what_its_constructor_makes(cls):
+    shape, made = shape_of(cls), state(cls(name="a"))
+    assert state(shape.structure({"name": "a"})) == state(in_batch(shape, [{"name": "a"}])[0]) == made
+
+
+def test_a_validator_still_runs():
+    with pytest.raises(ValueError, match="name"):
+        Resolver({}, is_strict=True).shape(Checked, "value").structure({"name": "a"})
+
+
 def test_records_share_no_mutable_default():
     first, second = in_batch(shape_of(Post), [{"at": AT.isoformat()}] * 2)
     assert first.tags is not second.tags
@@ -158,10 +205,12 @@ def test_keys_are_converted_as_one_by_one_or_refused(hint: Any):
         date: [date.min],
     }
     decode, converted = keys.plain_decoder(shape, b"a.b/"), 0
-    for _ in range(200):
-        items = tuple(random.choice(samples[cls]) for cls in getattr(hint, "__args__", [hint]))
-        key = items[0] if hint in samples else items
-        if (plain := decode([b"a.b/" + keys.encode(key)])) is not None:
-            assert pack(plain) == pack([shape.unstructure(key)])
+    decode_one = keys.decoder(shape, b"a.b/", "the key")
+    for _ in range(300):
+        batch = [tuple(random.choice(samples[cls]) for cls in getattr(hint, "__args__", [hint])) for _ in range(3)]
+        batch = [items[0] if hint in samples else items for items in batch]
+        assert repr([decode_one(b"a.b/" + keys.encode(key)) for key in batch]) == repr(batch)
+        if (plain := decode([b"a.b/" + keys.encode(key) for key in batch])) is not None:
+            assert pack(plain) == pack(list(map(shape.unstructure, batch)))
             converted += 1
-    assert (converted > 50) == (hint is not date)
+    assert (converted > 10) == (hint is not date)

@@ -139,14 +139,13 @@ def test_the_node_reports_a_row_that_lacks_a_field_and_a_page_of_another_type(sa
         sandbox.call(Orders.screen)
 
 
-def test_a_scan_raises_only_when_it_reaches_an_invalid_row():
+def test_a_filtered_page_raises_only_when_it_reaches_an_invalid_row():
     class Numbers(replog.Service):
         rows = replog.Table[int, int]()
 
         @replog.query
         def sum_below(self, stop: int) -> int:
-            rows = self.rows.scan()
-            return sum(next(rows)[1] for _ in range(stop))
+            return sum(row for _, row in self.rows.page(stop - 1, where=bool).rows) + 1
 
     sandbox = Sandbox(Numbers())
     for key in range(100):

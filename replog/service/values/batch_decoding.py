@@ -199,10 +199,10 @@ def _builder(record: Record) -> _Build | None:
         return None
     if isinstance(record, ModelRecord):
         return partial(_models, record) if record.is_filled else None
-    if record.construct is not cls:
-        return None
     if record.is_filled:
         return partial(_filled, cls, [(field.name, slot_setter(cls, field.name)) for field in record.fields])
+    if record.construct is not cls:
+        return None
     aliases = [field.alias for field in record.fields]
     return lambda _, columns: [
         cls(**given) for given in map(dict, map(zip, repeat(aliases), zip(*columns, strict=True)))

@@ -253,7 +253,11 @@ class Record(Shape):
 
     def _can_be_filled(self) -> bool:
         cls = self.classes[0]
-        return self.construct is cls and only_assigns(cls) and _parameters(cls, self.fields) is not None
+        return (
+            self.construct is cls
+            and only_assigns(cls, is_frozen=self.is_frozen)
+            and bool(_parameters(cls, self.fields))
+        )
 
     def _filling_lines(self, attributes: Mapping[str, str], code: SourceCode) -> list[str]:
         """Return statements that make an instance without its constructor. ``attributes`` has their expressions."""

@@ -222,17 +222,14 @@ def has_written_constructor(cls: type) -> bool:
     return any(inspect.isfunction(one) and not one.__code__.co_filename.startswith(_GENERATED) for one in methods)
 
 
-def only_assigns(cls: Any) -> bool:
+def only_assigns(cls: Any, *, is_frozen: bool) -> bool:
     """Return whether the constructor of an attrs class or dataclass does nothing but store its arguments."""
     if attrs.has(cls):
         is_hash_cached = attrs.inspect(cls).hashability is attrs.ClassProps.Hashability.HASHABLE_CACHED
         has_hook = hasattr(cls, "__attrs_pre_init__") or any(field.validator for field in attrs.fields(cls))
         is_plain = all(field.init for field in attrs.fields(cls)) and not (is_hash_cached or has_hook)
-        is_frozen = attrs.inspect(cls).is_frozen
-    elif dataclasses.is_dataclass(cls):
-        is_plain, is_frozen = all(field.init for field in dataclasses.fields(cls)), cls.__dataclass_params__.frozen
     else:
-        return False
+        is_plain = dataclasses.is_dataclass(cls) and all(field.init for field in dataclasses.fields(cls))
     if not is_plain or checked_fields(cls) or cls.__new__ is not object.__new__:
         return False
     members = [inspect.getattr_static(cls, field.name, None) for field in declared_fields(cls)]

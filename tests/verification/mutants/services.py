@@ -6,6 +6,9 @@ from .mutation import Change, Mutant
 
 REJECTIONS = ("tests/unit/service/test_rejections.py",)
 SETS = ("tests/unit/service/test_ordered_sets.py",)
+SCREENS = ("tests/unit/service/test_list_screens.py",)
+MODEL = ("tests/unit/service/test_reads_against_a_model.py",)
+BATCHES = ("tests/unit/service/test_batch_decoding.py",)
 TABLES = ("tests/unit/service/test_table.py",)
 CONSTRAINTS = ("tests/unit/service/test_constraints.py",)
 EXACT = ("tests/unit/service/test_exact_values.py",)
@@ -48,6 +51,33 @@ MUTANTS = (
         ATOMIC,
     ),
     _mutant("a page repeats the last row", "service/tables/pages.py", 'last + b"\\0"', "last", PAGES),
+    _mutant(
+        "a page copies a dropped field", "service/values/batch_decoding.py", "forbid_unknown_fields=True, ", "", SCREENS
+    ),
+    _mutant("a page copies rows of another type", "service/tables/row_batches.py", "is_same and ", "", SCREENS),
+    _mutant(
+        "a page copies rows that were replaced",
+        "service/tables/pages.py",
+        ' and "rows" not in vars(value)',
+        "",
+        SCREENS,
+    ),
+    _mutant("a cursor names the second copy of an index", "service/tables/pages.py", "[len(copy) :]", "", MODEL),
+    _mutant(
+        "a count ignores the second copy of an index",
+        "service/tables/index.py",
+        "count(source + shared, first and source + first, last and source + last)",
+        "count(shared, first, last)",
+        MODEL,
+    ),
+    _mutant(
+        "a count misses the command's own writes",
+        STATE,
+        "read = self._scan_source()",
+        "read = self._store.window",
+        MODEL,
+    ),
+    _mutant("decoding skips a descriptor", "service/values/record_kinds.py", "not has_setter and ", "", BATCHES),
     _mutant("a cursor widens a reverse range", "service/tables/pages.py", "min(last, stop or last)", "last", PAGES),
     _mutant(
         "the digest includes rejections",
@@ -165,8 +195,8 @@ MUTANTS = (
     _mutant(
         "a recursive record takes fewer frames",
         RECORDS,
-        "not any(part.leads_to_cycle for part in self.parts)",
-        "True",
+        "if not leads_to_cycle:",
+        "if True:",
         GENERATED,
     ),
     _mutant(

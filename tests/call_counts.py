@@ -21,3 +21,21 @@ def count_calls(work: Callable[[], object]) -> int:
     finally:
         sys.setprofile(before)
     return count
+
+
+def count_lines(work: Callable[[], object]) -> int:
+    """Return how many lines of Python ``work`` executes in this thread. This also sees a loop that calls nothing."""
+    count = 0
+
+    def on_event(_frame: object, event: str, _argument: object) -> object:
+        nonlocal count
+        count += event == "line"
+        return on_event
+
+    before = sys.gettrace()
+    sys.settrace(on_event)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return count

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import tempfile
-import time
 import weakref
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +19,7 @@ from replog.state_machine import Command, State
 from replog.storage.state.interface import StateStore
 from replog.storage.state.memory_store import MemoryStateStore
 from replog.storage.state.write_buffer import Window
+from tests.call_counts import count_lines
 
 from .harness import Run, new_store
 
@@ -164,20 +164,29 @@ def test_reading_an_old_scan_hides_no_row_from_newer_scans() -> None:
     assert next(state.scan()) == (b"05", b"again")
 
 
+class ComparedKey(bytes):
+    """A key that is compared in Python, so that ``count_lines`` sees the work of a sort."""
+
+    def __lt__(self, other: bytes) -> bool:
+        return bytes.__lt__(self, other)
+
+
 @pytest.mark.parametrize("prefix", [b"index/", b"item/"])
 def test_scan_cost_does_not_grow_with_staged_writes(prefix: bytes) -> None:
     """A scan's cost does not grow with the command's writes, so alternating writes and scans is not quadratic."""
 
-    def seconds(count: int) -> float:
+    def lines(count: int) -> int:
         state = StagedState(MemoryStateStore())
         state.begin()
-        began_s = time.process_time()
-        for number in range(count):
-            state.put(b"item/%05d" % (number * 7919 % count), b"x")
-            assert next(state.scan(prefix), (b"item/00000", b"x")) == (b"item/00000", b"x")
-        return time.process_time() - began_s
 
-    assert seconds(8000) < 20 * min(seconds(1000) for _ in range(3))
+        def work() -> None:
+            for number in range(count):
+                state._write(ComparedKey(b"item/%05d" % (number * 7919 % count)), b"x")  # ``put`` refuses a subclass
+                assert next(state.scan(prefix), (b"item/00000", b"x")) == (b"item/00000", b"x")
+
+        return count_lines(work)
+
+    assert lines(800) < 12 * lines(100)
 
 
 def take_in_loop(state: State) -> None:
@@ -204,7 +213,7 @@ def take_second(state: State) -> None:
 def test_draining_a_queue_is_not_quadratic(take: Callable[[State], None], is_own: bool) -> None:
     """Draining a queue is not quadratic, even with an open scan, requeued rows, or a row left in front."""
 
-    def seconds(count: int) -> float:
+    def lines(count: int) -> int:
         store, queue = MemoryStateStore(), {b"queue/%05d" % number: b"" for number in range(count + 1)}
         state = StagedState(store)
         state.begin()
@@ -214,12 +223,9 @@ def test_draining_a_queue_is_not_quadratic(take: Callable[[State], None], is_own
                 state.put(key, value)
         else:
             store.write(queue)
-        began_s = time.process_time()
-        for _ in range(count):
-            take(state)
-        return time.process_time() - began_s
+        return count_lines(lambda: [take(state) for _ in range(count)])
 
-    assert seconds(8000) < 20 * min(seconds(1000) for _ in range(3))
+    assert lines(800) < 12 * lines(100)
 
 
 def test_a_dropped_scan_is_freed_immediately() -> None:

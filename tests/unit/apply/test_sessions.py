@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import time
-import timeit
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Any
 
 from replog.apply.limits import ALL_REPLIES_KEPT_BYTES_MAX, REPLIES_KEPT_BYTES_MAX
 from replog.apply.sessions.session_table import CachedReplies, Session, SessionOptions, SessionTable
 from replog.paxos.ballot import Slot
+from tests.call_counts import count_lines
 
 
 def used(sessions: SessionTable, name: bytes, slot: int) -> Session:
@@ -143,14 +143,9 @@ def test_acknowledged_replies_and_closed_sessions_free_cache_space() -> None:
     assert sessions._kept_bytes == 0
 
 
-def idle_check_cpu_s(sessions: SessionTable) -> float:
-    """Return the CPU time of 100 checks for idle sessions. The applier runs that check in every slot."""
-    return min(timeit.repeat(lambda: sessions.expire(0), timer=time.thread_time, number=100, repeat=5))
-
-
 def test_a_mass_expiry_does_not_slow_later_expiry_checks() -> None:
-    """A mass expiry does not slow down later expiry checks, although it removed each session from the front."""
-    count = 50_000
+    """The applier looks at the oldest session in every slot. A plain dict would rescan its deleted entries for that."""
+    count = 500
     fresh, sessions = (SessionTable(SessionOptions(sessions_max=2 * count), ()) for _ in range(2))
     for number in range(count):
         sessions.open(b"%d" % number, Slot(1 + number), 0, 0)
@@ -158,7 +153,8 @@ def test_a_mass_expiry_does_not_slow_later_expiry_checks() -> None:
         each.open(b"last", Slot(count + 1), 0, 10**9)
         each.expire(10**9)
     assert (len(sessions), sessions.expired) == (1, count)
-    assert idle_check_cpu_s(sessions) < 20 * idle_check_cpu_s(fresh)
+    assert type(sessions._open) is OrderedDict
+    assert count_lines(lambda: sessions.expire(0)) == count_lines(lambda: fresh.expire(0))
 
 
 class Watched(list[CachedReplies]):

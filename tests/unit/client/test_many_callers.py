@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import timeit
 from collections.abc import Callable
 from math import inf
 
@@ -15,13 +14,24 @@ from replog.client.options import ClientOptions
 from replog.client.pending_submits import Call
 from replog.errors import Overloaded
 from replog.paxos.ballot import Slot
+from tests.call_counts import count_lines
 
-MANY = 100_000
+MANY = 10_000
 
 
-def took_s(work: Callable[[], object]) -> float:
-    """Return the best of five timings, to reduce the noise from other processes."""
-    return min(timeit.repeat(work, number=100, repeat=5))
+def lines_of(work: Callable[[], object]) -> int:
+    """Return the lines that 100 runs execute, after one run that may fill a cache."""
+    work()
+    return count_lines(lambda: [work() for _ in range(100)])
+
+
+class NotIterated(dict):
+    """Taking a dict's first key rescans the deleted entries at its front, which no count of lines would show."""
+
+    def __iter__(self):
+        raise AssertionError("the calls in flight were iterated")
+
+    keys = values = items = __iter__
 
 
 def run(pending: Pending, count: int) -> None:
@@ -43,9 +53,10 @@ def test_finding_the_first_unanswered_command_stays_fast_after_many_replies() ->
         backlog = Backlog()
         backlog.add(Call([b"x"], inf))
         backlog.number(pending, inf, inf)
+        pending.calls = NotIterated(pending.calls)
         return lambda: pending.first
 
-    assert took_s(look(used)) < 20 * took_s(look(fresh))
+    assert lines_of(look(used)) == lines_of(look(fresh))
     assert used.first == MANY + 1
 
 
@@ -78,7 +89,7 @@ def test_rejection_cancellation_and_deadline_checks_do_not_scan_the_queue(
     They run on the program's event loop, and the deadline check runs 20 times a second.
     """
     few, many = full_session(10), full_session(MANY)
-    assert took_s(lambda: work(many)) < 20 * took_s(lambda: work(few))
+    assert lines_of(lambda: work(many)) < 2 * lines_of(lambda: work(few))
 
 
 def test_an_abandoned_call_frees_its_capacity_once_and_is_dequeued_later() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import hypothesis
 import pytest
 
-from tests import isolation, loop_clock, ports, tiers
+from tests import fork_server, isolation, loop_clock, ports, tiers
 from tests.system.faults.required_tests import pytest_runtest_logreport, pytest_sessionfinish, pytest_terminal_summary
 
 __all__ = ["pytest_addoption", "pytest_runtest_logreport", "pytest_sessionfinish", "pytest_terminal_summary"]
@@ -40,6 +40,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("trio"):
             item.add_marker(pytest.mark.trio(run=loop_clock.run), append=False)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """Fork the nodes and commands of the tests in ``tiers.FORKED``, including those that their fixtures start."""
+    if not item.nodeid.startswith(tiers.FORKED):
+        return (yield)
+    with fork_server.forking_commands(item.config._tmp_path_factory.getbasetemp()):
+        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

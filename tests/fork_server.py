@@ -1,27 +1,32 @@
-"""Runs a short Python program in a process that is forked from a server, which has already imported replog.
+"""Starts Python programs by forking a server that has already imported replog.
 
-A fresh interpreter spends most of a short command's time on imports. The forked child is still a real process, with
-its own arguments, environment, streams and exit code. Start a fresh interpreter instead for a test of imports, hash
-seeds, signals or file descriptors, and for every node.
+A fresh interpreter spends about a second on imports, which is most of what a command or a short-lived node costs. The
+forked process is still a real child of the caller, with its own arguments, environment, streams, signals and exit code.
+The server forks twice, and the caller adopts the orphan as a subreaper (``PR_SET_CHILD_SUBREAPER``). Only Linux has
+that call, so other systems get a fresh interpreter.
 
-The server reads one JSON request per line from stdin, and writes each exit code to stdout.
+Start a fresh interpreter for a test of imports, early signals, inherited limits or file descriptors.
 """
 
 from __future__ import annotations
 
 import atexit
+import ctypes
 import gc
+import itertools
 import json
 import os
 import pkgutil
 import runpy
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 
@@ -29,9 +34,72 @@ _LIBRARIES = ("anyio._backends._trio", "rich.markdown", "rich.table", "structlog
 _PACKAGES = ("replog", "shop_sm")
 _LEFT_OUT = ("replog.gateway", "replog.pki", "replog.pytest_plugin", "replog.sim", "shop_sm.web")
 """Few commands need these packages, and every fork would pay for their memory."""
+_MACHINES = ("shop_sm", "ledger", "catalog", "tests.system.processes.ledger_machine", "tests.unit.node.machines")
+"""The server imports these modules when a node first needs them, and computes their code fingerprint once."""
+_STARTUP_VARIABLES = ("PYTHON", "LANG", "LC_", "LD_", "TZ", "TMPDIR", "COVERAGE")
+"""An interpreter reads the variables with these prefixes when it starts, so each set of values has its own server."""
+_NODE_SERVERS = 3
+"""Nodes take turns among this many servers, so that the replicas of a cluster have different hash seeds."""
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_REQUEST_BYTES_MAX = 2**17
 
-_idle: defaultdict[tuple[str, str], list[subprocess.Popen[str]]] = defaultdict(list)
-"""The servers that run no program at the moment, by interpreter and ``PYTHONPATH``."""
+_execute_fresh = subprocess.Popen._execute_child
+_servers: dict[object, tuple[subprocess.Popen[bytes], socket.socket]] = {}
+_lock = threading.Lock()
+_nodes_started = itertools.count()
+
+
+class _FreshPopen(subprocess.Popen):
+    _execute_child = _execute_fresh
+
+
+class ForkedPopen(subprocess.Popen):
+    """A ``Popen`` of ``python [-P] -m MODULE ...`` or ``python -P SCRIPT ...``. Other commands start as usual."""
+
+    def _execute_child(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest):
+        _startupinfo, _flags, shell, *pipes = rest[:9]
+        _restore_signals, gid, gids, uid, umask, has_session, group = rest[9:]
+        words = [] if shell or isinstance(args, str | bytes | os.PathLike) else [os.fsdecode(word) for word in args]
+        streams = [number if one < 0 else one for number, one in enumerate((pipes[0], pipes[3], pipes[5]))]
+        variables = dict(os.environ if env is None else env)
+        is_safe_path = words[1:2] == ["-P"]
+        program = words[1 + is_safe_path :]
+        request = json.dumps([program, is_safe_path, os.path.abspath(cwd or "."), variables, has_session, group])
+        # The only ``preexec_fn`` that a forked process can imitate is the one that ends it with its parent.
+        has_hook = preexec_fn and not preexec_fn.__qualname__.startswith("parent_death_hook")
+        if (
+            sys.platform != "linux"
+            or not program
+            or not (program[0] == "-m" or (is_safe_path and not program[0].startswith("-")))
+            or any((executable, has_hook, pass_fds, gid, gids, uid, umask >= 0, *map(os.isatty, streams)))
+            or len(request) > _REQUEST_BYTES_MAX
+        ):
+            return _execute_fresh(self, args, executable, preexec_fn, close_fds, pass_fds, cwd, env, *rest)
+        turn = next(_nodes_started) % _NODE_SERVERS if "serve" in program else 0
+        with _lock:
+            self.pid = _adopt(_server(words[0], variables, turn), request, streams)
+        self._child_created = True
+        return self._close_pipe_fds(*pipes)
+
+
+@contextmanager
+def forking_commands(temporary_folder: Path) -> Iterator[None]:
+    """Fork every ``python -m replog`` and ``python -m shop_sm`` that starts during the block, whoever starts it.
+
+    A command that imports from ``temporary_folder`` is not forked, because it would need a server of its own.
+    """
+
+    def execute(self, args, *rest):
+        words = [word for word in args if word != "-P"] if isinstance(args, list | tuple) else []
+        is_ours = words[:3] in ([sys.executable, "-m", package] for package in _PACKAGES)
+        is_forked = is_ours and str(temporary_folder) not in (rest[5] or os.environ).get("PYTHONPATH", "")
+        return (ForkedPopen._execute_child if is_forked else _execute_fresh)(self, args, *rest)
+
+    subprocess.Popen._execute_child = execute
+    try:
+        yield
+    finally:
+        subprocess.Popen._execute_child = _execute_fresh
 
 
 def run_forked(
@@ -45,41 +113,67 @@ def run_forked(
 ) -> subprocess.CompletedProcess[bytes]:
     """Run the equivalent of ``python -P ARGUMENTS``, which are ``-m MODULE ...`` or ``SCRIPT ...``.
 
-    A program that is still running after ``timeout_s`` ends with the return code ``-SIGALRM``.
+    A program that is still running after ``timeout_s`` is killed, and has the return code ``-SIGALRM``.
     """
-    words, variables = [*map(str, arguments)], dict(os.environ if env is None else env)
-    idle = _idle[str(python), variables.get("PYTHONPATH", "")]
+    words = [*map(str, arguments)]
+    with tempfile.TemporaryFile() as stdin, tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
+        os.pwrite(stdin.fileno(), input, 0)
+        streams = {"stdin": stdin, "stdout": stdout, "stderr": stderr}
+        with ForkedPopen([str(python), "-P", *words], cwd=cwd, env=env, **streams) as process:
+            try:
+                code = process.wait(timeout_s)
+            except subprocess.TimeoutExpired:
+                code = -signal.SIGALRM
+            finally:
+                process.kill()
+        stdout.seek(0)
+        stderr.seek(0)
+        return subprocess.CompletedProcess(words, code, stdout.read(), stderr.read())
+
+
+def _server(python: str, variables: Mapping[str, str], turn: int) -> socket.socket:
+    """Return the connection to the server for an interpreter and its environment, and start the server if needed."""
+    startup = frozenset(item for item in variables.items() if item[0].startswith(_STARTUP_VARIABLES))
+    key = (python, startup, turn, os.readlink("/proc/thread-self/ns/net"))
+    if key in _servers and _servers[key][1].fileno() < 0:
+        _stop(_servers.pop(key))
+    if key not in _servers:
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs:
+            command = [python, "-P", __file__, str(theirs.fileno())]
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [theirs.fileno()]}
+            _servers[key] = _FreshPopen(command, cwd="/", env=variables, process_group=0, **pipes), ours
+    return _servers[key][1]
+
+
+def _adopt(server: socket.socket, request: str, streams: list[int]) -> int:
+    """Have the server fork a process, and return its id once it is a child of this one."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     try:
-        server = idle.pop()
-    except IndexError:
-        server = _start_server(str(python), variables)
-    with tempfile.TemporaryDirectory() as streams:
-        Path(streams, "0").write_bytes(input)
-        try:
-            print(json.dumps((words, str(cwd or Path.cwd()), variables, streams, timeout_s)), file=server.stdin)
-            code = int(server.stdout.readline())
-        except BaseException:  # such as the timeout of a test, while the program is still running
-            _stop_server(server)
-            raise
-        idle.append(server)
-        return subprocess.CompletedProcess(words, code, *(Path(streams, name).read_bytes() for name in "12"))
+        socket.send_fds(server, [request.encode()], streams)
+        return int(server.recv(32))
+    except BaseException:  # such as the timeout of a test; the next caller must not get this answer
+        server.close()
+        raise
+    finally:
+        _prctl(_PR_SET_CHILD_SUBREAPER, 0)
 
 
-def _start_server(python: str, variables: Mapping[str, str]) -> subprocess.Popen[str]:
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
-    return subprocess.Popen([python, "-P", __file__], cwd="/", env=variables, process_group=0, **pipes)
+def _prctl(option: int, value: int) -> None:
+    assert ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0) == 0
 
 
-def _stop_server(server: subprocess.Popen[str]) -> None:
-    os.killpg(server.pid, signal.SIGKILL)
-    server.communicate()
+def _stop(server: tuple[subprocess.Popen[bytes], socket.socket]) -> None:
+    process, connection = server
+    connection.close()
+    with process:
+        process.kill()
 
 
 def stop_servers() -> None:
-    """Stop the idle servers. A server also ends by itself when the process that started it does."""
-    for servers in _idle.values():
-        while servers:
-            _stop_server(servers.pop())
+    """Stop the servers. A server also ends by itself when the process that started it does."""
+    while _servers:
+        _stop(_servers.popitem()[1])
 
 
 def _import_all(package: str) -> None:
@@ -89,7 +183,17 @@ def _import_all(package: str) -> None:
                 (_import_all if found.ispkg else import_module)(found.name)
 
 
-def _serve() -> None:
+def _prepare_node(program: list[str], folder: str) -> None:
+    """Import the state machine that a node's configuration file names, if it is one of ``_MACHINES``."""
+    with suppress(ValueError, IndexError, OSError, AttributeError, ImportError):  # the node will report it
+        config = Path(folder, program[program.index("--config") + 1]).read_text()
+        module, _, name = import_module("tomllib").loads(config).get("state_machine", "").partition(":")
+        if module in _MACHINES:
+            machine = getattr(import_module(module), name)
+            import_module("replog.apply.deploys.code_fingerprint").fingerprint_doubt(machine)
+
+
+def _serve(connection: socket.socket) -> None:
     gc.disable()
     for name in _LIBRARIES:
         import_module(name)
@@ -98,33 +202,72 @@ def _serve() -> None:
     library = sys.modules["replog"]
     if not callable(library.local_cluster):  # in the first release, importing this module hides its function
         library.local_cluster = library.local_cluster.local_cluster
-    gc.freeze()  # a child's collector would otherwise touch, and so copy, every page of the server
-    gc.enable()
-    for line in sys.stdin:
-        if (child := os.fork()) == 0:
-            _run_as_main(*json.loads(line))
+    caller_group = os.getpgid(os.getppid())
+    while True:
+        request, streams, _, _ = socket.recv_fds(connection, _REQUEST_BYTES_MAX, 3)
+        if not request:
             return
-        print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+        program, is_safe_path, folder, variables, has_session, group = json.loads(request)
+        if "serve" in program:
+            _prepare_node(program, folder)
+        gc.freeze()  # a child's collector would otherwise touch, and so copy, every page of the server
+        if (child := _fork_orphan(has_session, caller_group if group < 0 else group)) == 0:
+            connection.close()
+            _run_as_main(program, is_safe_path, folder, variables, streams)
+            return
+        connection.send(b"%d" % child)
+        for stream in streams:
+            os.close(stream)
 
 
-def _run_as_main(words: list[str], folder: str, variables: dict[str, str], streams: str, timeout_s: int) -> None:
-    signal.alarm(timeout_s)
-    for number in range(3):
-        opened = os.open(f"{streams}/{number}", os.O_RDWR | os.O_CREAT)
-        os.dup2(opened, number)
-        os.close(opened)
+def _fork_orphan(has_session: bool, group: int) -> int:
+    """Fork twice. Return 0 in the orphan. Return its id in the server, once it is adopted and in its process group."""
+    reader, writer = os.pipe()
+    if middle := os.fork():
+        os.close(writer)
+        os.waitpid(middle, 0)
+        with open(reader, "rb") as answer:
+            return int(answer.read())
+    middle = os.getpid()
+    if os.fork():
+        os._exit(0)
+    while os.getppid() == middle:
+        time.sleep(0.001)
+    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if has_session:
+        os.setsid()
+    else:
+        os.setpgid(0, group)
+    os.close(reader)
+    with open(writer, "wb") as answer:
+        answer.write(b"%d" % os.getpid())
+    return 0
+
+
+def _run_as_main(
+    program: list[str], is_safe_path: bool, folder: str, variables: dict[str, str], streams: list[int]
+) -> None:
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(variables)
-    if words[0] == "-m":
-        sys.argv[:] = words[1:]
-        runpy.run_module(words[1], run_name="__main__", alter_sys=True)
+    if not is_safe_path:
+        sys.path.append(folder)  # where the commands move it
+    if change_times := sys.modules.get("replog.apply.deploys.loaded_code.change_times"):
+        time.sleep(0.02)  # as in a fresh interpreter, a file that the test has just written is older than its import
+        change_times.IMPORT_TIMES.note()
+    gc.enable()
+    if program[0] == "-m":
+        sys.argv[:] = program[1:]
+        runpy.run_module(program[1], run_name="__main__", alter_sys=True)
     else:
-        sys.argv[:] = words
-        runpy.run_path(words[0], run_name="__main__")
+        sys.argv[:] = program
+        runpy.run_path(program[0], run_name="__main__")
 
 
 if __name__ == "__main__":
-    _serve()
+    _serve(socket.socket(fileno=int(sys.argv[1])))
 else:
     atexit.register(stop_servers)

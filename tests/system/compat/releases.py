@@ -11,7 +11,7 @@ from typing import Any
 
 import attrs
 
-from tests.fork_server import run_forked
+from tests.fork_server import ForkedPopen, run_forked
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(__file__).parent / "programs"
@@ -71,8 +71,10 @@ class Tree:
 
     def start(self, *arguments: object, **options: Any) -> subprocess.Popen[str]:
         """Start ``python ARGUMENTS`` with this tree ahead of the installed package. Options go to ``Popen``."""
+        # That program replaces the clock before replog's modules are imported.
+        popen = subprocess.Popen if arguments[0] == PROGRAMS / "delayed_node.py" else ForkedPopen
         command = [str(self.python), "-P", *map(str, arguments)]
-        return subprocess.Popen(command, env=self._environment(), stdin=subprocess.DEVNULL, text=True, **options)
+        return popen(command, env=self._environment(), stdin=subprocess.DEVNULL, text=True, **options)
 
     def run(
         self, *arguments: object, exit_codes: tuple[int, ...] = (0,), cwd: Path | None = None, is_fresh: bool = False

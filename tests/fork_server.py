@@ -44,7 +44,8 @@ _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
 _REQUEST_BYTES_MAX = 2**17
 
 _execute_fresh = subprocess.Popen._execute_child
-_servers: dict[object, tuple[subprocess.Popen[bytes], socket.socket]] = {}
+_Server = tuple[subprocess.Popen[bytes], socket.socket]
+_servers: dict[object, _Server] = {}
 _lock = threading.Lock()
 _nodes_started = itertools.count()
 
@@ -131,8 +132,8 @@ def run_forked(
         return subprocess.CompletedProcess(words, code, stdout.read(), stderr.read())
 
 
-def _server(python: str, variables: Mapping[str, str], turn: int) -> socket.socket:
-    """Return the connection to the server for an interpreter and its environment, and start the server if needed."""
+def _server(python: str, variables: Mapping[str, str], turn: int) -> _Server:
+    """Return the server for an interpreter and its environment, and start it if needed."""
     startup = frozenset(item for item in variables.items() if item[0].startswith(_STARTUP_VARIABLES))
     key = (python, startup, turn, os.readlink("/proc/thread-self/ns/net"))
     if key in _servers and _servers[key][1].fileno() < 0:
@@ -141,19 +142,23 @@ def _server(python: str, variables: Mapping[str, str], turn: int) -> socket.sock
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs:
             command = [python, "-P", __file__, str(theirs.fileno())]
-            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [theirs.fileno()]}
+            # A child keeps the server's stream objects, which must not believe that they can seek.
+            pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | {"pass_fds": [theirs.fileno()]}
             _servers[key] = _FreshPopen(command, cwd="/", env=variables, process_group=0, **pipes), ours
-    return _servers[key][1]
+    return _servers[key]
 
 
-def _adopt(server: socket.socket, request: str, streams: list[int]) -> int:
+def _adopt(server: _Server, request: str, streams: list[int]) -> int:
     """Have the server fork a process, and return its id once it is a child of this one."""
+    process, connection = server
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     try:
-        socket.send_fds(server, [request.encode()], streams)
-        return int(server.recv(32))
+        socket.send_fds(connection, [request.encode()], streams)
+        with suppress(ConnectionResetError, ValueError):
+            return int(connection.recv(32))
+        raise RuntimeError(f"the fork server ended: {process.communicate()[1].decode()}")
     except BaseException:  # such as the timeout of a test; the next caller must not get this answer
-        server.close()
+        connection.close()
         raise
     finally:
         _prctl(_PR_SET_CHILD_SUBREAPER, 0)
@@ -163,7 +168,7 @@ def _prctl(option: int, value: int) -> None:
     assert ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0) == 0
 
 
-def _stop(server: tuple[subprocess.Popen[bytes], socket.socket]) -> None:
+def _stop(server: _Server) -> None:
     process, connection = server
     connection.close()
     with process:

@@ -5,13 +5,16 @@ It uses the production applier, so encodings, rollback, limits, timers and versi
 
 from __future__ import annotations
 
+import functools
 import logging
 import warnings
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from contextvars import Context
 from datetime import UTC, datetime, timedelta
 from itertools import starmap
 from types import TracebackType
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, NoReturn, Self, TypeVar, cast, overload
 
 import msgspec
 
@@ -21,13 +24,14 @@ from replog.apply.execution.state_access import scan_range
 from replog.apply.execution.time_slice import never
 from replog.apply.machine_wrapper import MachineWrapper
 
+from . import blocking
 from .apply.applier import Applier
 from .apply.outcomes import Replies, SessionOpened
 from .apply.submission_format import AbortActivation, ActivateMachine, Commands, FoundCluster, MigrateStep, OpenSession
-from .client.arguments import size_checked
+from .client import Client
+from .client.arguments import payloads_checked, size_checked
 from .client.core.reads import Answer
 from .client.pending_submits import Receipt
-from .client.typed_calls import BlockingCalls
 from .client.watch import Watchable
 from .determinism.detector import Detector, Finding
 from .errors import CommandFailed, NondeterminismWarning, SchemaChanged, error_text
@@ -35,6 +39,9 @@ from .node.clients.queries import checked as answer_checked
 from .node.settings import NodeOptions
 from .paxos.ballot import Slot
 from .paxos.values import Batch, encode_value
+from .sandbox_io.activity import LOCK, Activity
+from .sandbox_io.async_client import AsyncSandboxClient, refuse_cluster_method
+from .sandbox_io.watches import BlockingSandboxWatch, SandboxWatch
 from .service.calls.methods import decode_request
 from .service.service import Service
 from .state_machine import Command, Migration, StateMachine, StateView, version_range
@@ -44,6 +51,7 @@ __all__ = ["InvariantViolated", "Sandbox", "TimerLoop"]
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
+_F = TypeVar("_F", bound=Callable[..., Any])
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _SESSION_KEY: Final = b"replog's sandbox"
@@ -74,6 +82,8 @@ class _Observed(MachineWrapper):
         self.detector = detector
         self.failures: dict[tuple[int, int], tuple[BaseException, TracebackType | None]] = {}
         """The exceptions of the current slot, by session and offset. A migration step has the session -1."""
+        self.reported: list[tuple[BaseException, TracebackType | None]] = []
+        """The exceptions that recipes have caught and reported in the current slot."""
         self.chained = 0
         """The number of timers that have set a timer without a delay, since a slot last left no timer due."""
         self.last_chained = b""
@@ -91,6 +101,9 @@ class _Observed(MachineWrapper):
             if not command.session:
                 self.failed_timers.setdefault(_timer_name(command.payload), error)
             raise
+        for method, _, reported in state.reported:
+            self.reported.append((reported, reported.__traceback__))
+            self.failed_timers.setdefault(method, reported)
         if not command.session and any(one and one.at_ms <= command.time_ms for one in state.timer_writes.values()):
             self.chained, self.last_chained = self.chained + 1, command.payload
         return reply
@@ -115,8 +128,22 @@ def _timer_name(payload: bytes) -> str:
         return f"{payload!r:.100}"
 
 
-class Sandbox(BlockingCalls):
-    """One replica in memory, for unit tests. It has the ``call``, ``submit`` and ``query`` of a blocking client.
+def _exclusive(method: _F) -> _F:
+    """Let only one thread at a time run a method of a sandbox."""
+
+    @functools.wraps(method)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        with LOCK:
+            return method(*args, **kwargs)
+
+    return cast("_F", wrapper)
+
+
+class Sandbox(blocking.Client):
+    """One replica in memory, for unit tests. It is a blocking client, and ``async_client`` returns an async one.
+
+    Any thread may call it. Workers, locks and watches run against it. The methods that manage a cluster, such as
+    ``members``, raise ``Refused``.
 
     The invariants are checked after every command and timer. If a method raises an exception other than ``Rejected``,
     the caller gets ``CommandFailed``, whose ``__cause__`` is that exception with its traceback.
@@ -136,8 +163,10 @@ class Sandbox(BlockingCalls):
 
     Attributes:
         timer_failures: The exceptions that timers have raised, including ``Rejected``. As on a cluster, they are logged
-            and not raised.
+            and not raised. So are the exceptions of a queue's handlers.
     """
+
+    __reduce__ = object.__reduce__  # type: ignore[assignment]
 
     def __init__(
         self,
@@ -156,6 +185,7 @@ class Sandbox(BlockingCalls):
         self._session = self._sequence = 0
         self._command_bytes_max, self._timer_chain_max = command_bytes_max, timer_chain_max
         self._pending_before_chain = 0
+        self._activity = Activity()
         self._start(machine)
         self._apply(FoundCluster(NEWEST_CLUSTER_VERSION, version or version_range(machine)[1]))
 
@@ -178,6 +208,7 @@ class Sandbox(BlockingCalls):
         """A hash of all writes and results so far. Replicas that ran the same commands must have the same digest."""
         return self._applier.digest
 
+    @_exclusive
     def submit(self, payload: bytes, *, timeout: float | None = None) -> Receipt:
         """Run a command given as bytes. ``timeout`` is accepted for compatibility with clients, and ignored."""
         if type(payload) is not bytes:
@@ -200,6 +231,22 @@ class Sandbox(BlockingCalls):
         self._check_invariants()
         return Receipt(reply, slot, offset, None, self._session, self._sequence)
 
+    def submit_many(self, payloads: Sequence[bytes], *, timeout: float | None = None) -> list[Receipt]:
+        """Run several commands in order. If some fail, raise the first failure afterwards, as a client does."""
+        results: list[Receipt | CommandFailed] = []
+        for payload in (commands := payloads_checked(payloads)):
+            size_checked(payload, "a command", self._command_bytes_max)
+        for payload in commands:
+            try:
+                results.append(self.submit(payload))
+            except CommandFailed as error:
+                results.append(error)
+        for failure in (one for one in results if isinstance(one, CommandFailed)):
+            failure.results = tuple(results)
+            raise failure
+        return cast("list[Receipt]", results)
+
+    @_exclusive
     def query(self, request: bytes, **options: object) -> bytes:
         """Run a query given as bytes. A client's ``options``, such as ``consistency``, are accepted and ignored."""
         size_checked(request, "a query", self._command_bytes_max)
@@ -209,14 +256,81 @@ class Sandbox(BlockingCalls):
             text = error_text(error).decode()
             raise CommandFailed(f"the query failed: {text}", text=text) from error
 
+    @_exclusive
     def read(self, request: bytes, **options: object) -> Answer:
         """Run a query like ``query``, and also return the last applied slot."""
         return Answer(self.query(request), self._applier.applied_through)
 
     @overload
+    def watch(
+        self, prefix: bytes = b"", *, after: str | None = None, timeout: float | None = None
+    ) -> blocking.Watch[bytes, bytes]: ...
+    @overload
+    def watch(
+        self, prefix: Watchable[_K, _V], *, after: str | None = None, timeout: float | None = None
+    ) -> blocking.Watch[_K, _V]: ...
+    def watch(
+        self, prefix: bytes | Watchable[Any, Any] = b"", *, after: str | None = None, timeout: float | None = None
+    ) -> blocking.Watch[Any, Any]:
+        """Return an endless iterator over the changes to a table or key prefix. See ``replog.Client.watch``."""
+        return BlockingSandboxWatch(self._watch(prefix, after))
+
+    def _watch(self, source: bytes | Watchable[Any, Any], after: str | None) -> SandboxWatch[Any, Any]:
+        return SandboxWatch(lambda: self._applier, self._activity, source, after)
+
+    def async_client(self) -> Client:
+        """Return an async client of this sandbox, for trio or asyncio. It belongs to no event loop."""
+        return AsyncSandboxClient(self)
+
+    @contextmanager
+    def until_idle(self, duration: timedelta = timedelta(0)) -> Iterator[Self]:
+        """End the loops over ``Queue.jobs`` when all workers are idle: ``with sandbox.until_idle(): work(sandbox)``.
+
+        They are idle when no job is running, and none is ready in a queue that has a worker. Outside this block, an
+        idle worker waits as on a cluster.
+
+        Args:
+            duration: How far log time moves during the block. Whenever the workers are idle, it moves to the next
+                timer, so delayed jobs and retries run at their own times.
+        """
+        end_ms, activity = self._end_of(duration), self._activity
+
+        def move_on() -> bool:
+            due_ms = self._applier.next_timer_ms
+            if is_due := due_ms is not None and due_ms <= max(end_ms, self._time_ms):
+                self._advance_to(max(due_ms or 0, self._time_ms))
+            return is_due
+
+        with LOCK:
+            outer, activity.on_idle = activity.on_idle, move_on
+            activity.forget_own_loops()
+        activity.notify()
+        try:
+            yield self
+        finally:
+            activity.on_idle = outer
+        self._advance_to(end_ms)
+
+    def close(self) -> None:
+        """Do nothing, so that a test can still read the sandbox after a program has closed its client."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    @property
+    def _runner(self) -> NoReturn:
+        refuse_cluster_method()
+
+    @property
+    def _replog_sandbox(self) -> Self:
+        """Tells locks and workers to use the sandbox's clock."""
+        return self
+
+    @overload
     def rows(self, table: bytes) -> dict[bytes, bytes]: ...
     @overload
     def rows(self, table: Watchable[_K, _V]) -> dict[_K, _V]: ...
+    @_exclusive
     def rows(self, table: bytes | Watchable[Any, Any]) -> dict[Any, Any]:
         """Return a copy of a table, in key order, as in ``sandbox.rows(Billing.invoices)[7]``.
 
@@ -252,16 +366,25 @@ class Sandbox(BlockingCalls):
         Raises:
             TimerLoop: More than ``timer_chain_max`` timers in a row have set a timer without a delay.
         """
+        self._advance_to(self._end_of(duration))
+
+    def _end_of(self, duration: timedelta) -> int:
+        """Return the log time after ``duration``, in milliseconds."""
         if not isinstance(duration, timedelta):
             raise TypeError(f"duration must be a datetime.timedelta, not {type(duration).__name__}")
         if duration < timedelta(0):
             raise ValueError(f"log time cannot move backwards: duration must not be negative, but is -{-duration}")
-        end_ms = self._time_ms - -duration // _MILLISECOND
+        return self._time_ms - -duration // _MILLISECOND
+
+    @_exclusive
+    def _advance_to(self, end_ms: int) -> None:
         while (due_ms := self._applier.next_timer_ms) is not None and due_ms <= end_ms:
             self._time_ms = max(self._time_ms, due_ms)
             self._apply()
-        self._time_ms = end_ms
+        self._time_ms = max(self._time_ms, end_ms)
+        self._activity.notify()
 
+    @_exclusive
     def restart(self, machine: StateMachine | None = None) -> None:
         """Restart the replica on its stored state, optionally with other code. The active version stays the same.
 
@@ -277,6 +400,7 @@ class Sandbox(BlockingCalls):
             self._applier.end_flush()
         self._start(type(self._observed.machine)() if machine is None else machine)
 
+    @_exclusive
     def upgrade(self, machine: StateMachine | None = None) -> None:
         """Activate the newest version of the state machine, and run its migration to the end.
 
@@ -317,6 +441,7 @@ class Sandbox(BlockingCalls):
     def _apply(self, *submissions: msgspec.Struct) -> list[Outcome]:
         """Apply one slot, which first runs the timers that are due. Check the invariants after each of them."""
         self._observed.failures.clear()
+        self._observed.reported.clear()
         batch = Batch(self._time_ms, [msgspec.msgpack.encode(submission) for submission in submissions])
         applier, checked = self._applier, self._applier.timers_fired
         if not self._observed.chained:
@@ -330,6 +455,7 @@ class Sandbox(BlockingCalls):
         finally:
             if applier.is_inside_slot and not applier.has_failed:  # keep the sandbox usable after a violation
                 applier.run(never)
+            self._activity.notify()
             self._record_timer_failures()
             for finding in self._observed.detector.take():
                 self._report(finding)
@@ -362,6 +488,11 @@ class Sandbox(BlockingCalls):
                 logging.getLogger(__name__).log(
                     logging.ERROR, "a timer failed, and its writes were undone", exc_info=error
                 )
+        for error, traceback in self._observed.reported:
+            self.timer_failures.append(error.with_traceback(traceback))
+            logging.getLogger(__name__).log(
+                logging.ERROR, "a method that a recipe called has failed, and its writes were undone", exc_info=error
+            )
 
     def _failure(self, session: int, offset: int) -> BaseException | None:
         error, traceback = self._observed.failures.get((session, offset), (None, None))

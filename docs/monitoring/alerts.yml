@@ -235,8 +235,24 @@ groups:
         expr: max by (job) (increase(replog_timers_failed_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: a timer failed, and it is not retried"
+          summary: "{{ $labels.job }}: a timer or a queue's handler failed"
           next: "Run replog timer list. A periodic timer has stopped until a command sets it again."
+
+      - alert: ReplogDeadJobs
+        expr: max by (job, queue) (replog_queue_jobs{state="dead"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the queue {{ $labels.queue }} has {{ $value }} dead jobs"
+          next: "Run replog call {{ $labels.queue }}.dead and fix the cause. Then call requeue_dead or discard_dead."
+
+      - alert: ReplogJobsWaiting
+        expr: min by (job, queue) (replog_queue_oldest_ready_seconds) > 600  # a node that lags has older jobs
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a job of {{ $labels.queue }} has waited {{ $value | humanizeDuration }} for a worker"
+          next: "Check that the queue's workers run and keep up. Start more of them."
 
       - alert: ReplogCodeOutvoted
         expr: replog_code_outvoted == 1

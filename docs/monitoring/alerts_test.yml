@@ -705,3 +705,37 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 70m
         exp_samples: []
+
+  - name: a job is dead until an operator requeues it
+    interval: 1m
+    input_series:
+      - series: 'replog_queue_jobs{job="shop",instance="n1",queue="mail",state="dead"}'
+        values: '0x5 2x20 0x10'
+      - series: 'replog_queue_jobs{job="shop",instance="n1",queue="mail",state="ready"}'
+        values: '9x40'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="ReplogDeadJobs"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+
+  - name: one queue has no worker, and the jobs of another are old only on a node that lags
+    interval: 1m
+    input_series:
+      - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n1",queue="mail"}'
+        values: '0+60x30'
+      - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n1",queue="reports"}'
+        values: '0x30'
+      - series: 'replog_queue_oldest_ready_seconds{job="shop",instance="n2",queue="reports"}'
+        values: '0+60x30'
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ReplogJobsWaiting"}', value: 1}

@@ -54,9 +54,9 @@ async def main() -> None:
         days = (await client.call(Shop.recent_sales)).values()
         orders, units, cents = sum(d.orders for d in days), sum(d.units for d in days), sum(d.cents for d in days)
         customers = await client.call(Shop.customer_count)
-        receipts = (await client.call(Shop.receipts.counts))["ready"]
+        charges = (await client.call(Shop.charges.counts))["ready"]
     print(f"{orders:,} orders of {customers:,} customers: {units:,} units for ${cents / 100:,.2f}")
-    print(f"{receipts:,} receipts wait for a worker")
+    print(f"{charges:,} charges wait for a worker")
     known = totals_of(purchases)
     if (orders, customers, units, cents) != (known.orders, known.customers, known.units, known.revenue_minor):
         raise SystemExit(f"the totals differ from those of the file: {known}")

@@ -9,15 +9,17 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 import replog
-from replog.recipes import Queue
+from replog.recipes import Job, Queue
 
 PAYMENT_PERIOD = timedelta(minutes=30)
 PAGE_ROWS = 20
+ATTEMPTS = 50  # with the default backoff, which grows to ten minutes, they outlast an outage of six hours
 
 # replog checks these constraints before a call enters the log.
 Name = Annotated[str, Meta(min_length=1, max_length=100)]
 Cents = Annotated[int, Meta(ge=0, le=10**9)]
 Units = Annotated[int, Meta(gt=0, le=10**6)]
+State = Literal["placed", "cancelled", "expired", "paying", "paid", "shipped", "refunding", "refunded"]
 
 
 @dataclass(frozen=True)
@@ -34,7 +36,10 @@ class Order:
     units: dict[str, int]  # by SKU
     total_cents: int
     placed_at: datetime
-    state: Literal["placed", "paid", "cancelled", "expired"] = "placed"
+    state: State = "placed"
+    sold_on: date | None = None
+    charge_key: int = 0  # the id of the job that charges the card, which is the bank's idempotency key
+    tracking: str = ""
 
 
 @dataclass(frozen=True)
@@ -45,10 +50,22 @@ class Sales:
 
 
 @dataclass(frozen=True)
-class Receipt:
+class Bill:
     order_id: int
     customer: str
     cents: int
+
+
+@dataclass(frozen=True)
+class Receipt:
+    bill: Bill
+    reference: str  # the bank's
+
+
+@dataclass(frozen=True)
+class Refund:
+    order_id: int
+    charge_key: int
 
 
 class NotFound(replog.Rejected):
@@ -64,7 +81,7 @@ class OutOfStock(replog.Rejected):
 
 
 class OrderClosed(replog.Rejected):
-    """The order is already paid, cancelled or expired."""
+    """The order is past the state that the call needs."""
 
 
 class Shop(replog.Service):
@@ -74,7 +91,10 @@ class Shop(replog.Service):
     orders = replog.Table[int, Order]()
     by_customer = orders.index(lambda order: order.customer)
     sales = replog.Table[date, Sales]()
-    receipts = Queue[Receipt](time_limit=timedelta(minutes=1))
+    charges = Queue[Bill, str](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
+    shipments = Queue[Bill, str](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
+    refunds = Queue[Refund](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
+    receipts = Queue[Receipt](attempts_max=ATTEMPTS, time_limit=timedelta(minutes=1))
     reports = Queue[str]()
 
     # --- products ---
@@ -122,16 +142,6 @@ class Shop(replog.Service):
         return order_id
 
     @replog.command
-    def pay(self, order_id: int) -> Order:
-        """Record the payment of an order, and have a worker send its receipt."""
-        order = self._close(order_id, "paid")
-        day = self.sales.get(self.now.date(), Sales())
-        units = sum(order.units.values())
-        self.sales[self.now.date()] = Sales(day.orders + 1, day.units + units, day.cents + order.total_cents)
-        self.receipts.push(Receipt(order_id, order.customer, order.total_cents))
-        return order
-
-    @replog.command
     def cancel_order(self, order_id: int) -> None:
         """Cancel an unpaid order, and put its units back into stock."""
         self._put_back(self._close(order_id, "cancelled"))
@@ -153,11 +163,14 @@ class Shop(replog.Service):
         """Return a page of a customer's orders, newest first."""
         return self.by_customer.page(PAGE_ROWS, cursor, value=customer, reverse=True)
 
-    def _close(self, order_id: int, state: Literal["paid", "cancelled", "expired"]) -> Order:
-        order = self.order(order_id)
-        if order.state != "placed":
-            raise OrderClosed(f"order {order_id} is {order.state}")
+    def _close(self, order_id: int, state: State) -> Order:
         self.cancel(self.expire, order_id)
+        return self._move(order_id, "placed", state)
+
+    def _move(self, order_id: int, expected: State, state: State) -> Order:
+        order = self.order(order_id)
+        if order.state != expected:
+            raise OrderClosed(f"order {order_id} is {order.state}")
         self.orders[order_id] = order = replace(order, state=state)
         return order
 
@@ -165,6 +178,52 @@ class Shop(replog.Service):
         for sku, count in order.units.items():
             product = self.products[sku]
             self.products[sku] = replace(product, in_stock=product.in_stock + count)
+
+    # --- payment: charge, then ship; if either fails, refund ---
+
+    @replog.command
+    def pay(self, order_id: int) -> Order:
+        """Count an order as sold, and have a worker charge the customer's card."""
+        order = self._close(order_id, "paying")
+        charge_key = self.charges.push(Bill(order_id, order.customer, order.total_cents))
+        self.orders[order_id] = order = replace(order, sold_on=self.now.date(), charge_key=charge_key)
+        self._count_sale(order, 1)
+        return order
+
+    @charges.on_done
+    def charged(self, job: Job[Bill], reference: str) -> None:
+        self._move(job.value.order_id, "paying", "paid")
+        self.receipts.push(Receipt(job.value, reference))
+        self.shipments.push(job.value)
+
+    @charges.on_dead
+    def charge_failed(self, job: Job[Bill]) -> None:
+        self._start_refund(job.value.order_id, "paying")  # the bank may have charged the card, and its reply was lost
+        self.charges.discard(job.id)  # the refund takes over, so no operator is needed
+
+    @shipments.on_done
+    def shipped(self, job: Job[Bill], tracking: str) -> None:
+        order = self._move(job.value.order_id, "paid", "shipped")
+        self.orders[job.value.order_id] = replace(order, tracking=tracking)
+
+    @shipments.on_dead
+    def shipping_failed(self, job: Job[Bill]) -> None:
+        self._start_refund(job.value.order_id, "paid")
+        self.shipments.discard(job.id)
+
+    @refunds.on_done  # a dead refund has no handler, and waits for an operator
+    def refunded(self, job: Job[Refund]) -> None:
+        order = self._move(job.value.order_id, "refunding", "refunded")
+        self._put_back(order)
+        self._count_sale(order, -1)
+
+    def _start_refund(self, order_id: int, expected: State) -> None:
+        self.refunds.push(Refund(order_id, self._move(order_id, expected, "refunding").charge_key))
+
+    def _count_sale(self, order: Order, sign: int) -> None:
+        assert order.sold_on is not None
+        day, units = self.sales.get(order.sold_on, Sales()), sign * sum(order.units.values())
+        self.sales[order.sold_on] = Sales(day.orders + sign, day.units + units, day.cents + sign * order.total_cents)
 
     # --- reports ---
 
@@ -184,13 +243,13 @@ class Shop(replog.Service):
     def every_unit_is_in_stock_or_in_an_order(self) -> Iterator[str]:
         ordered = Counter[str]()
         for order in self.orders.values():
-            if order.state in ("placed", "paid"):
+            if order.state not in ("cancelled", "expired", "refunded"):
                 ordered.update(order.units)
         for sku, product in self.products.items():
             if not 0 <= product.in_stock == product.received - ordered[sku]:
                 yield f"{sku}: received {product.received}, ordered {ordered[sku]}, in stock {product.in_stock}"
 
     @replog.invariant
-    def sales_match_the_paid_orders(self) -> bool:
-        paid_cents = sum(order.total_cents for order in self.orders.values() if order.state == "paid")
-        return paid_cents == sum(day.cents for day in self.sales.values())
+    def sales_match_the_sold_orders(self) -> bool:
+        sold = (order for order in self.orders.values() if order.sold_on and order.state != "refunded")
+        return sum(order.total_cents for order in sold) == sum(day.cents for day in self.sales.values())

@@ -1,12 +1,15 @@
 """The shop's rules, tested in a sandbox: one replica in memory, whose clock moves only in ``advance``."""
 
+import asyncio
 from datetime import timedelta
 
 import pytest
 
 from replog.testing import Sandbox
 
-from .shop import PAGE_ROWS, PAYMENT_PERIOD, OrderClosed, OutOfStock, Receipt, Sales, Shop
+from .partners import Bank, Carrier
+from .shop import PAGE_ROWS, PAYMENT_PERIOD, OrderClosed, OutOfStock, Sales, Shop
+from .worker import work
 
 
 @pytest.fixture
@@ -18,13 +21,38 @@ def shop() -> Sandbox:
     return shop
 
 
-def test_a_paid_order_is_counted_and_gets_one_receipt(shop: Sandbox) -> None:
+def run_workers(shop: Sandbox, bank: Bank, duration: timedelta = timedelta(0)) -> None:
+    """Run the real workers until they are idle, and through all retries that are due within ``duration``."""
+    with shop.until_idle(duration):
+        asyncio.run(work(shop.async_client(), bank, Carrier()))
+
+
+def test_a_paid_order_is_counted_charged_once_and_shipped(shop: Sandbox) -> None:
     order_id = shop.call(Shop.place_order, "ann", {"mug": 1, "tea": 2})
     shop.call(Shop.pay, order_id)
     with pytest.raises(OrderClosed):
         shop.call(Shop.pay, order_id)
     assert shop.call(Shop.recent_sales) == {shop.now.date(): Sales(orders=1, units=3, cents=1400)}
-    assert [job.value for job in shop.call(Shop.receipts.scan)] == [Receipt(order_id, "ann", 1400)]
+    run_workers(shop, bank := Bank())
+    assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("shipped", 1400)
+
+
+def test_an_order_that_cannot_be_shipped_is_refunded(shop: Sandbox) -> None:
+    order_id = shop.call(Shop.place_order, "nowhere", {"mug": 1})
+    shop.call(Shop.pay, order_id)
+    run_workers(shop, bank := Bank())
+    assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("refunded", 0)
+    assert shop.call(Shop.product, "mug").in_stock == 50
+
+
+def test_a_payment_outlasts_an_outage_of_the_bank(shop: Sandbox) -> None:
+    order_id, bank = shop.call(Shop.place_order, "ann", {"mug": 1}), Bank(is_down=True)
+    shop.call(Shop.pay, order_id)
+    run_workers(shop, bank, timedelta(hours=1))
+    assert shop.call(Shop.order, order_id).state == "paying"
+    bank.is_down = False
+    run_workers(shop, bank, timedelta(minutes=10))
+    assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("shipped", 900)
 
 
 def test_an_order_that_cannot_be_filled_reserves_nothing(shop: Sandbox) -> None:
@@ -39,7 +67,7 @@ def test_only_an_unpaid_order_expires(shop: Sandbox) -> None:
     shop.advance(PAYMENT_PERIOD - timedelta(seconds=1))
     shop.call(Shop.pay, paid)
     shop.advance(timedelta(seconds=1))
-    assert [shop.call(Shop.order, order_id).state for order_id in (unpaid, paid)] == ["expired", "paid"]
+    assert [shop.call(Shop.order, order_id).state for order_id in (unpaid, paid)] == ["expired", "paying"]
     assert shop.call(Shop.product, "tea").in_stock == 49
 
 

@@ -171,14 +171,22 @@ class Watch(AsyncIterator[WatchBatch[K_co, V_co]]):
             message = await self._wait()
         finally:
             self._state.is_awaited = False
+        return self._take(message)
+
+    def _take(self, message: WatchChanges) -> WatchBatch[K_co, V_co]:
+        """Decode the waiting message, and make room for the next one."""
         try:
             batch = self._batch(message)
         except Exception:
             self._report_undecodable(message)
             raise  # every row decodes now, so the message stays for the next step
         self._state.batch = None
-        self._io_loop.want(self._state, self._timeout_s)  # fetch the next batch while the caller handles this one
+        self._fetch_ahead()
         return batch
+
+    def _fetch_ahead(self) -> None:
+        """Ask for the next batch while the caller handles this one."""
+        self._io_loop.want(self._state, self._timeout_s)
 
     async def _wait(self) -> WatchChanges:
         state = self._state

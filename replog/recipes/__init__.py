@@ -14,11 +14,13 @@ from .parts.kv import KV, Entry, RevisionMismatch
 from .parts.locks import Holder, Locks
 from .parts.queue import Job, Queue
 from .parts.schedules import Schedule
+from .retries import DoNotRetry, RetryAfter
 
 __all__ = [
     "KV",
     "Deliveries",
     "Delivery",
+    "DoNotRetry",
     "Entry",
     "Holder",
     "Job",
@@ -26,6 +28,7 @@ __all__ = [
     "LeaseLost",
     "Locks",
     "Queue",
+    "RetryAfter",
     "RevisionMismatch",
     "Schedule",
     "Store",

@@ -8,7 +8,10 @@ from typing import Any, ClassVar, Generic, Literal
 import attrs
 from typing_extensions import TypeVar
 
+from replog.errors import Rejected
+
 T = TypeVar("T", default=Any)
+R = TypeVar("R", default=None)
 
 JobState = Literal["delayed", "ready", "taken", "dead"]
 
@@ -30,9 +33,15 @@ class Job(Generic[T]):
         worker: The name of the worker that made the latest attempt. It is empty if the job was leased with ``take``.
         started: When the latest attempt began, in log time.
         releases: How many attempts ended with ``release`` since the job was pushed or requeued.
+        failed_handler: The handler that has raised an exception for this dead job, or "". ``error`` then begins with a
+            line about that exception. ``requeue`` runs only the handler again.
+        is_handled: Whether ``on_dead`` has run for this dead job, which then cannot be requeued.
     """
 
-    _replog_added_fields: ClassVar = ("key", "worker", "started", "releases", "_place")
+    _replog_added_fields: ClassVar = (
+        *("key", "worker", "started", "releases", "_place"),
+        *("failed_handler", "is_handled", "_since_ms"),
+    )
 
     id: int
     value: T
@@ -48,6 +57,14 @@ class Job(Generic[T]):
     releases: int = attrs.field(default=0, eq=False)
     _place: tuple[int, int] | None = attrs.field(default=None, eq=False, repr=False)
     """The job's key in ``Queue._moved_back``, while it is there."""
+    failed_handler: Literal["", "on_done", "on_dead"] = ""
+    is_handled: bool = False
+    _since_ms: int = attrs.field(default=0, eq=False, repr=False)
+    """The log time at which the job became ready or dead. It is 0 in other states, and below cluster version 12."""
+
+
+class ResultNeeded(Rejected):
+    """The queue's ``on_done`` handler needs a result, and the worker has not said that it can send one."""
 
 
 @attrs.frozen

@@ -40,6 +40,7 @@ from replog.apply.limits import (
 from replog.apply.outcomes import Replies, SequenceGap, SessionGone, SessionOpened, SubmissionRefused
 from replog.apply.sessions.rejection_limits import SLOT_UNCOUNTED_BYTES_MAX, dropped_text, uncounted_bytes
 from replog.apply.sessions.session_table import CachedReplies, Session, SessionTable
+from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer, record_failure
 from replog.apply.timers.timer_table import WRITTEN_TAG
 from replog.errors import Lacking, error_text
 from replog.paxos.ballot import Slot
@@ -51,7 +52,7 @@ from .fixed_stack import DIGITS, get_digits, get_limit, set_limit
 from .method_counters import MethodCounters, MethodCounts
 from .snapshots import Snapshots
 from .state_access import StagedState
-from .traceback_log import Trace, TracebackLog, capture
+from .traceback_log import Trace, TracebackLog, capture, is_expected
 
 OutcomeMessage = Replies | SessionOpened | SessionGone | SequenceGap | SubmissionRefused
 _forget_frames: Final = BaseException.with_traceback
@@ -225,6 +226,8 @@ class CommandLoop:
         """The bytes written since the last flush began, counting only writes that the digest has folded."""
         self.commands_applied = 0
         self.commands_failed = 0
+        self.failures_reported = 0
+        """The number of exceptions that commands have caught and reported. They count as failed timers."""
         self.methods = MethodCounters()
         self._run_again: tuple[Slot, int] | None = None
         """The slot and offset of the last command that was retried."""
@@ -309,6 +312,8 @@ class CommandLoop:
                     self._store_timers(run)
                 if state.key_record is not None:
                     self._store_key_record(state.key_record, run)
+                if state.reported:
+                    self._record_reported(slot, offset, time_ms)
                 digest.large_bytes += state.large_bytes
                 if digest.large_bytes >= FOLDED_BYTES:
                     self.unflushed_bytes += run.fold_writes()
@@ -393,9 +398,22 @@ class CommandLoop:
         self._digest.note(RECORDED_TAG, record.key, record.fingerprint, record.is_rejected)
         self.unflushed_bytes += run.count_written(RECORD_OVERHEAD_BYTES + record.counted_bytes)
 
+    def _record_reported(self, slot: Slot, offset: int, time_ms: int) -> None:
+        """List the exceptions that a successful command has reported as failed timers, outside the digest."""
+        for method, payload, error in self.state.reported:
+            self.failures_reported += 1
+            text = error_text(error, FAILURE_BYTES_MAX).decode()
+            record_failure(
+                self._store, FailedTimer(slot, offset, time_ms, method, b"", payload[:PAYLOAD_BYTES_KEPT], text)
+            )
+            if (trace := self._capture(error, slot)) is not None and self._tracebacks is not None:
+                self._tracebacks.add_command(trace, slot, offset, method)
+            _forget_frames(error, None)
+
     def _capture(self, error: BaseException, slot: Slot) -> Trace | None:
         """Capture a failed command's traceback for logging, if this node proposed the slot as leader; else None."""
-        return capture(error) if self._tracebacks is not None and self._tracebacks.covers(slot) else None
+        is_logged = self._tracebacks is not None and self._tracebacks.covers(slot)
+        return capture(error) if is_logged and not is_expected(error) else None
 
     def _fail(
         self, session: Session, run: SlotRun, offset: int, text: bytes, kind: type[BaseException], trace: Trace | None

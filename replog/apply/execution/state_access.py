@@ -322,6 +322,7 @@ class StagedState(Reader):
         "key_record",
         "large_bytes",
         "needs_cleanup",
+        "reported",
         "staged",
         "timer_writes",
         "timers",
@@ -334,6 +335,8 @@ class StagedState(Reader):
         self.timer_writes: dict[bytes, Timer | None] = {}
         self.key_record: KeyRecord | None = None
         """The record of the running command's idempotency key, which is stored with its writes."""
+        self.reported: list[tuple[str, bytes, BaseException]] = []
+        """The arguments of each ``report_failure`` in the running command."""
         self.staged: dict[bytes, bytes | None] = _CLOSED
         self.needs_cleanup = False
         self.is_rejected = False
@@ -399,6 +402,7 @@ class StagedState(Reader):
         """Close the scans that the last command left open, drop its timers, and reset the per-command counters."""
         self._end_scans()
         self.timer_writes.clear()
+        self.reported.clear()
         self.key_record, self._own, self._usual_writes = None, None, WRITES_MAX
         self._overwritten, self._overwritten_timers = None, []
         self.large_bytes = 0
@@ -409,6 +413,11 @@ class StagedState(Reader):
         if len(self.staged):
             self.staged.clear()
         self.forget()
+
+    def report_failure(self, method: str, payload: bytes, error: BaseException) -> None:
+        """List an exception that library code has caught among the failed timers, if the running command succeeds."""
+        self.reported.append((method, payload, error))
+        self.needs_cleanup = True
 
     def savepoint(self) -> Savepoint:
         """Mark the running command's writes and timers so far, for ``roll_back``."""

@@ -23,6 +23,9 @@ CHAIN_LENGTH_MAX: Final = 8
 TRACEBACK_LINES_MAX: Final = 60
 """Frame lines per exception. A longer traceback loses its middle."""
 
+EXPECTED_ATTRIBUTE: Final = "_replog_is_expected"
+"""Marks an exception with which library code refuses a call in normal operation. It is not logged."""
+
 _PACKAGE_PREFIX: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
 _CAUSE: Final = "The above exception was the direct cause of the following exception:"
 _CONTEXT: Final = "During handling of the above exception, another exception occurred:"
@@ -48,6 +51,11 @@ def capture(error: BaseException) -> Trace:
         return _capture(error)
     except MemoryError:
         return ()
+
+
+def is_expected(error: BaseException) -> bool:
+    """Return whether an exception has ``EXPECTED_ATTRIBUTE``."""
+    return type(error) in (LookupError, TypeError) and EXPECTED_ATTRIBUTE in vars(error)
 
 
 def _capture(error: BaseException) -> Trace:

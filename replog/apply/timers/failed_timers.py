@@ -1,6 +1,7 @@
 """The most recent timers that failed. A timer has no caller that could receive its error, so the state keeps it.
 
 The records form a ring buffer. They are outside the digest, because an error text may differ between replicas.
+The ring also has the exceptions that recipes catch, such as that of a queue's handler (``StagedState.report_failure``).
 
     timer/failed/<number modulo KEPT_MAX>   a ``FailedTimer``
     timer/failures                          the number of failures so far (8 bytes)

@@ -25,9 +25,14 @@ class TimerRunner:
     ) -> None:
         self._hooks, self._store = hooks_of(machine), store
         self._timers, self._loop, self._time_slice = timers, loop, time_slice
-        self.fired = self.failed = 0
+        self.fired = self._failed = 0
         self.late_ms = 0
         """How far log time had passed the time of the last timer that fired."""
+
+    @property
+    def failed(self) -> int:
+        """The number of timers that have failed, and of the exceptions that commands have reported."""
+        return self._failed + self._loop.failures_reported
 
     def fire_due(self, run: SlotRun, time_ms: int) -> Iterator[bool]:
         """Fire the timers that are due at log time ``time_ms``, up to the limit for one slot.
@@ -62,7 +67,7 @@ class TimerRunner:
 
     def _on_failed(self, timer: Timer, run: SlotRun, time_ms: int) -> None:
         """Count and record a timer whose error is the pending reply of ``run``."""
-        self.failed += 1
+        self._failed += 1
         if self._loop.state.versions.cluster >= CLUSTER_VERSION_11:  # otherwise only some replicas would record it
             payload, error = timer.payload[:PAYLOAD_BYTES_KEPT], run.replies[0].decode(errors="replace")
             failed = FailedTimer(run.slot, run.offset, time_ms, run.timer, timer.name, payload, error)

@@ -1,7 +1,7 @@
 """The table of a node's metrics: the name, help text and source of each.
 
-Both ``/metrics`` and ``docs/reference/metrics.md`` are generated from this table. It only reads counters that other
-modules maintain, so a scrape takes the same time for any number of sessions, keys and slots.
+Both ``/metrics`` and ``docs/reference/metrics.md`` are generated from this table. It only reads counters and a few
+rows, so a scrape takes the same time for any number of sessions, keys and slots.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from replog.wire.version_negotiation import RELEASE
 
 from .node_view import NodeView
 from .prometheus import Family, Kind, One
+from .queue_gauges import QueueGauges, read_queues
 from .sampler import Sampler
 from .status import answer_times, slots_behind
 
@@ -56,6 +57,7 @@ class Scrape:
         self.credentials: Credentials | None = node.transport.trust.credentials
         self.sampler: Sampler = node.sampler
         self.methods: Mapping[tuple[str, str], MethodCounts] = node.sampler.methods.totals()
+        self.queues: Mapping[str, QueueGauges] = read_queues(node)
         self.uptime_s: float = node.uptime_s
         self.turns_s: float = node.loop_stalls.total_s
         self.storage_bytes: Mapping[str, int] = {
@@ -109,6 +111,15 @@ def _by_node(values: Mapping[NodeId, _Value]) -> dict[str, One]:
 
 def _by_method(methods: Mapping[tuple[str, str], MethodCounts], field: str) -> dict[str, One]:
     return {f"{kind},{name}": getattr(counts, field) for (kind, name), counts in sorted(methods.items())}
+
+
+def _jobs(scrape: Scrape) -> dict[str, One]:
+    return {f"{name},{state}": count for name, one in scrape.queues.items() for state, count in one.counts.items()}
+
+
+def _ready_ages(scrape: Scrape) -> dict[str, One]:
+    now_ms = scrape.driver.times.time_ms
+    return {name: max(0, now_ms - (one.ready_since_ms or now_ms)) / 1000 for name, one in scrape.queues.items()}
 
 
 def _members(scrape: Scrape) -> dict[str, One]:
@@ -428,13 +439,23 @@ METRICS: Final = (
     ),
     Metric(
         "replog_timers_failed_total",
-        "Fired timers that raised an exception and had their writes rolled back.",
+        "Fired timers that raised an exception and had their writes rolled back. A queue's failed handler counts too.",
         lambda scrape: scrape.counted["timers_failed"],
     ),
     Metric(
         "replog_timer_late_seconds",
         "How long after its scheduled time the most recent timer fired, in log time.",
         lambda scrape: scrape.applier.timer_late_ms / 1000,
+    ),
+    # jobs
+    Metric(
+        "replog_queue_jobs", "Jobs of each queue that are `delayed`, `ready`, `taken` or `dead`.", _jobs, "queue,state"
+    ),
+    Metric(
+        "replog_queue_oldest_ready_seconds",
+        "How long the oldest ready job has waited for a worker; 0 if none is ready. It needs cluster version 12.",
+        _ready_ages,
+        "queue",
     ),
     # disks
     Metric(

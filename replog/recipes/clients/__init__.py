@@ -2,5 +2,6 @@
 
 - ``locks_client`` and ``queue_client`` are the blocks and iterators that a program uses.
 - ``lease_machine`` decides when to acquire, renew and release a lease, with the commands of ``lease_requests``.
-- ``lease_tasks`` and ``lease_threads`` do its I/O for async and blocking clients. ``lease_link`` chooses between them.
+- ``lease_tasks`` and ``lease_threads`` do its I/O for async and blocking clients, and ``lease_sandbox`` for a
+  sandbox. ``lease_link`` chooses between them.
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 from replog import blocking
 from replog.client import Client
 
+from .lease_sandbox import SandboxTaskDriver, SandboxThreadDriver
 from .lease_tasks import TaskDriver
 from .lease_threads import ThreadDriver
 
@@ -14,8 +15,14 @@ class Link:
 
     def __init__(self, client: Client | blocking.Client) -> None:
         if not isinstance(client, (Client, blocking.Client)):
-            raise TypeError(f"client must be a replog client or an embedded replica, not {type(client).__name__}")
-        self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
+            raise TypeError(
+                f"client must be a replog client, an embedded replica or a sandbox, not {type(client).__name__}"
+            )
+        self._driver: TaskDriver | ThreadDriver
+        if (sandbox := getattr(client, "_replog_sandbox", None)) is not None:
+            self._driver = SandboxTaskDriver(sandbox) if isinstance(client, Client) else SandboxThreadDriver(sandbox)
+        else:
+            self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
         self.now_s = self._driver.now_s
 
     def tasks(self) -> TaskDriver:

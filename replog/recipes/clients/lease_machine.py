@@ -21,6 +21,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import attrs
@@ -143,8 +144,8 @@ class Requests(Protocol):
     def give_back(self, outcome: Outcome | Exception) -> bytes:
         """Return the command that ends the lease or leaves the line. It must be safe to repeat."""
 
-    def read_receipt(self, reply: bytes) -> bool:
-        """Decode the reply to ``give_back``. False means that there was nothing to end."""
+    def read_receipt(self, reply: bytes) -> bool | None:
+        """Decode the reply to ``give_back``. False means that there was nothing to end, and None to send it again."""
 
 
 @attrs.define
@@ -166,16 +167,17 @@ class LeaseMachine:
     Attributes:
         renew_at_s: When ``renew`` first has work to do.
         deadline_s: When the lease counts as lost, unless it is renewed.
+        was_loss_seen: Whether ``is_lost`` has told the application that the lease is lost.
     """
 
     def __init__(self, requests: Requests, now_s: Callable[[], float], log: Logger, *, has_result: bool) -> None:
-        self._requests, self._now_s, self._log, self._has_result = requests, now_s, log, has_result
+        self._requests, self._now_s, self._log, self.has_result = requests, now_s, log, has_result
         self.renew_at_s = self.deadline_s = math.inf
-        self._is_last = self._is_lost = self._was_loss_seen = False
+        self._is_last = self._is_lost = self.was_loss_seen = False
         self._asks, self._closings = _Copies(), _Copies()
         self._outcome: Outcome | Exception | None = None
-        self._closing: bytes | None = None
-        """The command that gives the lease back, until the cluster has answered it."""
+        self.is_owed = False
+        """Whether the client must still tell the cluster that the lease has ended."""
         self._is_confirmed = False
         self._warn_at_s: float | None = None
         self._has_warned = False
@@ -277,7 +279,7 @@ class LeaseMachine:
         This reads the clock, because ``renew`` does not run during synchronous work or a pause of the process.
         """
         if self.is_lost_at(self._now_s()):
-            self._is_lost = self._was_loss_seen = True
+            self._is_lost = self.was_loss_seen = True
         return self._is_lost
 
     # --- giving back ---
@@ -285,18 +287,12 @@ class LeaseMachine:
     def end(self, outcome: Outcome | Exception) -> None:
         """Record how the block has ended, or that it will not run. ``give_back`` must follow."""
         self._is_lost = self.is_lost_at(self._now_s())
-        if outcome is Outcome.FINISHED and self._was_loss_seen:
+        if outcome is Outcome.FINISHED and self.was_loss_seen:
             outcome = Outcome.INTERRUPTED  # a block that cannot be cancelled returns early when it sees the loss
         if outcome is Outcome.INTERRUPTED and self._is_lost and self._is_last:
             outcome = Outcome.TIMED_OUT
         self._outcome = outcome
-        if self._asks.count:
-            self._closing = self._requests.give_back(outcome)
-
-    @property
-    def is_owed(self) -> bool:
-        """Whether the client must still tell the cluster that the lease has ended."""
-        return self._closing is not None
+        self.is_owed = self._asks.count > 0
 
     def waits_until_s(self) -> float:
         """Return the time until which the caller waits for ``give_back``, which then continues in the background.
@@ -308,18 +304,22 @@ class LeaseMachine:
 
     def give_back(self, until_s: float = math.inf) -> Steps[None]:
         """Tell the cluster that the lease has ended. Return once it has answered, or at ``until_s``."""
-        if (closing := self._closing) is None:
+        if not self.is_owed or self._outcome is None:
             return
+        closing, receipt = partial(self._requests.give_back, self._outcome), None
         try:
-            if (sent := (yield from self._call(lambda: closing, until_s, self._closings))) is None:
-                return
+            while receipt is None:
+                if (sent := (yield from self._call(closing, until_s, self._closings))) is None:
+                    return
+                if (receipt := self._requests.read_receipt(sent[1])) is None:
+                    self._closings.count = 0  # the cluster has refused that form of the command
             # While the lease lasts, a refusal means that an earlier attempt has succeeded.
             was_repeated = self._closings.count > 1 and self._now_s() < self.deadline_s
-            self._is_confirmed = self._requests.read_receipt(sent[1]) or was_repeated
+            self._is_confirmed = receipt or was_repeated
         except ReplogError as error:  # The client is closed, or may not send this command. The lease expires.
             if self._outcome is not Outcome.UNUSED:
                 self._log_refusal(error)
-        self._closing = None
+        self.is_owed = False
 
     def check_result(self) -> None:
         """Count the lease as lost if the cluster has not confirmed the result of the block."""
@@ -328,7 +328,7 @@ class LeaseMachine:
 
     @property
     def _is_result(self) -> bool:
-        return self._has_result and self._outcome is Outcome.FINISHED
+        return self.has_result and self._outcome is Outcome.FINISHED
 
     # --- retries ---
 

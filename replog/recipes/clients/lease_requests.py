@@ -5,19 +5,21 @@
 
 from __future__ import annotations
 
-import traceback
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Final
 
 import attrs
 
-from replog.errors import CommandFailed, ReplogError
+from replog.errors import CommandFailed, CommandTooLarge, ReplogError, leaves
 from replog.process.logger import Logger
-from replog.recipes.job import Grant, LeasePeriod
+from replog.recipes.job import Grant, LeasePeriod, ResultNeeded
 from replog.recipes.leases import DURATION_MAX
+from replog.recipes.retries import DoNotRetry, RetryAfter
 from replog.service.calls.method_lookup import method_of
-from replog.service.values.value_codecs import unpack
+from replog.service.values.value_codecs import NONE, unpack
 
+from .error_summary import summarize
 from .lease_machine import Answer, Granted, Outcome, Queued
 
 WAITING_TTL_MAX: Final = timedelta(seconds=10)
@@ -25,8 +27,8 @@ WAITING_TTL_MAX: Final = timedelta(seconds=10)
 ERROR_LENGTH_MAX: Final = 1000
 
 
-def _encode(method: Any, *args: Any) -> bytes:
-    return method_of(method).encode_call(args, {})
+def _encode(method: Any, *args: Any, **kwargs: Any) -> bytes:
+    return method_of(method).encode_call(args, kwargs)
 
 
 def _decode(method: Any, reply: bytes) -> Any:
@@ -124,10 +126,13 @@ class Worker:
 
     Attributes:
         is_cluster_old: Whether the cluster was last seen below version 11.
+        sends_results: Whether the queue has asked for results. Until then the worker uses the commands without one,
+            which every cluster version and every version of the service has.
     """
 
     name: str
     is_cluster_old: bool = False
+    sends_results: bool = False
 
 
 class JobRequests:
@@ -158,12 +163,22 @@ class JobRequests:
         self._has_fallen_back = False
         self._refusal: bytes | None = None
         """The ``fail`` command for a job that the worker cannot decode. ``ask`` repeats it until it is answered."""
+        self._completion: bytes | None = None
+        """The ``complete`` command, once the block has delivered a result."""
+        self._plain_closing: Callable[[ReplogError], bytes] | None = None
+        """Makes the command that ends the attempt, if the cluster refuses the one that ``give_back`` has returned."""
+        self._closing: bytes | None = None
+        """The result of that."""
+        self._is_completing = False
 
     def ask(self) -> bytes:
         if self._refusal is not None:
             return self._refusal
         if self._is_old:
             return _encode(self._queue.take, self._taker)
+        if self._worker.sends_results:
+            _, since = method_of(self._queue.complete)._versions
+            return _encode(self._queue._next, self._taker, self._worker.name, result_since=max(1, since))
         return _encode(self._queue._next, self._taker, self._worker.name)
 
     def read_answer(self, reply: bytes) -> Answer:
@@ -171,7 +186,14 @@ class JobRequests:
         if self._refusal is not None:
             self._refusal = None
             return None
-        grant = queue._grant_of(reply) if self._is_old else _decode(queue._next, reply)
+        try:
+            grant = queue._grant_of(reply) if self._is_old else _decode(queue._next, reply)
+        except ResultNeeded:
+            if self._worker.sends_results or queue._replog_result_shape() is NONE:
+                raise
+            self._is_old = self._worker.is_cluster_old = False
+            self._worker.sends_results = True
+            return None
         if grant is None:
             if self._is_old:
                 return Queued(queue._counts.only("ready"), bool)
@@ -184,7 +206,7 @@ class JobRequests:
             self.value = queue._value_of(grant)
         except Exception as error:
             self._log.warning("job_not_decoded", job=grant.id, attempt=grant.attempt, exc_info=error)
-            self._refusal = self._fail(f"the worker cannot decode the job: {_describe(error)}")
+            self._refusal = self._fail(f"the worker cannot decode the job: {summarize(error)}")
             return None
         return _granted(grant.term)
 
@@ -202,32 +224,73 @@ class JobRequests:
         return None if term is None else _granted(term)
 
     def falls_back(self, error: ReplogError) -> bool:
+        if self._plain_closing is not None and isinstance(error, (CommandFailed, CommandTooLarge)):
+            self._closing, self._plain_closing = self._plain_closing(error), None
+            return True
         if self._is_old or not isinstance(error, CommandFailed) or not error.text.startswith("LookupError"):
             return False
         self._is_old = self._has_fallen_back = self._worker.is_cluster_old = True
         return True
 
+    def set_result(self, result: object) -> None:
+        """Take what a finished block has left in ``job.result``.
+
+        Raises:
+            TypeError: The result is missing, or does not have the type that the queue declares.
+            ValueError: It violates a constraint of that type.
+        """
+        shape = self._queue._replog_result_shape()
+        if shape is NONE and result is not None:
+            raise TypeError(f"job.result was set, but {self.subject} has no result; declare Queue[Value, Result]")
+        try:
+            if shape is not NONE:
+                self._completion = _encode(self._queue.complete, self.grant.id, self.grant.attempt, result)
+        except (TypeError, ValueError):
+            if result is None:
+                raise TypeError(f"the block has not set job.result, which must be {shape.name}") from None
+            raise
+
     def give_back(self, outcome: Outcome | Exception) -> bytes:
+        if self._closing is not None:
+            return self._closing
         if outcome is Outcome.UNUSED:
             return _encode(self._queue.withdraw, self._taker)
         if isinstance(outcome, Exception):
-            return self._fail(_describe(outcome))
+            if options := _retry_options(outcome):  # below cluster version 12, it is an ordinary failure
+                self._plain_closing = lambda _: self._fail(summarize(outcome))
+            return self._fail(summarize(outcome), **options)
+        if outcome is Outcome.FINISHED and self._completion is not None and self._worker.sends_results:
+            self._plain_closing = lambda error: self._fail(f"the cluster has refused the result: {error}")
+            self._is_completing = True
+            return self._completion
         if outcome is Outcome.TIMED_OUT:
             return self._fail("the time limit was exceeded")
         method = self._queue.ack if outcome is Outcome.FINISHED else self._queue.release
         return _encode(method, self.grant.id, self.grant.attempt)
 
-    def read_receipt(self, reply: bytes) -> bool:
-        return bool(_decode(self._queue.ack, reply))  # all four commands return a bool
+    def read_receipt(self, reply: bytes) -> bool | None:
+        try:
+            is_ended = bool(_decode(self._queue.ack, reply))  # all these commands return a bool
+        except ResultNeeded:  # a version with ``on_done`` was activated during the block
+            if self._completion is None or self._is_completing:
+                raise
+            self._worker.sends_results = True
+            return None
+        return is_ended and not (self._is_completing and self._closing is not None)
 
-    def _fail(self, text: str) -> bytes:
+    def _fail(self, text: str, **options: object) -> bytes:
         text = text[:ERROR_LENGTH_MAX].encode(errors="replace").decode()
-        return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text)
+        return _encode(self._queue.fail, self.grant.id, self.grant.attempt, text, **options)
 
 
 def _granted(term: LeasePeriod) -> Granted:
     return Granted(term.length.total_seconds(), term.is_last)
 
 
-def _describe(error: Exception) -> str:
-    return traceback.format_exception_only(error)[0].strip()
+def _retry_options(error: Exception) -> dict[str, object]:
+    """Return the arguments of ``fail`` that the exception of a block, or the members of its group, ask for."""
+    members = list(leaves(error))
+    if any(isinstance(one, DoNotRetry) for one in members):
+        return {"retry": False}
+    delays = [one.delay for one in members if isinstance(one, RetryAfter)]
+    return {"delay": max(delays)} if delays else {}

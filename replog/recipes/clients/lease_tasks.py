@@ -61,7 +61,7 @@ class TaskDriver:
     @contextmanager
     def renewing(self, machine: LeaseMachine) -> Iterator[None]:
         """Renew a lease during a block of the current task. If it is lost, cancel the block."""
-        scope = trio.CancelScope() if _is_trio() else AsyncioScope()
+        scope = cancel_scope()
 
         async def renew() -> None:
             try:
@@ -72,7 +72,7 @@ class TaskDriver:
                     scope.cancel()
 
         with scope:
-            has_ended, cancel = False, _start_at(machine.renew_at_s, renew)
+            has_ended, cancel = False, start_at(machine.renew_at_s, renew)
             try:
                 yield
             finally:
@@ -91,20 +91,10 @@ class TaskDriver:
                 await self._run(machine.give_back(until_s))
         finally:
             if machine.is_owed:
-                _start_at(self.now_s(), lambda: self._run(machine.give_back()))
+                start_at(self.now_s(), lambda: self._run(machine.give_back()))
 
-    async def _run(self, steps: Steps[_T]) -> _T:
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    result = await self._perform(step)
-                except Exception as error:
-                    step = steps.throw(error)
-                else:
-                    step = steps.send(result)
-        except StopIteration as end:
-            return end.value  # type: ignore[no-any-return]
+    def _run(self, steps: Steps[_T]) -> Awaitable[_T]:
+        return run_steps(steps, self._perform)
 
     async def _perform(self, step: Step) -> Any:
         client = self._client
@@ -129,6 +119,26 @@ class TaskDriver:
         return None
 
 
+async def run_steps(steps: Steps[_T], perform: Callable[[Step], Awaitable[Any]]) -> _T:
+    """Perform the steps and return their result."""
+    try:
+        step = next(steps)
+        while True:
+            try:
+                result = await perform(step)
+            except Exception as error:
+                step = steps.throw(error)
+            else:
+                step = steps.send(result)
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+
+
+def cancel_scope() -> trio.CancelScope | AsyncioScope:
+    """Return a scope with which a lost lease cancels its block."""
+    return trio.CancelScope() if _is_trio() else AsyncioScope()
+
+
 def _is_trio() -> bool:
     return sniffio.current_async_library() == "trio"
 
@@ -148,7 +158,7 @@ def _from_any_thread(callback: Callable[[], None]) -> Callable[[], None]:
     return schedule
 
 
-def _start_at(at_s: float, run: _Background) -> Callable[[], object]:
+def start_at(at_s: float, run: _Background) -> Callable[[], object]:
     """Run a coroutine function in the background from the time ``at_s``, and return a function that cancels it."""
     if _is_trio():
         scope = trio.CancelScope()

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Self
 
 from replog.process.logger import Logger
-from replog.recipes.job import T
+from replog.recipes.job import R, T
 from replog.recipes.leases import LeaseLost
 
 from .lease_link import Link
@@ -23,7 +23,7 @@ from .lease_stop import Stop
 log = Logger(__name__)
 
 
-class Deliveries(Generic[T]):
+class Deliveries(Generic[T, R]):
     """An iterator, async or blocking, over the jobs that one worker takes. ``Queue.jobs`` creates it."""
 
     def __init__(self, queue: Any, link: Link, name: str | None) -> None:
@@ -48,19 +48,19 @@ class Deliveries(Generic[T]):
         self._link.threads()
         return self
 
-    def __next__(self) -> Delivery[T]:
+    def __next__(self) -> Delivery[T, R]:
         requests, machine = self._new_lease()
         if self._stop.is_set or not self._link.threads().acquire(machine, stop=self._stop):
             raise StopIteration
         return self._deliver(requests, machine)
 
-    async def __anext__(self) -> Delivery[T]:
+    async def __anext__(self) -> Delivery[T, R]:
         requests, machine = self._new_lease()
         if self._stop.is_set or not await self._link.tasks().acquire(machine, stop=self._stop):
             raise StopAsyncIteration
         return self._deliver(requests, machine)
 
-    def _deliver(self, requests: JobRequests, machine: LeaseMachine) -> Delivery[T]:
+    def _deliver(self, requests: JobRequests, machine: LeaseMachine) -> Delivery[T, R]:
         return Delivery(requests.subject, self._link, requests, machine, partial(machine.end, Outcome.UNUSED))
 
     def _new_lease(self) -> tuple[JobRequests, LeaseMachine]:
@@ -68,11 +68,12 @@ class Deliveries(Generic[T]):
         return requests, LeaseMachine(requests, self._link.now_s, log, has_result=True)
 
 
-class Delivery(Generic[T]):
+class Delivery(Generic[T, R]):
     """One attempt at a job, used as a context manager that renews the job's lease.
 
-    - If the block finishes, the job is acknowledged.
+    - If the block finishes, the job is acknowledged, and ``result`` goes to the queue's ``on_done`` handler.
     - If it raises an ``Exception``, the exception is logged and suppressed, and the job is retried after its backoff.
+      ``DoNotRetry`` and ``RetryAfter`` change that.
     - If it is cancelled or interrupted, the job is released, as by ``Queue.release``.
     - If the lease is lost or the time limit is near, an async block is cancelled. A blocking block runs on and can test
       ``is_lost``. A block that has seen ``is_lost`` true counts as interrupted, even if it then finishes.
@@ -83,6 +84,7 @@ class Delivery(Generic[T]):
         id: The job's id, which is the same in every attempt.
         value: What was pushed.
         attempt: The number of this attempt, from 1.
+        result: Set it in the block if the queue declares a result. A missing or invalid one fails the attempt.
     """
 
     def __init__(
@@ -90,6 +92,8 @@ class Delivery(Generic[T]):
     ) -> None:
         self.id, self.attempt = job.grant.id, job.grant.attempt
         self.value: T = job.value
+        self.result: R | None = None
+        self._requests = job
         self._queue, self._link, self._machine, self._withdraw = queue, link, renewal, withdraw
         self._is_used = False
         self._block: AbstractContextManager[None]
@@ -157,6 +161,8 @@ class Delivery(Generic[T]):
         try:
             with renewing:
                 yield
+                if not self._machine.was_loss_seen:  # such a block has returned early
+                    self._requests.set_result(self.result)
                 outcome = Outcome.FINISHED
         except Exception as error:
             outcome = error

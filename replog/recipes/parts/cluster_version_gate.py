@@ -11,10 +11,17 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
+from replog.apply.execution.traceback_log import EXPECTED_ATTRIBUTE
 from replog.service.calls.methods import ADDED_ATTRIBUTE
 from replog.service.context import current_frame, has_cluster_version
 
 _F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def not_finalized(what: str) -> str:
+    """Return the message for a feature that the cluster version in force lacks."""
+    advice = "upgrade every node, then run `replog upgrade finalize`"
+    return f"{what} is not available until the upgrade is finalized: {advice}"
 
 
 def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
@@ -22,6 +29,8 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
 
     With ``keyword``, only the calls that pass this keyword-only argument fail, whatever its value. The exception has
     the type that the earlier release raises.
+
+    Workers try a private method to learn whether the cluster has it. That refusal is neither logged nor counted.
     """
 
     def decorate(function: _F) -> _F:
@@ -31,11 +40,10 @@ def added_in(cluster_version: int, keyword: str = "") -> Callable[[_F], _F]:
         @functools.wraps(function)
         def gated(*args: Any, **kwargs: Any) -> Any:
             if (not keyword or keyword in kwargs) and not has_cluster_version(cluster_version):
-                current_frame(what)
-                raise (TypeError if keyword else LookupError)(
-                    f"{what} is not available until the upgrade is finalized: upgrade every node, then run "
-                    "`replog upgrade finalize`"
-                )
+                state, error = current_frame(what).state, (TypeError if keyword else LookupError)(not_finalized(what))
+                if state.method.endswith(f".{function.__name__}") and function.__name__.startswith("_"):
+                    state.method, vars(error)[EXPECTED_ATTRIBUTE] = "", True
+                raise error
             return function(*args, **kwargs)
 
         if not keyword:

@@ -15,6 +15,7 @@ from replog.service.calls.methods import command, query
 from replog.service.context import next_id
 from replog.service.tables.table import Selection, Table, row_version_checked
 
+from .isolation import retried
 from .value_part import ValuePart
 
 ValueT = TypeVar("ValueT", default=Any)
@@ -143,6 +144,7 @@ class KV(ValuePart, Generic[ValueT]):
         return entry is not None
 
     @command
+    @retried
     def _expire(self, key: str) -> None:
         entry = self._entries.get(key)
         if entry is not None and entry.expires is not None and entry.expires <= self.now:

@@ -17,7 +17,7 @@ from typing import ClassVar, Final, Literal
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.client import Client
 from replog.recipes.clients.lease_link import Link
 from replog.recipes.clients.locks_client import Campaign, Lease
@@ -26,6 +26,8 @@ from replog.service.calls.methods import command, query
 from replog.service.context import allow_on_full_disk, has_cluster_version, next_id
 from replog.service.service import Part
 from replog.service.tables.table import Table
+
+from .isolation import run_isolated
 
 DEFAULT_TTL: Final = timedelta(seconds=10)
 
@@ -133,7 +135,11 @@ class Locks(Part):
         """
         allow_on_full_disk()
         ttl = duration_checked("ttl", ttl)
-        claim, holder = self._claims.get((name, owner)), self.holders.get(name)
+        holder = self.holders.get(name)
+        if holder is not None and holder.owner != owner and has_cluster_version(CLUSTER_VERSION_12):
+            self._expire(name, holder.owner)  # below version 12, a failure may have ended the holder's timer
+            holder = self.holders.get(name)
+        claim = self._claims.get((name, owner))
         if claim is not None:
             claimant = claim.holder
         elif holder is None or wait:
@@ -179,8 +185,12 @@ class Locks(Part):
     @command
     def _expire(self, name: str, owner: str) -> None:
         claim = self._claims.get((name, owner))
-        if claim is not None and claim.expires <= self.now:
+        if claim is None or claim.expires > self.now:
+            return
+        if type(self).release is Locks.release or not has_cluster_version(CLUSTER_VERSION_12):
             self.release(name, owner)
+        elif run_isolated(partial(self.release, name, owner), f"{self._replog_path}release", name=name, owner=owner):
+            Locks.release(self, name, owner)  # a subclass cannot make a lease outlast its time
 
     @query
     def holder(self, name: str) -> Holder | None:

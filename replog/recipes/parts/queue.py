@@ -6,6 +6,9 @@ or its lease.
 Workers lease jobs with ``_next`` and ``_renew``, and wait in ``IdleWorkers``. Below cluster version 11, and in earlier
 releases, they use ``take`` and ``extend`` and watch the count of ready jobs. Both kinds work on the same rows, so a
 worker can change from one to the other at any time.
+
+The command that ends a job also runs the service's handler, in a savepoint. If the handler fails, the job is dead and
+names that handler, so that ``requeue`` can run it again.
 """
 
 from __future__ import annotations
@@ -13,15 +16,17 @@ from __future__ import annotations
 import hashlib
 import heapq
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import islice
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, overload
 
 import attrs
 
 from replog import blocking
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
@@ -29,21 +34,25 @@ from replog.recipes.clients.lease_link import Link
 from replog.recipes.clients.lease_requests import ERROR_LENGTH_MAX
 from replog.recipes.clients.queue_client import Deliveries
 from replog.recipes.clients.queue_client import Delivery as Delivery
-from replog.recipes.job import Grant, LeasePeriod, T
+from replog.recipes.job import Grant, LeasePeriod, R, ResultNeeded, T
 from replog.recipes.job import Job as Job
 from replog.recipes.job import JobState as JobState
 from replog.recipes.leases import DURATION_MAX, seconds_of
 from replog.service.calls.method_lookup import method_of
 from replog.service.calls.methods import command, is_rejection, query
 from replog.service.context import allow_on_full_disk, current_frame, has_cluster_version, next_id
+from replog.service.handlers import Handler, handler_at, mark_handler
 from replog.service.service import part_name_checked
+from replog.service.tables.atomic import savepoint
 from replog.service.tables.table import Table, row_version_checked
 from replog.service.values import keys
-from replog.service.values.value_codecs import pack, unpack
+from replog.service.values.value_codecs import NONE, Shape, pack, unpack
+from replog.service.versions.caller_version_check import compatible_since
 from replog.state_machine import VERSION_MAX
 
-from .cluster_version_gate import added_in
+from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
+from .isolation import replicated_text, retried, run_isolated
 from .kv import SCAN_ROWS_MAX
 from .schedules import Schedules
 from .value_part import ValuePart
@@ -60,12 +69,25 @@ JOB_BYTES_MAX: Final = REPLY_BYTES_MAX - 16 * 1024
 """The largest new job. With the fields that its attempts add, it must fit in a reply, or no worker could take it."""
 SET_ASIDE_MAX: Final = 100
 """The most undecodable jobs that one request for a job moves to the dead-letter list."""
+BATCH_JOBS_MAX: Final = 100
+"""The most dead jobs that one step of ``requeue_dead`` or ``discard_dead`` goes through."""
+BATCH_WRITES_MAX: Final = 2_000
+BATCH_BYTES_MAX: Final = 2**20
+"""A step also ends after this many writes or bytes, so that each handler has nearly all of a command's limits."""
+BATCH_PAUSE: Final = timedelta(milliseconds=1)
+"""The pause between two steps. Without it, one slot would run up to 1,000 steps before any other command."""
 _MOVED_BACK: Final = "moved back"
 """The index by state lists a ready job under this value if the job was put behind the others, as by ``release``."""
 
+_F = TypeVar("_F", bound=Callable[..., object])
+_Event = Literal["on_done", "on_dead"]
+_Tally = dict[Literal["done", "skipped", "pending"], int]
 
-class Queue(Schedules[T], ValuePart):
+
+class Queue(Schedules[T], ValuePart, Generic[T, R]):
     """A queue whose jobs are delivered at least once, oldest first. ``Queue[T]()`` declares the type of the jobs.
+
+    ``Queue[T, R]()`` also declares the type of the result that a worker delivers to the ``on_done`` handler.
 
     A command that calls ``push`` adds the job atomically with its other writes (the transactional outbox pattern).
     Workers use ``jobs``. The arguments must be the same on all replicas.
@@ -99,6 +121,10 @@ class Queue(Schedules[T], ValuePart):
     _ids_by_key_hash = Table[bytes, int](name="ids_by_key_hash")
     """The ids of the jobs that have a key and are not dead, by the hash of the key."""
     _idle = IdleWorkers()
+    _ready_by_time = Table[tuple[int, int], None](name="ready_by_time")
+    """A key for each ready job: the log time at which it became ready, in milliseconds, and its id."""
+    _unhandled_results = Table[int, bytes](name="unhandled_results")
+    """The encoded results of the jobs whose ``on_done`` has failed, by id."""
 
     def __init__(
         self,
@@ -122,14 +148,49 @@ class Queue(Schedules[T], ValuePart):
         self._backoff, self._backoff_max = backoff, min(backoff_max, DURATION_MAX)
         self._time_limit = None if time_limit is None else min(time_limit, DURATION_MAX)
 
-    def jobs(self, client: Client | blocking.Client, *, name: str | None = None) -> Deliveries[T]:
+    @overload
+    def on_done(self, function: _F, /) -> _F: ...
+    @overload
+    def on_done(self, /, *, since: int = 1) -> Callable[[_F], _F]: ...
+    def on_done(self, function: Any = None, /, *, since: int = 1) -> Any:
+        """Mark a method of the queue's class to run in the command that acknowledges a job: ``@charges.on_done``.
+
+        The method runs once for each finished job, and may do all that a command may. If it raises an exception, its
+        writes are undone, and the job is dead with ``failed_handler="on_done"``. ``on_dead`` does not run then.
+
+        Args:
+            function: A method that takes the ``Job``, and then the result if the queue declares one.
+            since: The service version that adds the handler. A queue that is already deployed needs it.
+        """
+        mark = partial(mark_handler, part=self, event="on_done", since=since)
+        return mark if function is None else mark(function)
+
+    @overload
+    def on_dead(self, function: _F, /) -> _F: ...
+    @overload
+    def on_dead(self, /, *, since: int = 1) -> Callable[[_F], _F]: ...
+    def on_dead(self, function: Any = None, /, *, since: int = 1) -> Any:
+        """Mark a method of the queue's class to run in the command or timer in which a job dies: ``@charges.on_dead``.
+
+        The job's effect may have happened nevertheless. The job stays dead with ``is_handled``, unless the method
+        discards it. If the method raises an exception, its writes are undone, and the job has
+        ``failed_handler="on_dead"``.
+
+        Args:
+            function: A method that takes the ``Job``.
+            since: The service version that adds the handler. A queue that is already deployed needs it.
+        """
+        mark = partial(mark_handler, part=self, event="on_dead", since=since)
+        return mark if function is None else mark(function)
+
+    def jobs(self, client: Client | blocking.Client, *, name: str | None = None) -> Deliveries[T, R]:
         """Take jobs one after another, until ``Deliveries.stop``: ``async for job in ...: async with job: ...``.
 
         The iterator waits without polling, and continues through failovers. See ``Delivery`` for the block. A job whose
         value this program cannot decode is logged and counts as failed.
 
         Args:
-            client: A client or an embedded replica. With a blocking client, use ``for`` and ``with``.
+            client: A client, an embedded replica or a sandbox. With a blocking client, use ``for`` and ``with``.
             name: Shown as ``Job.worker``. Defaults to ``HOST:PID``.
 
         Raises:
@@ -150,12 +211,16 @@ class Queue(Schedules[T], ValuePart):
         Raises:
             Rejected: The job has more than about 8 MiB.
         """
+        has_version_12 = has_cluster_version(CLUSTER_VERSION_12)
+        if not has_version_12 and (self._handler("on_done") or self._handler("on_dead")):
+            raise LookupError(not_finalized("a queue with handlers"))
         if key is not None and (existing := self._ids_by_key_hash.get(_hashed(key))) is not None:
             return existing
         job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
         delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
         until = None if delay is None else self.now + delay
-        job = Job(job_id, value, "delayed" if delay else "ready", until=until, key=key)
+        since_ms = _time_ms() if has_version_12 and not delay else 0
+        job = Job(job_id, value, "delayed" if delay else "ready", until=until, key=key, since_ms=since_ms)
         self._store(None, job)
         if (size := len(self._stored(job_id))) > JOB_BYTES_MAX and has_cluster_version(CLUSTER_VERSION_11):
             self._store(job, None)  # a calling command may catch the exception
@@ -163,14 +228,21 @@ class Queue(Schedules[T], ValuePart):
         return job_id
 
     @command
-    def take(self, taker: str = "") -> Job[T] | None:
+    @added_in(CLUSTER_VERSION_12, "has_result")
+    def take(self, taker: str = "", *, has_result: bool = False) -> Job[T] | None:
         """Lease the first ready job, or return None if there is none.
 
         Args:
             taker: A new unique id, which makes the call safe to repeat or to ``withdraw`` if its reply is lost. A
                 repeated call renews the lease and returns the same job.
+            has_result: Whether the caller will end the job with ``complete``.
+
+        Raises:
+            Rejected: ``on_done`` needs a result, and a client has called this without ``has_result``.
         """
         allow_on_full_disk()
+        if not has_result and current_frame("a queue").state.method == f"{self._replog_path}take":
+            self._refuse_without_result()
         return self._take(taker, "")
 
     @command
@@ -178,6 +250,7 @@ class Queue(Schedules[T], ValuePart):
         """Undo the ``take`` with this id, whose job was never started. Return False if there is nothing to undo.
 
         The job becomes ready again. If its lease has expired and no other worker has taken it, that failure is undone.
+        A job whose ``on_dead`` has run stays dead.
         A job that has been taken more than three times goes behind the ready ones.
         """
         allow_on_full_disk()
@@ -197,18 +270,45 @@ class Queue(Schedules[T], ValuePart):
 
     @command
     def ack(self, id: int, attempt: int) -> bool:
-        """Remove a finished job. Return False if the attempt has ended, so the job may run again."""
+        """Remove a finished job. Return False if the attempt has ended, so the job may run again.
+
+        Raises:
+            Rejected: ``on_done`` needs a result, which ``complete`` delivers.
+        """
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            self._store(job, None)
+            self._refuse_without_result()
+            self._end_done(job, pack(None))
         return job is not None
 
     @command
-    def fail(self, id: int, attempt: int, error: str = "") -> bool:
-        """Retry a job after its backoff, or move it to the dead-letter list. Return False if the attempt has ended."""
+    @added_in(CLUSTER_VERSION_12)
+    def complete(self, id: int, attempt: int, result: R) -> bool:
+        """Acknowledge a job like ``ack``, and pass its result to ``on_done``."""
         allow_on_full_disk()
         if job := self._taken(id, attempt):
-            self._count_failure(job, error[:ERROR_LENGTH_MAX], self._backoff_of(job), taker="")
+            self._end_done(job, pack(self._replog_result_shape().unstructure(result)))
+        return job is not None
+
+    @command
+    @added_in(CLUSTER_VERSION_12, "retry")
+    @added_in(CLUSTER_VERSION_12, "delay")
+    def fail(
+        self, id: int, attempt: int, error: str = "", *, retry: bool = True, delay: timedelta | None = None
+    ) -> bool:
+        """Retry a job after its backoff, or move it to the dead-letter list. Return False if the attempt has ended.
+
+        Args:
+            id: The job.
+            attempt: Its attempt that has failed.
+            error: Why it has failed.
+            retry: With False, the job is dead even if it has attempts left.
+            delay: The time until the next attempt, in place of the backoff.
+        """
+        allow_on_full_disk()
+        if job := self._taken(id, attempt):
+            delay = self._backoff_of(job) if delay is None else max(timedelta(0), min(delay, DURATION_MAX))
+            self._count_failure(job, error[:ERROR_LENGTH_MAX], delay, may_retry=retry, taker="")
         return job is not None
 
     @command
@@ -234,12 +334,18 @@ class Queue(Schedules[T], ValuePart):
     def requeue(self, id: int) -> bool:
         """Make a delayed or dead job ready now. A dead job gets a new set of attempts. Return False for any other job.
 
+        If the job has a ``failed_handler``, run only that handler again, and return whether it has succeeded.
+
         Raises:
-            Rejected: The job is dead, and a newer job with its key is unfinished.
+            Rejected: The job is dead, and its ``on_dead`` has run or a newer job with its key is unfinished.
         """
         allow_on_full_disk()
         job = self._jobs.get(id)
+        if job is not None and job.failed_handler:
+            return self._repeat_handler(job)
         if job is not None and job.state == "dead":
+            if job.is_handled:
+                raise Rejected(f"on_dead has already run for job {id}; discard it, and push a new job if you need one")
             if job.key is not None and (other := self._ids_by_key_hash.get(_hashed(job.key))) is not None:
                 raise Rejected(f"job {id} has the same key as job {other}, which is unfinished; discard one of them")
             self._change(job, "ready", failures=0, releases=0, taker="")
@@ -253,12 +359,36 @@ class Queue(Schedules[T], ValuePart):
     def discard(self, id: int) -> bool:
         """Remove a job in any state. Return False if there is no such job.
 
-        A worker that runs the job loses its lease at its next renewal.
+        No handler runs. A worker that runs the job loses its lease at its next renewal.
         """
         allow_on_full_disk()  # discarding frees space, so it is allowed even if this job is already gone
         if job := self._jobs.get(id):
             self._store(job, None)
         return job is not None
+
+    @command
+    @added_in(CLUSTER_VERSION_12)
+    def requeue_dead(self) -> _Tally:
+        """Requeue every job that is dead now. The call does the first 100, and timers do the others in batches.
+
+        Returns:
+            How many jobs are ``done``, how many were ``skipped`` and stay dead because ``requeue`` refused them or
+            their handler failed again, and how many are still ``pending``.
+        """
+        return self._start_batches("requeue")
+
+    @command
+    @added_in(CLUSTER_VERSION_12)
+    def discard_dead(self) -> _Tally:
+        """Discard every job that is dead now, also those with a ``failed_handler``. It works like ``requeue_dead``."""
+        return self._start_batches("discard")
+
+    @query
+    @added_in(CLUSTER_VERSION_12)
+    def result_of(self, id: int) -> R | None:
+        """Return the result of a job whose ``on_done`` has failed, or None for any other job."""
+        stored = self._unhandled_results.get(id)
+        return None if stored is None else self._replog_result_shape().structure(unpack(stored))
 
     @query
     def get(self, id: int) -> Job[T] | None:
@@ -304,12 +434,19 @@ class Queue(Schedules[T], ValuePart):
 
     @command
     @added_in(CLUSTER_VERSION_11)
-    def _next(self, taker: str, worker: str) -> Grant | None:
+    @added_in(CLUSTER_VERSION_12, "result_since")
+    def _next(self, taker: str, worker: str, *, result_since: int = 0) -> Grant | None:
         """Lease a job like ``take``, or return None.
 
         If no job is ready, the worker is added to the idle workers and waits to be woken. Otherwise it asks again.
+        A worker passes ``result_since`` only after ``ResultNeeded``, so it needs no knowledge of the cluster version.
+        That is the oldest version of the service whose results have the worker's type.
         """
         allow_on_full_disk()
+        if result_since:
+            self._check_result_type(result_since)
+        else:
+            self._refuse_without_result()
         worker = worker[:WORKER_LENGTH_MAX]
         if type(self).take is Queue.take:
             job = self._take(taker, worker, restarts=True)
@@ -358,6 +495,133 @@ class Queue(Schedules[T], ValuePart):
             method_of(self.take).decode_reply(reply)
         job, version = unpack(reply)[1], self._jobs._row_version_at(VERSION_MAX)
         return None if job is None else Grant(job["id"], job["attempt"], LeasePeriod(self._lease), pack((version, job)))
+
+    # --- handlers and results ---
+
+    def _handler(self, event: _Event) -> Handler | None:
+        frame = current_frame("a queue")
+        return handler_at(frame.layout, self, event, frame.version)
+
+    def _replog_result_shape(self) -> Shape:
+        """Return the codec of the results. It is ``NONE`` if the queue declares no result."""
+        if (shape := vars(self).get("_replog_result")) is None:
+            shape = self._jobs._resolver.shape(R, f"the result of {self._replog_path[:-1]}")  # type: ignore[misc]
+            vars(self)["_replog_result"] = shape
+        return shape
+
+    def _replog_check_handler(self, handler: Handler, name: str) -> None:
+        """Raise ``TypeError`` if the handler called ``name`` has the wrong parameters."""
+        has_result = handler.event == "on_done" and self._replog_result_shape() is not NONE
+        if not (handler.accepts(1) or (has_result and handler.accepts(2))):
+            hint = "; to get a result, declare its type: Queue[Value, Result]" * (handler.event == "on_done")
+            raise TypeError(f"{name} must take (self, job{', result)' if has_result else ')' + hint}")
+
+    def _replog_takes_result(self, handler: Handler) -> bool:
+        return handler.event == "on_done" and self._replog_result_shape() is not NONE and handler.accepts(2)
+
+    def _refuse_without_result(self) -> None:
+        if (handler := self._handler("on_done")) and self._replog_takes_result(handler):
+            raise ResultNeeded(
+                f"the jobs of {self._replog_path[:-1]} need a result, which this worker cannot send. Upgrade the "
+                "worker's replog and its service class, or use take(has_result=True) and complete"
+            )
+
+    def _check_result_type(self, result_since: int) -> None:
+        """Refuse a worker whose result ``complete`` would refuse, which would be too late."""
+        frame = current_frame("a queue")
+        oldest = compatible_since(frame.layout, f"{self._replog_path}complete", frame.version)
+        if result_since > frame.version or 0 < frame.caller < oldest:
+            raise TypeError(
+                f"the worker has version {frame.caller} of the service, whose results have another type than those of "
+                f"the active version {frame.version}; run a worker of that version"
+            )
+
+    def _end_done(self, job: Job[T], result: bytes) -> bool:
+        """Remove a finished job, and run ``on_done``. Return False if that has failed, so that the job is dead."""
+        if (handler := self._handler("on_done")) is None:
+            self._store(job, None)
+            return True
+
+        def end() -> None:
+            given = self._for_handler(job, "taken")
+            self._store(job, None)
+            if self._replog_takes_result(handler):
+                handler.run(current_frame("a queue"), given, self._replog_result_shape().structure(unpack(result)))
+            else:
+                handler.run(current_frame("a queue"), given)
+
+        if error := self._run_handler(handler, job, end):
+            self._change(job, "dead", failed_handler="on_done", error=error, taker="")
+            self._unhandled_results[job.id] = result
+        return not error
+
+    def _end_dead(self, job: Job[T], **changes: Any) -> bool:
+        """Move a job to the dead-letter list, and run ``on_dead``. Return False if that has failed."""
+        if (handler := self._handler("on_dead")) is None:
+            self._change(job, "dead", **changes)
+            return True
+        dead = self._change(job, "dead", **changes | {"taker": "", "is_handled": True})
+        frame = current_frame("a queue")
+        if error := self._run_handler(handler, dead, lambda: handler.run(frame, self._for_handler(dead, "dead"))):
+            self._change(dead, "dead", failed_handler="on_dead", error=error, is_handled=False)
+        return not error
+
+    def _for_handler(self, job: Job[T], state: JobState) -> Job[T]:
+        """Return a copy of a stored job, which a handler may change. It looks the same when the handler runs again."""
+        copy = _decoded(self._jobs._decode_row(self._stored(job.id)))
+        return attrs.evolve(copy, state=state, error=_own_error(job), failed_handler="")
+
+    def _run_handler(self, handler: Handler, job: Job[T], call: Callable[[], None]) -> str:
+        """Run ``call`` in a savepoint. Return "" or, if it has failed, the job's new error."""
+        error = run_isolated(call, self._replog_path + handler.event, id=job.id)
+        if error is None:
+            return ""
+        if type(job.value) is Undecodable:
+            first = f"{handler.event} cannot run, because the nodes cannot decode the job"
+        else:
+            first = f"{handler.event} raised {replicated_text(error, handler.function)}"
+        return f"{first[:ERROR_LENGTH_MAX]}\n{_own_error(job)}".rstrip()
+
+    def _repeat_handler(self, job: Job[T]) -> bool:
+        if job.failed_handler == "on_done":
+            return self._end_done(job, self._unhandled_results[job.id])
+        return self._end_dead(job, failed_handler="", error=_own_error(job))
+
+    # --- all dead jobs ---
+
+    def _start_batches(self, action: Literal["requeue", "discard"]) -> _Tally:
+        dead = self._counts.get("dead", 0)
+        done, skipped = self._run_batch(action, 0, _time_ms())
+        return {"done": done, "skipped": skipped, "pending": max(0, dead - done - skipped)}
+
+    @command(internal=True)
+    @added_in(CLUSTER_VERSION_12)
+    @retried
+    def _continue_batches(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> None:
+        self._run_batch(action, after, until_ms)
+
+    def _run_batch(self, action: Literal["requeue", "discard"], after: int, until_ms: int) -> tuple[int, int]:
+        """Go through the next dead jobs above the id ``after``, and return how many were done and how many skipped.
+
+        A job that has died after the log time ``until_ms`` is left alone, because nobody has seen it yet.
+        """
+        allow_on_full_disk()
+        state, done, seen = current_frame("a queue").staged, 0, 0
+        writes_max, bytes_max = len(state.staged) + BATCH_WRITES_MAX, state.large_bytes + BATCH_BYTES_MAX
+        for id, job in self._in_state("dead", after + 1):
+            if seen == BATCH_JOBS_MAX or len(state.staged) >= writes_max or state.large_bytes >= bytes_max:
+                self.after(BATCH_PAUSE, self._continue_batches, action, id - 1, until_ms)
+                break
+            seen += 1
+            with suppress(Rejected), savepoint():
+                done += job._since_ms <= until_ms and bool(getattr(self, action)(id))
+        return done, seen - done
+
+    # --- monitoring ---
+
+    def _replog_gauges(self) -> tuple[dict[JobState, int], int]:
+        """Return the number of jobs in each state, and since which log time a job has been ready, or 0."""
+        return Queue.counts(self), next(iter(self._ready_by_time), (0, 0))[0]
 
     # --- leases ---
 
@@ -411,6 +675,7 @@ class Queue(Schedules[T], ValuePart):
         return LeasePeriod(max(job.until - self.now, timedelta(0)), self._reaches_limit(job))
 
     @command
+    @retried
     def _wake(self, id: int) -> None:
         allow_on_full_disk()
         job = self._jobs.get(id)
@@ -427,20 +692,26 @@ class Queue(Schedules[T], ValuePart):
         unit = timedelta.resolution  # count microseconds, because the product can exceed the range of timedelta
         return min(self._backoff // unit * (1 << min(job.failures, 64)), self._backoff_max // unit) * unit
 
-    def _count_failure(self, job: Job[T], error: str, delay: timedelta | None, **changes: Any) -> None:
+    def _count_failure(
+        self, job: Job[T], error: str, delay: timedelta | None, *, may_retry: bool = True, **changes: Any
+    ) -> None:
         changes |= {"failures": job.failures + 1, "error": error}
-        if job.failures + 1 < self._attempts_max:
+        if may_retry and job.failures + 1 < self._attempts_max:
             self._change(job, "delayed" if delay else "ready", self.now + delay if delay else None, **changes)
         elif job.key is None:
-            self._change(job, "dead", **changes)
+            self._end_dead(job, **changes)
         else:  # another job may get the key now, so ``withdraw`` must not revive this one
-            self._change(job, "dead", **changes | {"taker": ""})
+            self._end_dead(job, **changes | {"taker": ""})
 
     # --- finding jobs ---
 
     def _taken(self, id: int, attempt: int) -> Job[T] | None:
         job = self._jobs.get(id)
         return job if job is not None and (job.state, job.attempt) == ("taken", attempt) else None
+
+    def _is_unfinished(self, id: int) -> bool:
+        job = self._jobs.get(id)
+        return job is not None and job.state != "dead"
 
     def _stored(self, id: int) -> bytes:
         """Return the encoded row of an existing job."""
@@ -458,7 +729,7 @@ class Queue(Schedules[T], ValuePart):
             job = self._first_ready()
             if job is None or type(job.value) is not Undecodable:
                 return job
-            self._change(job, "dead", failures=job.failures + 1, error="the nodes cannot decode the job", taker="")
+            self._end_dead(job, failures=job.failures + 1, error="the nodes cannot decode the job", taker="")
         return None
 
     def _first_ready(self) -> Job[T] | None:
@@ -490,6 +761,8 @@ class Queue(Schedules[T], ValuePart):
         **changes: Any,
     ) -> Job[T]:
         """Store and return a changed job. ``until`` and ``place`` replace its timer and its place in line."""
+        if state != job.state and has_cluster_version(CLUSTER_VERSION_12):
+            changes["since_ms"] = _time_ms() if state in ("ready", "dead") else 0
         changed = attrs.evolve(job, state=state, until=until, place=place, **changes)
         self._store(job, changed)
         return changed
@@ -516,6 +789,12 @@ class Queue(Schedules[T], ValuePart):
         before, after = (None if one is None else one.state for one in (old, new))
         if before != after:
             self._recount(before, after)
+            if old is not None and before == "ready" and old._since_ms:
+                del self._ready_by_time[old._since_ms, job.id]
+            if new is not None and after == "ready" and new._since_ms:
+                self._ready_by_time[new._since_ms, job.id] = None
+        if new is None and job.failed_handler == "on_done":
+            del self._unhandled_results[job.id]
         if job.key is not None and (before in (None, "dead")) != (after in (None, "dead")):
             if after in (None, "dead"):
                 del self._ids_by_key_hash[_hashed(job.key)]
@@ -541,6 +820,15 @@ def _decoded(job: Job[T]) -> Job[T]:
             f"the value of job {job.id} no longer fits its class; discard the job, or deploy code that accepts it"
         )
     return job
+
+
+def _own_error(job: Job[Any]) -> str:
+    """Return why the last attempt at a job has failed, without the line about its failed handler."""
+    return job.error.partition("\n")[2] if job.failed_handler else job.error
+
+
+def _time_ms() -> int:
+    return current_frame("a queue").time_ms or 0
 
 
 def _hashed(key: str) -> bytes:

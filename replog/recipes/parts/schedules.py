@@ -8,21 +8,23 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta, tzinfo
+from functools import partial
 from typing import Annotated, ClassVar, Final, Generic
 
 import attrs
 
-from replog.apply.deploys.versions import CLUSTER_VERSION_11
+from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.errors import Rejected
 from replog.recipes.job import T
 from replog.service.calls.methods import command, query
-from replog.service.context import allow_on_full_disk
+from replog.service.context import allow_on_full_disk, has_cluster_version
 from replog.service.service import Part
 from replog.service.values.time_zones import with_rules
 from replog.service.values.value_codecs import Mismatch, Parsed
 
 from .cluster_version_gate import added_in
 from .cron import Cron
+from .isolation import retried, run_isolated
 from .value_table import Undecodable, ValueTable
 
 SCHEDULES_MAX: Final = 1000
@@ -41,21 +43,29 @@ class Schedule(Generic[T]):
         value: What each of its jobs gets.
         zone: The name of the time zone.
         due: When it pushes the next job, in UTC.
+        overlap: Whether it pushes a job while its previous one is unfinished.
     """
+
+    _replog_added_fields: ClassVar = ("overlap",)
 
     name: str
     cron: str
     value: T
     zone: str
     due: datetime
+    overlap: bool = True
 
 
 @attrs.frozen
 class _Row(Generic[T]):
+    _replog_added_fields: ClassVar = ("overlap", "last_job")
+
     cron: str
     value: T
     zone: tzinfo
     due: datetime
+    overlap: bool = True
+    last_job: int = 0
 
 
 class Schedules(Part, Generic[T], ABC):
@@ -68,9 +78,16 @@ class Schedules(Part, Generic[T], ABC):
     def push(self, value: T) -> int:
         """Add a job, and return its id."""
 
+    @abstractmethod
+    def _is_unfinished(self, id: int) -> bool:
+        """Return whether a job is delayed, ready or taken."""
+
     @command
     @added_in(CLUSTER_VERSION_11)
-    def schedule(self, name: str, cron: CronExpression, value: T, zone: tzinfo = UTC) -> datetime:
+    @added_in(CLUSTER_VERSION_12, "overlap")
+    def schedule(
+        self, name: str, cron: CronExpression, value: T, zone: tzinfo = UTC, *, overlap: bool = True
+    ) -> datetime:
         """Push a job at each time that matches a cron expression. Return the next such time.
 
         A call replaces the schedule with the same name. Repeating it neither adds nor skips a job. After an outage, all
@@ -81,17 +98,20 @@ class Schedules(Part, Generic[T], ABC):
             cron: Five fields as in crontab, such as ``30 2 * * MON-FRI``, or a shorthand such as ``@daily``.
             value: What each job gets.
             zone: The time zone of the expression, such as ``ZoneInfo("Europe/Berlin")``. The caller sends its rules.
+            overlap: With False, a due time gives no job while the schedule's previous job is delayed, ready or taken.
 
         Raises:
             ValueError: At the caller, if the expression is invalid or never matches.
             Rejected: The queue already has 1,000 other schedules.
         """
+        last_job = 0
         if name in self._cron_schedules:
             allow_on_full_disk()  # workers repeat this call when they start, so it must work on a full disk
             self._push_scheduled(name)  # the timer may be overdue, because one slot fires a limited number of timers
+            last_job = self._cron_schedules[name].last_job
         elif len(self._cron_schedules) >= SCHEDULES_MAX:
             raise Rejected(f"a queue has at most {SCHEDULES_MAX:,} schedules; remove one with unschedule")
-        return self._plan_schedule(name, cron, value, zone)
+        return self._plan_schedule(name, _Row(cron, value, zone, self.now, overlap, last_job))
 
     @command
     @added_in(CLUSTER_VERSION_11)
@@ -109,28 +129,36 @@ class Schedules(Part, Generic[T], ABC):
         for name, row in rows:
             if type(row.value) is Undecodable:
                 raise ValueError(f"the value of the schedule {name!r} no longer fits its class; replace or remove it")
-        return [Schedule(name, row.cron, row.value, str(row.zone), row.due) for name, row in rows]
+        return [Schedule(name, row.cron, row.value, str(row.zone), row.due, row.overlap) for name, row in rows]
 
     @command
     @added_in(CLUSTER_VERSION_11)
+    @retried
     def _push_scheduled(self, name: str) -> None:
         row = self._cron_schedules.get(name)
-        if row is not None and row.due <= self.now:
-            self._plan_schedule(name, row.cron, row.value, row.zone)
+        if row is None or row.due > self.now:
+            return
+        self._plan_schedule(name, row)
+        if not has_cluster_version(CLUSTER_VERSION_12):
             try:
                 self.push(row.value)
-            # A failed push must not end the schedule. A separate timer repeats the push, so that its failure is
-            # reported.
-            except Rejected:
+            except Rejected:  # a separate timer repeats the push, so that its failure is reported
                 self.after(timedelta(0), self.push, row.value)
+        elif row.overlap or not self._is_unfinished(row.last_job):
+            run_isolated(partial(self._push_from_schedule, name), f"{self._replog_path}push", schedule=name)
 
-    def _plan_schedule(self, name: str, cron: str, value: T, zone: tzinfo) -> datetime:
+    def _push_from_schedule(self, name: str) -> None:
+        job_id = self.push(self._cron_schedules[name].value)
+        if type(job_id) is int and (row := self._cron_schedules.get(name)):  # a subclass may return or do anything
+            self._cron_schedules[name] = attrs.evolve(row, last_job=job_id)
+
+    def _plan_schedule(self, name: str, row: _Row[T]) -> datetime:
         """Store a schedule, and set its timer to the first due time after now."""
         try:
-            rules = with_rules(zone)
+            rules = with_rules(row.zone)
         except Mismatch as error:  # only in a direct call from another command
             raise error.of("schedule: zone") from None
-        due = Cron(cron).next_after(self.now, rules)
-        self._cron_schedules[name] = _Row(cron, value, rules, due)
+        due = Cron(row.cron).next_after(self.now, rules)
+        self._cron_schedules[name] = attrs.evolve(row, zone=rules, due=due)
         self.at(due, self._push_scheduled, name)
         return due

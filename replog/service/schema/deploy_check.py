@@ -10,6 +10,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_12, Versions
 from replog.errors import SchemaChanged
 from replog.service.class_members import Layout
 from replog.service.context import Frame
+from replog.service.handlers import handlers_at
 from replog.service.values.value_codecs import pack
 
 from . import timer_check
@@ -59,8 +60,9 @@ def _refusal(frame: Frame, layout: Layout, tables: list[TableProblem], timers: l
     name, new = layout.cls.__name__, max(frame.version + 1, layout.version)
     general = (
         f"Go back to the earlier code, or declare the change: class {name}(replog.Service, version={new}) "
-        f"with table.migrate(to={new}, ...) for a changed row, index(..., since={new}) for a new index, or "
-        "previous=OldClass for a changed or removed index or table."
+        f"with table.migrate(to={new}, ...) for a changed row, index(..., since={new}) for a new index, "
+        f"on_done(since={new}) or on_dead(since={new}) for a new handler, or "
+        "previous=OldClass for a changed or removed index, handler or table."
     )
     advice = [*dict.fromkeys(f"The cause: {one.cause}." if one.cause else general for one in tables)]
     advice += [_KEEP_COMMAND.format(name=one.command.rpartition(".")[2], until=frame.version + 1) for one in timers[:1]]
@@ -144,6 +146,8 @@ def activation_problem(view: CheckedState, layout: Layout, old: int, new: int) -
     This blocks a running node, so it reads only the first timers of each command. From cluster version 12 on, the
     preparation checks all of them later. Below that version, a command with more timers counts as broken.
     """
+    if view.versions.cluster < CLUSTER_VERSION_12 and any(handlers_at(layout.at(new), new)):
+        return f"version {new} has a queue with handlers, which need `replog upgrade finalize` first"
     state, count_max = view, timer_check.ACTIVATION_TIMERS_MAX
     if view.versions.cluster >= CLUSTER_VERSION_12:
         view = cast(CheckedState, _SomeTimers(view.versions, lambda at: islice(state.timer_payloads(at), count_max)))

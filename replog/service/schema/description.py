@@ -20,6 +20,7 @@ import msgspec
 
 from replog.service.calls.methods import Method
 from replog.service.class_members import Layout
+from replog.service.handlers import Handler, handlers_at, handlers_of
 from replog.service.values.record_codecs import Field
 
 from .facts import FLAGS, RECORD, Fact, Facts, accepts, differences, facts_of, field_facts, folding_for, type_at
@@ -27,6 +28,7 @@ from .rejection_finder import rejections_of
 
 ROW_VERSION: Final = "the row version"
 INDEX: Final = "the index "
+HANDLER: Final = "the handler "
 INTERNAL: Final = "internal"
 UNTIL: Final = " until "
 _WHOLE: Final = "description"
@@ -36,7 +38,8 @@ class Schema(msgspec.Struct, frozen=True):
     """The facts of a service while one version is active, by the name of each member.
 
     Attributes:
-        tables: The paths start with ``key`` and ``row``. The indexes, migrations and row version have one fact each.
+        tables: The paths start with ``key`` and ``row``. Each index, handler and migration has one fact, and so has
+            the row version.
         methods: The paths start with ``kind``, ``arguments`` and ``result``. None if release 0.2 wrote the description.
         rejections: The paths start with ``attributes``.
     """
@@ -102,6 +105,7 @@ def decode(stored: bytes) -> Description:
 def _steps(layout: Layout) -> list[int]:
     steps = {1, layout.version, *(index._since for index in layout.indexes)}
     steps |= {migration.to for table in layout.tables.values() for migration in table._migrations}
+    steps |= {handler.since for handlers in handlers_of(layout).values() for handler in handlers}
     forms = [form for method in layout.methods.values() for form in method.forms()]
     steps |= {version for form in forms for version in (form.since, form.until, form.internal) if version}
     if layout.previous is not None:
@@ -128,7 +132,15 @@ def tables_of(layout: Layout, version: int) -> dict[str, Facts]:
         for migration in table._migrations:
             if layout.oldest < migration.to <= version:
                 facts[f"the migration to version {migration.to}"] = Fact("declared", "row")
+    for handler in handlers_at(layout, version):
+        text = "a method with a result" if handler.part._replog_takes_result(handler) else "a method"
+        tables[handled_table(handler)][HANDLER + handler.event] = Fact(text, "row")
     return tables
+
+
+def handled_table(handler: Handler) -> str:
+    """Return the name of the table whose facts list a handler: the first table of its part."""
+    return str(getattr(handler.part, handler.part._replog_value_tables[0]).name)
 
 
 def _names_used_by(function: Callable[..., Any]) -> str:

@@ -70,10 +70,10 @@ class LeaseChecker:
         """Check that an attempt would give its lease up before the cluster does, if its process were paused now."""
         if (leader := self._current_leader()) is None:
             return
-        ends = [claim.expires for (_, owner), claim in _rows(leader, Leased._locks._claims) if owner == attempt.id]
+        ends = [claim.expires for (_, owner), claim in rows_of(leader, Leased._locks._claims) if owner == attempt.id]
         ends += [
             job.until
-            for _, job in _rows(leader, Leased._jobs._jobs)
+            for _, job in rows_of(leader, Leased._jobs._jobs)
             if job.taker == attempt.id and job.state == "taken"
         ]
         for end in ends:
@@ -108,13 +108,13 @@ class LeaseChecker:
         """Check the leader's state, if it has everything that a client has seen."""
         if (leader := self._current_leader()) is None:
             return
-        jobs: dict[int, Job] = dict(_rows(leader, Leased._jobs._jobs))
-        traces = {owner: f"a claim on the lock {name}" for (name, owner), _ in _rows(leader, Leased._locks._claims)}
-        traces |= {taker: "its row as an idle worker" for taker, _ in _rows(leader, Leased._jobs._idle._since)}
+        jobs: dict[int, Job] = dict(rows_of(leader, Leased._jobs._jobs))
+        traces = {owner: f"a claim on the lock {name}" for (name, owner), _ in rows_of(leader, Leased._locks._claims)}
+        traces |= {taker: "its row as an idle worker" for taker, _ in rows_of(leader, Leased._jobs._idle._since)}
         traces |= {job.taker: f"job {job.id} taken" for job in jobs.values() if job.state == "taken"}
         for id in sorted(self._given_back & traces.keys()):
             raise violation("nothing left behind", f"{id} has ended, but has left {traces[id]}")
-        for _, last_id in _rows(leader, Leased._jobs._last_id):
+        for _, last_id in rows_of(leader, Leased._jobs._last_id):
             for number in range(1, last_id + 1):
                 if number not in jobs and f"job {number}" not in self._finished:
                     raise violation("no job is lost", f"job {number} is gone, but no worker has finished it")
@@ -123,12 +123,12 @@ class LeaseChecker:
         """Return the jobs that are neither done nor dead, or None if no leader has a current state."""
         if (leader := self._current_leader()) is None:
             return None
-        return [job for _, job in _rows(leader, Leased._jobs._jobs) if job.state != "dead"]
+        return [job for _, job in rows_of(leader, Leased._jobs._jobs) if job.state != "dead"]
 
     def _current_leader(self) -> Host | None:
         leaders = (host for host in self._hosts if host.replica is not None and host.replica.is_leading)
         return next((host for host in leaders if host.applied_through >= self._history.floor[0]), None)
 
 
-def _rows(host: Host, table: Any) -> Iterator[tuple[Any, Any]]:
+def rows_of(host: Host, table: Any) -> Iterator[tuple[Any, Any]]:
     return (table.decode_change(*row) for row in host.store.scan(*scan_range(table.watch_prefix, None, None)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 from functools import partial
-from typing import Final
+from typing import ClassVar, Final
 
 import attrs
 
@@ -52,6 +52,8 @@ class LeaseClients:
         count: The faults and outcomes, by kind.
     """
 
+    _checker_class: ClassVar[type[LeaseChecker]] = LeaseChecker
+
     def __init__(
         self,
         scheduler: Scheduler,
@@ -63,9 +65,9 @@ class LeaseClients:
         self.count: Counter[str] = Counter()
         self._scheduler, self._hosts, self._history, self._parameters = scheduler, hosts, history, parameters
         self._random = random = scheduler.stream("leases")
-        self._checker = LeaseChecker(scheduler, protocol, history, hosts.values())
-        self._running: dict[Process, tuple[Program, Program]] = {}
-        """The live processes, each with its worker and its holder."""
+        self._checker = self._checker_class(scheduler, protocol, history, hosts.values())
+        self._running: dict[Process, tuple[list[Program], list[Program]]] = {}
+        """The live processes, each with its workers and its holders."""
         self._next_number = FIRST_NUMBER
         self._mean_gap_s = random.choice((0.3, 1.0, 5.0))
         self._fault_in_flight_rate = random.choice((0.0, 0.05, 0.2))
@@ -84,9 +86,13 @@ class LeaseClients:
         random = self._scheduler.stream(f"lease process {number}")
         process = Process(number, self._scheduler, self._hosts, self._history, self._parameters, random, self.count)
         process.on_sent = partial(self._on_sent, process)
-        worker, holder = self._running[process] = Program(process, self._checker), Program(process, self._checker)
-        worker.work(random.choice(self._queues))
+        self._running[process] = self._start_programs(process)
+
+    def _start_programs(self, process: Process) -> tuple[list[Program], list[Program]]:
+        worker, holder = Program(process, self._checker), Program(process, self._checker)
+        worker.work(process.random.choice(self._queues))
         holder.hold_locks()
+        return [worker], [holder]
 
     # --- faults ---
 
@@ -126,17 +132,20 @@ class LeaseClients:
     def _end_faults(self) -> None:
         """Let each holder finish its attempt, and stop the workers once no job is left."""
         self._is_healed = True
-        for process, (worker, holder) in self._running.items():
+        for process, (workers, holders) in self._running.items():
             process.timeout_s = 10.0
-            worker.cancel_rate = holder.cancel_rate = 0.0
-            holder.is_stopped = True
-            worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
+            for holder in holders:
+                holder.cancel_rate, holder.is_stopped = 0.0, True
+            for worker in workers:
+                worker.cancel_rate = 0.0
+                worker.finishes_every_job = self._is_unfinalized  # below version 11, releases never make a job dead
         self._stop_workers_when_drained()
 
     def _stop_workers_when_drained(self) -> None:
         if self._checker.unfinished_jobs() == []:
-            for worker, _ in self._running.values():
-                worker.stop_worker()
+            for workers, _ in self._running.values():
+                for worker in workers:
+                    worker.stop_worker()
         else:
             self._scheduler.after(_DRAIN_CHECK_S, self._stop_workers_when_drained)
 

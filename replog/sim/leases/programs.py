@@ -98,11 +98,11 @@ class Program:
             is_granted = yield from self._acquire(machine, math.inf)
             self._is_idle = False
             if is_granted and not machine.is_lost:
-                outcome = yield from self._run_job(machine, attempt, requests.grant.id, requests.value)
+                outcome = yield from self._run_job(machine, attempt, requests)
             yield from self._give_back(machine, attempt, outcome)
 
-    def _run_job(self, machine: LeaseMachine, attempt: Attempt, id: int, kind: str) -> Steps[Outcome | Exception]:
-        kind = "quick" if self.finishes_every_job else kind
+    def _run_job(self, machine: LeaseMachine, attempt: Attempt, requests: JobRequests) -> Steps[Outcome | Exception]:
+        id, kind = requests.grant.id, "quick" if self.finishes_every_job else requests.value
         duration_s = _DURATIONS_S.get(kind, 0.01)
         # Below cluster version 11, only the worker's own timeout ends a job that hangs.
         timeout_s = 0.05 if kind == "cancelled" else 4 * _LEASE_S

@@ -66,5 +66,5 @@ def test_the_typed_shop_gets_the_totals_of_the_real_orders_through_a_leader_kill
     assert lines[0].startswith("killed the leader, n")
     assert lines[1:] == [
         "6,919 orders of 2,357 customers: 16,479 units for $244,091.94",
-        "6,919 receipts wait for a worker",
+        "6,919 charges wait for a worker",
     ]

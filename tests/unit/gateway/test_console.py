@@ -151,6 +151,12 @@ def test_jobs_are_listed_by_state(site: Site) -> None:
     ]
 
 
+def test_the_page_of_a_queue_with_dead_jobs_leads_to_the_bulk_commands(site: Site) -> None:
+    for method in ("requeue_dead", "discard_dead"):
+        (link,) = site.get("jobs?queue=mail").links(f"method?name=mail.{method}")
+        assert site.get(link).status == 200
+
+
 def test_a_lock_shows_its_holder_lease_and_waiters(site: Site) -> None:
     assert site.get("locks").rows[1] == [
         "nightly report",

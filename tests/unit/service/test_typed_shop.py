@@ -6,26 +6,22 @@ from unittest.mock import Mock, call
 
 import pytest
 import trio
-import trio.testing
 
 import replog
 from examples.typed_shop import worker
+from examples.typed_shop.partners import Bank
 from examples.typed_shop.shop import PAGE_ROWS, Product, Sales, Shop
 from examples.typed_shop.test_shop import *  # noqa: F403
+from examples.typed_shop.test_shop import run_workers
 from replog.testing import Sandbox
-from tests.unit.recipes.sandbox_clients import SandboxClient
 
 DAY = timedelta(days=1)
 
 
 def run_worker(shop: Sandbox, work: Callable[[replog.Client], Awaitable[None]]) -> None:
-    """Run a worker for one minute of virtual time."""
-
-    async def main() -> None:
-        with trio.move_on_after(60):
-            await work(SandboxClient(shop))
-
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    """Run a worker for one minute of log time."""
+    with shop.until_idle(timedelta(minutes=1)):
+        trio.run(work, shop.async_client())
 
 
 def test_a_changed_product_keeps_its_stock_and_its_orders_keep_their_total(shop: Sandbox) -> None:
@@ -69,9 +65,27 @@ def test_a_receipt_that_could_not_be_sent_is_sent_again(shop: Sandbox, monkeypat
     send = Mock(side_effect=[OSError("the message was not sent"), None])
     monkeypatch.setattr(worker, "print", send, raising=False)
     shop.call(Shop.pay, shop.call(Shop.place_order, "ann", {"tea": 1}))
+    run_worker(shop, lambda client: worker.charge(client, Bank()))
     run_worker(shop, worker.send_receipts)
     assert send.mock_calls == [call("to ann: order 1 is paid, $2.50", flush=True)] * 2
     assert shop.call(Shop.receipts.scan) == []
+
+
+def test_a_charge_whose_replies_are_all_lost_is_voided_by_its_key(shop: Sandbox) -> None:
+    class Mute(Bank):
+        async def charge(self, customer: str, cents: int, *, key: int) -> str:
+            await super().charge(customer, cents, key=key)
+            raise TimeoutError
+
+    order_id = shop.call(Shop.place_order, "ann", {"tea": 1})
+    shop.call(Shop.pay, order_id)
+    bank = Mute()
+    for hours, state in ((6, "paying"), (1, "refunding")):
+        with shop.until_idle(timedelta(hours=hours)):
+            trio.run(worker.charge, shop.async_client(), bank)
+        assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == (state, 250)
+    run_workers(shop, bank)
+    assert (shop.call(Shop.order, order_id).state, bank.balance_cents) == ("refunded", 0)
 
 
 def test_two_workers_schedule_one_report_a_day(shop: Sandbox) -> None:

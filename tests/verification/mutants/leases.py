@@ -41,25 +41,25 @@ MUTANTS = (
     _mutant(
         "a cancelled request for a lease is not given back",
         MACHINE,
-        "        if self._asks.count:\n",
-        "        if self.deadline_s < math.inf:\n",
+        "self.is_owed = self._asks.count > 0",
+        "self.is_owed = self.deadline_s < math.inf",
     ),
     _mutant(
         "an interrupted attempt to give a lease back is not continued",
         MACHINE,
-        "        if (closing := self._closing) is None:\n",
-        "        closing, self._closing = self._closing, None\n        if closing is None:\n",
+        "            while receipt is None:\n",
+        "            self.is_owed = False\n            while receipt is None:\n",
     ),
     _mutant(
         "a block that returns because its lease is lost is acknowledged",
         MACHINE,
-        "outcome is Outcome.FINISHED and self._was_loss_seen",
+        "outcome is Outcome.FINISHED and self.was_loss_seen",
         "False",
     ),
     _mutant(
         "a job that cannot be decoded is given back without a failure",
         REQUESTS,
-        'self._fail(f"the worker cannot decode the job: {_describe(error)}")',
+        'self._fail(f"the worker cannot decode the job: {summarize(error)}")',
         "self.give_back(Outcome.UNUSED)",
     ),
     _mutant(
@@ -86,14 +86,14 @@ MUTANTS = (
     _mutant(
         "a refused acknowledgement counts as confirmed",
         MACHINE,
-        "self._requests.read_receipt(sent[1]) or was_repeated",
+        "receipt or was_repeated",
         "True",
         TASKS,
     ),
     _mutant(
         "a task stops giving a lease back after a short time",
         "recipes/clients/lease_tasks.py",
-        "_start_at(self.now_s(), lambda: self._run(machine.give_back()))",
+        "start_at(self.now_s(), lambda: self._run(machine.give_back()))",
         "pass",
         TASKS,
     ),

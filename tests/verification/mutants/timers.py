@@ -59,7 +59,7 @@ MUTANTS = (
         "next_after(getattr(self._cron_schedules.get(name), 'due', self.now), rules)",
         SCHEDULE_TESTS,
     ),
-    _mutant("repeating a schedule pushes a job", SCHEDULES, " and row.due <= self.now", "", SCHEDULE_TESTS),
+    _mutant("repeating a schedule pushes a job", SCHEDULES, " or row.due > self.now", "", SCHEDULE_TESTS),
     _mutant(
         "repeating a schedule drops an overdue job", SCHEDULES, "self._push_scheduled(name)", "pass", SCHEDULE_TESTS
     ),

@@ -214,13 +214,18 @@ class Object(PairList):
 _SMALL_KEY: Final = json_scalars.Text("an integer", "0|-?[1-9][0-9]*", int)
 
 
+def is_private(record: Record, field: str) -> bool:
+    """Return whether a field is internal to one of replog's own classes, such as ``Job``, so that JSON omits it."""
+    return field.startswith("_") and record.classes[0].__module__.startswith("replog.")
+
+
 class Fields(Form):
     """A record or ``TypedDict``: an object. It is written with its defaults, which the stored form leaves out."""
 
     usual_types = _OBJECT
 
     def __init__(self, shape: Record) -> None:
-        self.shapes = {field.name: field.shape for field in shape.fields}
+        self.shapes = {field.name: field.shape for field in shape.fields if not is_private(shape, field.name)}
         self.required = [field.name for field in shape.fields if field.is_required and not field.has_input_default]
         self.defaults = {field.name: unpack(field.default) for field in shape.fields if field.default is not None}
 

@@ -24,6 +24,7 @@ from replog.service.tables.table import Table
 from replog.service.tools.json import json_form
 from replog.service.tools.json.cli_values import closest
 from replog.service.tools.json.csv_cells import Spelling, spellings
+from replog.service.tools.json.json_containers import is_private
 from replog.service.values.record_codecs import Record
 from replog.state_machine import KEY_BYTES_MAX
 
@@ -265,7 +266,7 @@ def _stored_key(table: Table[Any, Any], text: str) -> bytes:
 def _info(frame: Frame, table: Table[Any, Any], count_max: int) -> TableInfo:
     key, row = table._codec.key, table._codec.row
     count = sum(1 for _ in islice(frame.state.scan(table._prefix), count_max + 1))
-    fields = [field.name for field in row.fields] if isinstance(row, Record) else None
+    fields = [one.name for one in row.fields if not is_private(row, one.name)] if isinstance(row, Record) else None
     indexes, internal = list(_indexes(frame, table)), table_refusal(frame, table)
     counted = min(count, count_max), count > count_max
     cells = spellings(key, row)

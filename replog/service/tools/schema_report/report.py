@@ -12,10 +12,11 @@ from replog.service.class_members import Layout
 from replog.service.context import Frame, running
 from replog.service.schema.checked_state import CheckedState
 from replog.service.schema.deploy_check import deploy_problems, timers_broken_by
-from replog.service.schema.description import UNTIL
+from replog.service.schema.description import HANDLER, UNTIL
 
 from .code_writer import TODO
 from .comparison import Comparison, Edit, SchemaChange
+from .handler_changes import report_handlers
 from .lossy_rows import report_lossy_rows
 from .method_changes import report_http_callers, report_methods, report_rejections
 from .schema_file import Deployed
@@ -55,7 +56,8 @@ def compare(layout: Layout, deployed: Deployed, state: CheckedState | None = Non
         timers = [*timers_broken_by(state, layout, active, layout.version), *timers]
     context.run(report_lossy_rows, comparison, frame, {problem.table for problem in tables})
     report_parts(comparison, dict(timers))
-    report_tables(comparison, tables)
+    report_tables(comparison, [one for one in tables if not one.path.startswith(HANDLER)])
+    report_handlers(comparison)
     report_methods(comparison, dict(timers))
     report_http_callers(comparison)
     report_rejections(comparison)

@@ -1,0 +1,50 @@
+"""Reads the job counts of a service's queues from this node's state, for its metrics and its status."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextvars import Context
+from typing import Final, NamedTuple
+
+import msgspec
+
+from replog.apply.execution.state_access import Reader
+from replog.errors import StorageError
+
+from .node_view import NodeView
+
+_REQUEST: Final = msgspec.msgpack.encode(("?queues", {}))
+
+
+class QueueGauges(NamedTuple):
+    """The number of jobs in each state, and the log time since which the oldest ready job has waited, or 0."""
+
+    counts: dict[str, int]
+    ready_since_ms: int
+
+
+def read_queues(node: NodeView) -> dict[str, QueueGauges]:
+    """Return the gauges of each queue by its name. This reads five keys a queue, and decodes no job.
+
+    It bypasses the applier, whose calls are recorded and counted.
+    """
+    if not node.applier.is_service or node.applier.is_stateless or node.driver.jobs.is_installing:
+        return {}
+    view = Reader(node.state_store)
+    try:
+        reply = Context().run(node.machine.query, view, _REQUEST)
+    except StorageError:  # the code that needs these rows reports the error
+        return {}
+    finally:
+        view.close()
+    return msgspec.msgpack.decode(reply, type=dict[str, QueueGauges])
+
+
+def dead_job_warnings(node: NodeView) -> Iterator[str]:
+    """Yield a sentence for each queue that has dead jobs."""
+    for name, gauges in read_queues(node).items():
+        if count := gauges.counts["dead"]:
+            yield (
+                f"the queue {name} has {count:,} dead job{'s' * (count > 1)}. `replog call {name}.dead` shows why; "
+                f"then call {name}.requeue_dead or {name}.discard_dead."
+            )

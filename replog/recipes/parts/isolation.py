@@ -1,0 +1,83 @@
+"""Runs the application's code inside a recipe's command or timer, so that its failure does not stop the recipe.
+
+That code is a handler, a method that a subclass overrides, or a migration. If it raises, its writes are undone, and the
+node lists the exception among the failed timers. The recipe then goes on. This needs cluster version 12.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any, Final, TypeVar, cast
+
+from replog.apply.deploys.versions import CLUSTER_VERSION_12
+from replog.service.context import current_frame, has_cluster_version
+from replog.service.tables.atomic import savepoint
+from replog.service.tables.row_loans import check_loans
+from replog.service.values.value_codecs import pack
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+TIMER_RETRY: Final = timedelta(seconds=10)
+"""How long a recipe's timer waits after a failure before it runs again."""
+
+
+def run_isolated(call: Callable[[], object], method: str, **arguments: object) -> Exception | None:
+    """Run ``call``, and return its exception or None. A failure is listed as a call of ``method`` with ``arguments``.
+
+    ``MemoryError`` propagates, because other replicas may not have it.
+    """
+    frame = current_frame("a recipe")
+    outer_loans, frame.loans = frame.loans, {}  # the calling command may still store the rows that it has changed
+    try:
+        with savepoint():
+            try:
+                call()
+            except SystemExit as error:
+                raise RuntimeError("the method called sys.exit") from error
+            check_loans(frame)
+    except MemoryError:
+        raise
+    except Exception as error:
+        frame.staged.report_failure(method, pack((method, arguments)), error)
+        return error
+    finally:
+        frame.loans = outer_loans
+    return None
+
+
+def retried(function: _F) -> _F:
+    """Make a recipe's timer run again after a failure. Put it below ``command``.
+
+    Otherwise the timer would be gone, and its lock, job or schedule would stay as it is for good.
+    """
+    names = list(inspect.signature(function).parameters)[1:]
+
+    @functools.wraps(function)
+    def wrapper(part: Any, *args: Any, **kwargs: Any) -> None:
+        call = functools.partial(function, part, *args, **kwargs)
+        arguments = dict(zip(names, args, strict=False)) | kwargs
+        if not has_cluster_version(CLUSTER_VERSION_12):
+            call()
+        elif run_isolated(call, part._replog_path + function.__name__, **arguments):
+            part.after(TIMER_RETRY, getattr(part, function.__name__), **arguments)
+
+    return cast("_F", wrapper)
+
+
+def replicated_text(error: Exception, function: Callable[..., Any]) -> str:
+    """Describe an exception of ``function`` in a text that is the same on every replica, so that a row can store it.
+
+    A message may hold a memory address, the order of a set, or the wording of one Python version. So it is included
+    only if it is a string literal in the module of ``function``.
+    """
+    name, entry = type(error).__name__, error.__traceback__
+    while entry is not None and entry.tb_next is not None:
+        entry = entry.tb_next
+    if entry is not None and len(error.args) == 1 and type(message := error.args[0]) is str:
+        is_own = entry.tb_frame.f_globals is inspect.unwrap(function).__globals__
+        if is_own and any(type(one) is str and one == message for one in entry.tb_frame.f_code.co_consts):
+            return f"{name}: {' '.join(message.split())}".encode(errors="replace").decode()
+    return f"{name}; `replog timer list` has its message"

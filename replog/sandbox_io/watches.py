@@ -1,0 +1,92 @@
+"""The watches of a sandbox. They read the applier's change feed, so their batches and cursors are a node's."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any, Final, cast
+
+from replog import blocking
+from replog.apply.applier import Applier
+from replog.apply.change_feed import Position
+from replog.client.watch import K_co, V_co, Watch, Watchable, WatchBatch
+from replog.paxos.ballot import Slot
+from replog.wire.watch_messages import WatchChanges
+
+from .activity import LOCK, Activity
+
+HISTORY_BYTES: Final = 64 * 2**20
+"""A watcher that is further behind gets a new snapshot."""
+
+
+class SandboxWatch(Watch[K_co, V_co]):
+    """An async watch of a sandbox. ``applier`` returns the current one, which a restart replaces."""
+
+    def __init__(
+        self,
+        applier: Callable[[], Applier],
+        activity: Activity,
+        source: bytes | Watchable[K_co, V_co],
+        after: str | None,
+    ) -> None:
+        super().__init__(cast("Any", None), lambda: None, source, after, 0.0)
+        self._applier, self._activity = applier, activity
+
+    async def _wait(self) -> WatchChanges:
+        await self._activity.wait_async(self._has_news)
+        if self._is_closed:
+            raise StopAsyncIteration
+        assert self._state.batch is not None
+        return self._state.batch
+
+    def _has_news(self) -> bool:
+        """Fetch the next message unless one is waiting. Return whether there is one now, or the watch is closed."""
+        state, applier = self._state, self._applier()
+        feed, through = applier.feed, applier.applied_through
+        while not self._is_closed and state.batch is None:
+            found = feed.changes(Position(Slot(state.slot), state.digest), through, [state.prefix])
+            if found is None:
+                if not feed.history_slots:
+                    feed.retain(HISTORY_BYTES, through, is_inside_slot=False)
+                page = feed.only_page(state.prefix, through, sys.maxsize)
+                assert page is not None
+                state.slot, state.digest = page.position.slot, page.position.digest
+                state.batch = WatchChanges(0, page.rows, state.slot, state.digest, is_reset=True)
+            elif found.position.slot == state.slot:
+                return False
+            else:
+                state.slot, state.digest = found.position.slot, found.position.digest
+                if found.by_prefix:
+                    state.batch = WatchChanges(0, found.by_prefix[0], state.slot, state.digest)
+        return True
+
+    def _fetch_ahead(self) -> None:
+        """Do nothing, because the state is at hand."""
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._activity.notify()
+
+    async def aclose(self) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        """Do nothing, because no node has to be told."""
+
+
+class BlockingSandboxWatch(blocking.Watch[K_co, V_co]):
+    """A blocking watch of a sandbox."""
+
+    def __init__(self, watch: SandboxWatch[K_co, V_co]) -> None:
+        self._watch = watch
+
+    def __next__(self) -> WatchBatch[K_co, V_co]:
+        watch = self._watch
+        watch._activity.wait(watch._has_news)
+        with LOCK:
+            if watch._is_closed or watch._state.batch is None:
+                raise StopIteration
+            return watch._take(watch._state.batch)
+
+    def close(self) -> None:
+        self._watch.close()

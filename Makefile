@@ -5,7 +5,7 @@ STAMP := .venv/.made
 # The tests start thousands of processes, so let Python cache bytecode.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help env demo test lint quick unit slow long sim sim-shop sim-recipes sim-migration sim-keys sim-leases fuzz fuzz-decoders coverage model edges web openapi etcd-example etcd-example-patroni gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
+.PHONY: help env demo test lint quick unit slow long sim sim-shop sim-recipes sim-migration sim-keys sim-leases sim-payments fuzz fuzz-decoders coverage model edges web openapi etcd-example etcd-example-patroni gateway-test gateway-patroni mutants bench-smoke bench map docs deployment drill lowest compat clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1: /p' Makefile | column -t -s: -l 2
@@ -66,6 +66,9 @@ sim-keys: env  ## repeat calls with idempotency keys in the simulator on 200 see
 
 sim-leases: env  ## simulate workers and lock holders on 2,000 seeds (about 15 minutes on two cores)
 	$(BIN)/replog sim --seeds 0:2000 --state-machine replog.sim.leases:Leased
+
+sim-payments: env  ## simulate a payment in three steps, with crashing workers and raising handlers, on 2,000 seeds
+	$(BIN)/replog sim --seeds 0:2000 --state-machine replog.sim.payments:Payments
 
 fuzz: env  ## fuzz running drivers and bare replicas (several minutes)
 	FUZZ_EXAMPLES=1000 $(BIN)/python -m pytest -q tests/verification/fuzz

@@ -22,6 +22,7 @@ from . import idempotency
 from .calls.methods import KeyedRequest, Method, Request, decode_request, encode_rejection
 from .class_members import Attachable, Layout, scope_of, unlisted_command
 from .context import Frame, current_frame, entered, running
+from .handlers import handlers_of
 from .schema import deploy_check, table_check
 from .schema import description as descriptions
 from .table_repair import ServiceRepairer
@@ -292,6 +293,7 @@ def _compile(layout: Layout) -> None:
     if layout.previous is not None:
         _compile(layout.previous)
     layout.compile()
+    handlers_of(layout)
     add_converted_methods(layout)
     table_check.check_steps(layout)
     caller_version_check.check_methods(layout)

@@ -44,6 +44,8 @@ from .host.options import HostOptions
 from .leases import Leased
 from .leases.clients import DRAIN_LIMIT_S, LeaseClients, adapt
 from .network import Network
+from .payments import Payments
+from .payments.clients import PaymentClients
 from .scheduler import Scheduler, Trace
 from .shrinking import check_service, check_unfinished
 from .swarm import BUFFER_BYTES, FAR_S, NEAR_S, WATCHERS_MAX, draw
@@ -130,7 +132,7 @@ class Simulation:
         self.was_cut_short = False
         """Whether the check for a timer loop ended the run. Its violation is already shrunk."""
         are_long = isinstance(workload, UsersWorkload)
-        if has_leases := isinstance(machine, Leased):  # a small cluster leaves more of the events to the leases
+        if has_leases := isinstance(machine, (Leased, Payments)):  # a small cluster leaves more events to the leases
             replicas, changes = replicas or 3, bool(changes)
         drawn = draw(
             self.scheduler,
@@ -143,7 +145,7 @@ class Simulation:
             has_migration=self.is_service and len(set(version_range(machine))) > 1,
         )
         if has_leases:
-            drawn = adapt(drawn, self.scheduler)
+            drawn = adapt(drawn, self.scheduler, may_start_old=isinstance(machine, Leased))
         self.membership = drawn.membership
         self._has_changes = len(drawn.hosts) > len(drawn.membership.members)
         self._is_far = drawn.faults.delay_s >= FAR_S
@@ -162,8 +164,9 @@ class Simulation:
             host.code, host.newest_code = self._codes[0], self._codes[-1]
             host.peers = {node: other for node, other in self.hosts.items() if node != host.node}
         self._create_clients(drawn.clients)
+        workers = PaymentClients if isinstance(machine, Payments) else LeaseClients
         self.leases = (
-            LeaseClients(self.scheduler, self.hosts, self.checker, self.history, drawn.clients) if has_leases else None
+            workers(self.scheduler, self.hosts, self.checker, self.history, drawn.clients) if has_leases else None
         )
         self._healed = set(self.hosts)
         self._timers_due_ms = 0

@@ -48,7 +48,7 @@ INNER_LAYERS = {
     ),
     "replog.sim": (
         ("service_workload",), ("scheduler", "disk", "workload"), ("checkers", "network"), ("host", "shrinking"),
-        ("clients", "faults"), ("swarm",), ("leases",), ("runner",),
+        ("clients", "faults"), ("swarm",), ("leases",), ("payments",), ("runner",),
     ),
     "replog.service": (
         ("context",), ("values",), ("tables", "calls"), ("class_members",), ("handlers",),

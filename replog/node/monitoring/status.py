@@ -24,6 +24,7 @@ from replog.wire.status import CompactionStatus, NodeStatus, NodeVersions, Resto
 from replog.wire.version_negotiation import RELEASE
 
 from .node_view import NodeView
+from .queue_gauges import dead_job_warnings
 
 _ROLE_NAMES = {
     Role.FOLLOWING: "follower",
@@ -266,6 +267,8 @@ def _warnings(node: NodeView, replica: ReplicaStatus) -> Iterator[str]:
         yield f"its code fingerprint is unsure, so replies are guarded, which is slower: {node.code_doubt.rstrip('.')}."
     if warning := second_founding_warning(node.config, replica.membership):
         yield warning
+    if replica.role is Role.LEADING:
+        yield from dead_job_warnings(node)
     at_ms = node.log.last_ms.get("slots_unverified")
     if at_ms is not None and node.driver.times.time_ms < at_ms + UNVERIFIED_SHOWN_MS:
         yield (

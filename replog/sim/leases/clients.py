@@ -36,10 +36,10 @@ DRAIN_LIMIT_S: Final = 40.0
 _DRAIN_CHECK_S: Final = 0.1
 
 
-def adapt(drawn: SwarmParameters, scheduler: Scheduler) -> SwarmParameters:
+def adapt(drawn: SwarmParameters, scheduler: Scheduler, *, may_start_old: bool) -> SwarmParameters:
     """Leave most of a simulation's events to the leases, and start some clusters before their upgrade."""
     hosts = drawn.hosts
-    if scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
+    if may_start_old and scheduler.stream("unfinalized").random() < UNFINALIZED_RATE:
         upgraded = partial(attrs.evolve, founding_version=CLUSTER_VERSION_10, rollback_rate=0.02)
         hosts = {node: upgraded(options) for node, options in hosts.items()}
     return drawn._replace(hosts=hosts, clients=attrs.evolve(drawn.clients, think_s=0.3, burst_max=1, reader_rate=0.0))

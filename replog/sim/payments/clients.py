@@ -1,0 +1,102 @@
+"""``PaymentClients``: the workers of the simulated payments. They have the faults of ``LeaseClients``."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Final
+
+from replog.recipes import DoNotRetry, Job, RetryAfter
+from replog.recipes.clients.lease_machine import LeaseMachine, Outcome, Steps
+from replog.recipes.clients.lease_requests import JobRequests
+from replog.sim.checkers.violations import violation
+from replog.sim.leases.checker import Attempt, LeaseChecker, rows_of
+from replog.sim.leases.clients import LeaseClients
+from replog.sim.leases.process import Process
+from replog.sim.leases.programs import Program
+
+from .provider import Provider
+from .service import STEPS, Payments, Step, queue_of
+
+_FAILURES: Final = (ConnectionError("no answer"), RetryAfter(timedelta(seconds=0.1)), DoNotRetry("declined"))
+_FAILURE_RATE: Final = 0.1
+"""The probability that a call fails before its effect, and again that it fails after its effect."""
+
+
+class _Checker(LeaseChecker):
+    """Compares the payments with the provider. The service's invariants check that an open payment has a job."""
+
+    provider: Provider
+
+    def check_state(self) -> None:
+        if (leader := self._current_leader()) is None:
+            return
+        for id, payment in rows_of(leader, Payments.payments):
+            if problem := self.provider.problem_with(id, payment):
+                raise violation("paid or refunded once", f"payment {id} {problem}")
+
+    def unfinished_jobs(self) -> list[Job] | None:
+        if (leader := self._current_leader()) is None:
+            return None
+        return [job for step in STEPS for _, job in rows_of(leader, queue_of(step)._jobs) if job.state != "dead"]
+
+    def outcomes(self) -> list[str]:
+        """Return how each payment has ended."""
+        leader = self._current_leader()
+        states = [] if leader is None else [payment.state for _, payment in rows_of(leader, Payments.payments)]
+        return ["needs_operator" if state in STEPS else state for state in states]
+
+
+class _Worker(Program):
+    """The worker of one step. Its call can take effect after its lease has ended."""
+
+    def __init__(self, process: Process, checker: _Checker, step: Step) -> None:
+        super().__init__(process, checker)
+        self._provider, self._step = checker.provider, step
+
+    def _run_job(self, machine: LeaseMachine, attempt: Attempt, requests: JobRequests) -> Steps[Outcome | Exception]:
+        random, key = self._random, requests.grant.id
+        duration_s = random.choices((0.01, 0.6, math.inf), (20, 2, 1))[0]
+
+        def call() -> str:
+            return self._provider.perform(requests.value, self._step, key)
+
+        def call_late() -> None:
+            with suppress(DoNotRetry):
+                call()
+
+        if random.random() < _FAILURE_RATE:
+            return random.choice(_FAILURES)
+        if duration_s > 0.01:  # the request is on its way, whatever happens to the worker
+            self._process.scheduler.after(3 * random.random(), call_late)
+        with self._cancelled_after(2.0):
+            outcome = yield from self._run_block(machine, attempt, f"{self._step} job {key}", duration_s)
+        if outcome is not Outcome.FINISHED or machine.was_loss_seen:
+            return outcome
+        try:
+            requests.set_result(call())
+        except DoNotRetry as error:
+            return error
+        return random.choice(_FAILURES) if random.random() < _FAILURE_RATE else outcome
+
+
+class PaymentClients(LeaseClients):
+    """Two or three processes, each with a worker for every step."""
+
+    _checker: _Checker
+    _checker_class = _Checker
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._checker.provider = Provider()
+
+    def _start_programs(self, process: Process) -> tuple[list[Program], list[Program]]:
+        workers: list[Program] = [_Worker(process, self._checker, step) for step in STEPS]
+        for worker, step in zip(workers, STEPS, strict=True):
+            worker.work(queue_of(step))
+        return workers, []
+
+    def check_final_state(self) -> None:
+        super().check_final_state()
+        self.count.update(f"payment_{outcome}" for outcome in self._checker.outcomes())

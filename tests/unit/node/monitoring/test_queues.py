@@ -1,0 +1,34 @@
+"""Dead and waiting jobs in a node's metrics and in the cluster's status."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import replog
+from replog.client.admin.status_poll import poll_cluster
+from replog.node.monitoring.status_provider import metrics
+from replog.recipes import Queue
+from tests.unit.node.in_process_cluster import eventually, running_cluster
+
+
+class App(replog.Service):
+    mail = Queue[str](attempts_max=1)
+    reports = Queue[str]()
+
+
+async def test_the_metrics_and_the_status_show_dead_and_waiting_jobs(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
+        await client.finalize_upgrade()
+        for value in "abc":
+            await client.call(App.mail.push, value)
+        await client.call(App.mail.take)
+        await client.call(App.mail.fail, 1, 1)
+        node, waiting = cluster.members[0].node, r'replog_queue_oldest_ready_seconds\{queue="mail"\} (?!0\.0\n)'
+        await eventually(lambda: 'replog_queue_jobs{queue="mail",state="dead"} 1\n' in metrics(node))
+        await eventually(lambda: bool(re.search(waiting, metrics(node))))
+        assert 'replog_queue_jobs{queue="mail",state="ready"} 2\n' in metrics(node)
+        assert 'replog_queue_oldest_ready_seconds{queue="reports"} 0.0\n' in metrics(node)
+        observation = await poll_cluster([cluster.members[0].address], timeout_s=30)
+    warnings = [warning for status in observation.statuses.values() for warning in status.warnings if "dead" in warning]
+    assert [warning.partition(".")[0] for warning in warnings] == ["the queue mail has 1 dead job"]

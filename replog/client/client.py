@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import random as random_module
 import weakref
-from collections.abc import Awaitable, Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import cached_property, partial
 from typing import Any, Literal, TypeVar, overload
 
 import anyio
@@ -69,6 +69,7 @@ _Reply = TypeVar("_Reply", Status, TransferAnswer, ChangeMembersAnswer)
 
 _PROBE_TIMEOUT_S = 0.5
 """Initial time to wait for a leader during a resubmission, before checking the log for the change again."""
+_CLOSERS_TIMEOUT_S = 2.0
 _ACCEPTED = ("", Code.NOTHING_TO_DO.value)
 
 
@@ -87,6 +88,11 @@ class Client(AsyncCalls):
         ClusterReplaced: The cluster was restored from an older state, or a different cluster answers at all of its
             addresses. Create a new client.
     """
+
+    @cached_property
+    def _closers(self) -> dict[Callable[[], Awaitable[None]], None]:
+        """The last commands to send before the client closes, such as those that give back a worker's jobs."""
+        return {}
 
     def __init__(
         self, endpoints: Sequence[str], *, name: str = "", options: ClientOptions | None = None, tls: TlsChoice = None
@@ -660,6 +666,9 @@ class Client(AsyncCalls):
         """Close the client: reject new calls and fail those that are still waiting."""
         if isinstance(self._refusal, RuntimeError):
             return  # This is a forked child, and the connection belongs to the parent.
+        with anyio.move_on_after(_CLOSERS_TIMEOUT_S):
+            for send in list(self._closers):
+                await send()
         self._refusal = Unavailable("this client is closing and accepts no new requests.")
         for follower in list(self._followers):
             follower.close()

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+
 from replog import blocking
 from replog.client import Client
 
+from .lease_machine import LeaseMachine
 from .lease_sandbox import SandboxTaskDriver, SandboxThreadDriver
 from .lease_tasks import TaskDriver
 from .lease_threads import ThreadDriver
@@ -23,7 +26,15 @@ class Link:
             self._driver = SandboxTaskDriver(sandbox) if isinstance(client, Client) else SandboxThreadDriver(sandbox)
         else:
             self._driver = TaskDriver(client) if isinstance(client, Client) else ThreadDriver(client)
-        self.now_s = self._driver.now_s
+        self.now_s, self.give_back_at = self._driver.now_s, self._driver.give_back_at
+
+    def give_back_soon(self, unused: Callable[[], Sequence[LeaseMachine]]) -> None:
+        """Give back leases from synchronous code: at once with a blocking client, and otherwise in the background."""
+        if isinstance(self._driver, TaskDriver):
+            self.give_back_at(self.now_s(), unused)
+        else:
+            for machine in unused():
+                self._driver.give_back(machine)
 
     def tasks(self) -> TaskDriver:
         """Return the driver for ``async with`` and ``async for``."""

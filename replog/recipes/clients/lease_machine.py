@@ -175,6 +175,7 @@ class LeaseMachine:
         self.renew_at_s = self.deadline_s = math.inf
         self._is_last = self._is_lost = self.was_loss_seen = False
         self._asks, self._closings = _Copies(), _Copies()
+        self._first_answer: tuple[float, Callable[[], Answer]] | None = None
         self._outcome: Outcome | Exception | None = None
         self.is_owed = False
         """Whether the client must still tell the cluster that the lease has ended."""
@@ -183,6 +184,10 @@ class LeaseMachine:
         self._has_warned = False
 
     # --- acquiring ---
+
+    def on_asked(self, sent_s: float, read_answer: Callable[[], Answer]) -> None:
+        """Note that another command has asked for this lease at ``sent_s``. Call this before ``acquire``."""
+        self._asks.count, self._first_answer = 1, (sent_s, read_answer)
 
     def acquire(self, timeout_s: float = math.inf) -> Steps[bool]:
         """Ask for the lease and wait in line. Return False if it was not granted within ``timeout_s``.
@@ -196,6 +201,11 @@ class LeaseMachine:
         requests, is_once = self._requests, timeout_s == 0
         until_s = math.inf if is_once else self._now_s() + timeout_s
         late_replies = 0
+        if self._first_answer is not None:
+            sent_s, answer = self._first_answer[0], self._first_answer[1]()
+            if isinstance(answer, Granted) and self._is_in_time(sent_s, answer):
+                self._extend(sent_s, answer)
+                return True
         while sent := (yield from self._call(requests.ask, until_s, self._asks, is_once=is_once)):
             sent_s, reply = sent
             if (answer := requests.read_answer(reply)) is not None:

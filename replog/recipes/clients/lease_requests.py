@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import attrs
 
-from replog.errors import CommandFailed, CommandTooLarge, ReplogError, leaves
+from replog.errors import CommandFailed, CommandTooLarge, Rejected, ReplogError, leaves
 from replog.process.logger import Logger
 from replog.recipes.job import Grant, LeasePeriod, ResultNeeded
 from replog.recipes.leases import DURATION_MAX
@@ -128,11 +128,13 @@ class Worker:
         is_cluster_old: Whether the cluster was last seen below version 11.
         sends_results: Whether the queue has asked for results. Until then the worker uses the commands without one,
             which every cluster version and every version of the service has.
+        can_take_ahead: False once the cluster was seen below version 12.
     """
 
     name: str
     is_cluster_old: bool = False
     sends_results: bool = False
+    can_take_ahead: bool = True
 
 
 class JobRequests:
@@ -169,17 +171,25 @@ class JobRequests:
         """Makes the command that ends the attempt, if the cluster refuses the one that ``give_back`` has returned."""
         self._closing: bytes | None = None
         """The result of that."""
-        self._is_completing = False
+        self._is_completing = self._is_exchanging = False
+        self._result: object = None
+        self._takers_ahead: list[str] = []
+        """The takers for which the next acknowledgement asks for jobs. Only its first copy does."""
+        self._taken_ahead: dict[str, Grant | None] = {}
+        """The takers that have got a job in that way, or with None, that may have."""
 
     def ask(self) -> bytes:
         if self._refusal is not None:
             return self._refusal
         if self._is_old:
             return _encode(self._queue.take, self._taker)
-        if self._worker.sends_results:
-            _, since = method_of(self._queue.complete)._versions
-            return _encode(self._queue._next, self._taker, self._worker.name, result_since=max(1, since))
-        return _encode(self._queue._next, self._taker, self._worker.name)
+        return _encode(self._queue._next, self._taker, self._worker.name, **self._result_options())
+
+    def _result_options(self) -> dict[str, object]:
+        if not self._worker.sends_results:
+            return {}
+        _, since = method_of(self._queue.complete)._versions
+        return {"result_since": max(1, since)}
 
     def read_answer(self, reply: bytes) -> Answer:
         queue = self._queue
@@ -201,9 +211,15 @@ class JobRequests:
         if self._is_old and unpack(reply)[1].get("started") is not None:  # only version 11 records the start
             self._is_old = self._worker.is_cluster_old = False
             return None
+        return self.read_grant(grant)
+
+    def read_grant(self, grant: Grant | None) -> Answer:
+        """Decode the job that this taker has got. None means that it must ask again."""
+        if grant is None:
+            return None
         self.grant, self._has_fallen_back = grant, False
         try:
-            self.value = queue._value_of(grant)
+            self.value = self._queue._value_of(grant)
         except Exception as error:
             self._log.warning("job_not_decoded", job=grant.id, attempt=grant.attempt, exc_info=error)
             self._refusal = self._fail(f"the worker cannot decode the job: {summarize(error)}")
@@ -224,6 +240,12 @@ class JobRequests:
         return None if term is None else _granted(term)
 
     def falls_back(self, error: ReplogError) -> bool:
+        if self._is_exchanging and isinstance(error, (CommandFailed, CommandTooLarge)):
+            self._taken_ahead = {}
+            self._worker.can_take_ahead &= not (
+                isinstance(error, CommandFailed) and error.text.startswith("LookupError")
+            )
+            return True
         if self._plain_closing is not None and isinstance(error, (CommandFailed, CommandTooLarge)):
             self._closing, self._plain_closing = self._plain_closing(error), None
             return True
@@ -245,12 +267,29 @@ class JobRequests:
         try:
             if shape is not NONE:
                 self._completion = _encode(self._queue.complete, self.grant.id, self.grant.attempt, result)
+                self._result = result
         except (TypeError, ValueError):
             if result is None:
                 raise TypeError(f"the block has not set job.result, which must be {shape.name}") from None
             raise
 
+    def take_ahead(self, takers: list[str]) -> None:
+        """Make the acknowledgement of this job also ask for a job for each of ``takers``."""
+        self._takers_ahead = takers
+
+    def end_taking_ahead(self) -> dict[str, Grant | None]:
+        """Return the takers that have got a job, or may have. No later command asks for them."""
+        self._takers_ahead = []
+        return self._taken_ahead
+
     def give_back(self, outcome: Outcome | Exception) -> bytes:
+        takers, self._takers_ahead = self._takers_ahead, []
+        self._is_exchanging = bool(takers) and outcome is Outcome.FINISHED
+        if self._is_exchanging:
+            self._taken_ahead, options = dict.fromkeys(takers), self._result_options()
+            options |= {"result": self._result} if options else {}
+            job = self.grant
+            return _encode(self._queue._exchange, job.id, job.attempt, takers, self._worker.name, **options)
         if self._closing is not None:
             return self._closing
         if outcome is Outcome.UNUSED:
@@ -269,6 +308,8 @@ class JobRequests:
         return _encode(method, self.grant.id, self.grant.attempt)
 
     def read_receipt(self, reply: bytes) -> bool | None:
+        if self._is_exchanging:
+            return self._read_exchange(reply)
         try:
             is_ended = bool(_decode(self._queue.ack, reply))  # all these commands return a bool
         except ResultNeeded:  # a version with ``on_done`` was activated during the block
@@ -277,6 +318,14 @@ class JobRequests:
             self._worker.sends_results = True
             return None
         return is_ended and not (self._is_completing and self._closing is not None)
+
+    def _read_exchange(self, reply: bytes) -> bool | None:
+        try:
+            is_ended, grants = _decode(self._queue._exchange, reply)
+        except Rejected:  # the plain commands show which of its two halves was refused
+            is_ended, grants = None, []
+        self._taken_ahead = dict(zip(self._taken_ahead, grants, strict=False))
+        return is_ended  # type: ignore[no-any-return]
 
     def _fail(self, text: str, **options: object) -> bytes:
         text = text[:ERROR_LENGTH_MAX].encode(errors="replace").decode()

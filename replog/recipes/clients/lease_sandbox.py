@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -97,6 +97,12 @@ class _Bookkeeping:
                 self._running.discard(machine)
             self.activity.notify()
 
+    def give_back_at(self, at_s: float, unused: Callable[[], Sequence[LeaseMachine]]) -> Callable[[], object]:
+        """Give back leases if ``at_s`` has come. Nothing runs in the background, so a later time is ignored."""
+        for machine in unused() if at_s <= self.now_s() else ():
+            self.give_back(machine)
+        return lambda: None
+
     def _row(self, step: WatchRow) -> Any:
         return next(iter(self.sandbox.rows(step.row).values()), None)
 
@@ -111,7 +117,7 @@ class SandboxThreadDriver(ThreadDriver):
 
     def __init__(self, sandbox: Any) -> None:
         self._books = _Bookkeeping(sandbox)
-        self.now_s = self._books.now_s
+        self.now_s, self.give_back_at = self._books.now_s, self._books.give_back_at  # type: ignore[method-assign]
         self._until_s = math.inf
 
     def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
@@ -146,9 +152,7 @@ class SandboxTaskDriver(TaskDriver):
 
     def __init__(self, sandbox: Any) -> None:
         self._books = _Bookkeeping(sandbox)
-
-    def now_s(self) -> float:
-        return self._books.now_s()
+        self.now_s, self.give_back_at = self._books.now_s, self._books.give_back_at  # type: ignore[method-assign]
 
     async def acquire(self, machine: LeaseMachine, timeout_s: float = math.inf, stop: Stop | None = None) -> bool:
         books = self._books

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar, assert_never
 
@@ -92,6 +92,22 @@ class TaskDriver:
         finally:
             if machine.is_owed:
                 start_at(self.now_s(), lambda: self._run(machine.give_back()))
+
+    def give_back_at(self, at_s: float, unused: Callable[[], Sequence[LeaseMachine]]) -> Callable[[], object]:
+        """Give back leases in the background at ``at_s``, or before the client closes. Return a function to cancel."""
+        closers = self._client._closers
+
+        async def give_back() -> None:
+            for machine in unused():
+                await self._run(machine.give_back())
+            closers.pop(give_back, None)
+
+        def cancel() -> None:
+            closers.pop(give_back, None)
+            cancel_timer()
+
+        cancel_timer, closers[give_back] = start_at(at_s, give_back), None
+        return cancel
 
     def _run(self, steps: Steps[_T]) -> Awaitable[_T]:
         return run_steps(steps, self._perform)

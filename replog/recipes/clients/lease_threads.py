@@ -10,7 +10,7 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar, assert_never
 
@@ -86,6 +86,12 @@ class ThreadDriver:
         finally:
             if machine.is_owed:
                 _timers.add(_Timer(0.0, lambda: self._run(machine.give_back())))
+
+    def give_back_at(self, at_s: float, unused: Callable[[], Sequence[LeaseMachine]]) -> Callable[[], object]:
+        """Give back leases in the background at ``at_s``. Return a function that cancels this."""
+        timer = _Timer(at_s, lambda: [self._run(machine.give_back()) for machine in unused()])
+        _timers.add(timer)
+        return lambda: _timers.remove(timer)
 
     def _run(self, steps: Steps[_T], stop: Stop | None = None) -> _T | None:
         """Perform the steps and return their result, or return None after a stop."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import secrets
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self
@@ -15,6 +15,7 @@ from replog.process.logger import Logger
 from replog.recipes.job import R, T
 from replog.recipes.leases import LeaseLost
 
+from .jobs_ahead import AHEAD_MAX, HELD_FOR, JobLease, JobsAhead
 from .lease_link import Link
 from .lease_machine import LeaseMachine, Outcome
 from .lease_requests import JobRequests, Worker
@@ -26,12 +27,17 @@ log = Logger(__name__)
 class Deliveries(Generic[T, R]):
     """An iterator, async or blocking, over the jobs that one worker takes. ``Queue.jobs`` creates it."""
 
-    def __init__(self, queue: Any, link: Link, name: str | None) -> None:
+    def __init__(self, queue: Any, link: Link, name: str | None, ahead: int = 0) -> None:
         if not isinstance(name, str | None):
             raise TypeError(f"name must be a str, not {type(name).__name__}")
+        if type(ahead) is not int or not 0 <= ahead <= AHEAD_MAX:
+            raise ValueError(f"ahead must be an int from 0 to {AHEAD_MAX}, not {ahead!r}")
         name = f"{socket.gethostname()}:{os.getpid()}" if name is None else name
         self._queue, self._link = queue, link
         self._worker, self._stop = Worker(name.encode(errors="replace").decode()), Stop()
+        self._ahead_count, self._ahead = ahead, JobsAhead()
+        self._is_between_jobs = False
+        """Whether the loop has delivered a job, and has neither asked for the next one nor been left."""
 
     def stop(self) -> None:
         """Take no more jobs. A running job is not disturbed, and the iteration ends after it.
@@ -40,32 +46,92 @@ class Deliveries(Generic[T, R]):
         """
         self._stop.set()
 
-    def __aiter__(self) -> Self:
+    def __aiter__(self) -> AsyncIterator[Delivery[T, R]]:
         self._link.tasks()
-        return self
+        return _Loop(self) if self._ahead_count else self
+
+    def __iter__(self) -> Iterator[Delivery[T, R]]:
+        self._link.threads()
+        return _Loop(self) if self._ahead_count else self
+
+    def __next__(self) -> Delivery[T, R]:
+        driver, lease = self._link.threads(), self._next_lease()
+        if lease is None or not driver.acquire(lease[1], stop=self._stop):
+            for unused in self._ahead.give_up():
+                driver.give_back(unused)
+            raise StopIteration
+        return self._deliver(*lease)
+
+    async def __anext__(self) -> Delivery[T, R]:
+        driver, lease = self._link.tasks(), self._next_lease()
+        if lease is None or not await driver.acquire(lease[1], stop=self._stop):
+            for unused in self._ahead.give_up():
+                await driver.give_back(unused)
+            raise StopAsyncIteration
+        return self._deliver(*lease)
+
+    def _deliver(self, requests: JobRequests, machine: LeaseMachine) -> Delivery[T, R]:
+        withdraw = partial(machine.end, Outcome.UNUSED)
+        delivery: Delivery[T, R] = Delivery(requests.subject, self._link, requests, machine, withdraw)
+        if self._ahead_count:
+            self._is_between_jobs, delivery._reporting = True, partial(self._taking_ahead, requests)
+        return delivery
+
+    def _next_lease(self) -> JobLease | None:
+        """Return the lease to acquire next, or None after ``stop``."""
+        self._is_between_jobs = False
+        return None if self._stop.is_set else self._ahead.pop() or self._new_lease(secrets.token_hex(8))
+
+    def _new_lease(self, taker: str) -> JobLease:
+        requests = JobRequests(self._queue, self._worker, taker, log)
+        return requests, LeaseMachine(requests, self._link.now_s, log, has_result=True)
+
+    @contextmanager
+    def _taking_ahead(self, finished: JobRequests) -> Iterator[None]:
+        """Let the acknowledgement that the block sends take the next jobs, unless the worker has some or needs none."""
+        is_wanted = self._is_between_jobs and not self._ahead and not self._stop.is_set
+        if is_wanted and self._worker.can_take_ahead and not self._worker.is_cluster_old:
+            finished.take_ahead([secrets.token_hex(8) for _ in range(self._ahead_count)])
+        sent_s = self._link.now_s()
+        try:
+            yield
+        finally:
+            if taken := finished.end_taking_ahead():
+                leases = [self._new_lease(taker) for taker in taken]
+                for (requests, machine), grant in zip(leases, taken.values(), strict=True):
+                    machine.on_asked(sent_s, partial(requests.read_grant, grant))
+                ahead = JobsAhead(leases)
+                held_s = (
+                    HELD_FOR * min((grant or finished.grant).term.length for grant in taken.values()).total_seconds()
+                )
+                ahead.cancel_timer = self._link.give_back_at(self._link.now_s() + held_s, ahead.give_up)
+                self._ahead = ahead
+
+
+class _Loop(Generic[T, R]):
+    """One ``for`` statement over a worker that takes ahead. Python drops it at ``break``, which gives the jobs back."""
+
+    def __init__(self, jobs: Deliveries[T, R]) -> None:
+        self._jobs = jobs
 
     def __iter__(self) -> Self:
-        self._link.threads()
+        return self
+
+    def __aiter__(self) -> Self:
         return self
 
     def __next__(self) -> Delivery[T, R]:
-        requests, machine = self._new_lease()
-        if self._stop.is_set or not self._link.threads().acquire(machine, stop=self._stop):
-            raise StopIteration
-        return self._deliver(requests, machine)
+        return next(self._jobs)
 
-    async def __anext__(self) -> Delivery[T, R]:
-        requests, machine = self._new_lease()
-        if self._stop.is_set or not await self._link.tasks().acquire(machine, stop=self._stop):
-            raise StopAsyncIteration
-        return self._deliver(requests, machine)
+    def __anext__(self) -> Awaitable[Delivery[T, R]]:
+        return anext(self._jobs)
 
-    def _deliver(self, requests: JobRequests, machine: LeaseMachine) -> Delivery[T, R]:
-        return Delivery(requests.subject, self._link, requests, machine, partial(machine.end, Outcome.UNUSED))
-
-    def _new_lease(self) -> tuple[JobRequests, LeaseMachine]:
-        requests = JobRequests(self._queue, self._worker, secrets.token_hex(8), log)
-        return requests, LeaseMachine(requests, self._link.now_s, log, has_result=True)
+    def __del__(self) -> None:
+        jobs = self._jobs
+        jobs._is_between_jobs = False
+        if jobs._ahead:
+            with suppress(RuntimeError):  # no event loop runs here, so the timer gives them back
+                jobs._link.give_back_soon(jobs._ahead.give_up)
 
 
 class Delivery(Generic[T, R]):
@@ -94,6 +160,8 @@ class Delivery(Generic[T, R]):
         self.value: T = job.value
         self.result: R | None = None
         self._requests = job
+        self._reporting: Callable[[], AbstractContextManager[None]] = nullcontext
+        """Surrounds the command that ends the attempt."""
         self._queue, self._link, self._machine, self._withdraw = queue, link, renewal, withdraw
         self._is_used = False
         self._block: AbstractContextManager[None]
@@ -119,7 +187,8 @@ class Delivery(Generic[T, R]):
         try:
             return bool(self._block.__exit__(kind, error, traceback))
         finally:
-            await self._link.tasks().give_back(self._machine)
+            with self._reporting():
+                await self._link.tasks().give_back(self._machine)
             self._check_result()
 
     def __enter__(self) -> Self:
@@ -135,7 +204,8 @@ class Delivery(Generic[T, R]):
         try:
             return bool(self._block.__exit__(kind, error, traceback))
         finally:
-            self._link.threads().give_back(self._machine)
+            with self._reporting():
+                self._link.threads().give_back(self._machine)
             self._check_result()
 
     def _enter(self, renewing: AbstractContextManager[None]) -> bool:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, overload
+from typing import Any, ClassVar, Final, Generic, Literal, TypeVar, cast, overload
 
 import attrs
 
@@ -30,6 +30,7 @@ from replog.apply.deploys.versions import CLUSTER_VERSION_11, CLUSTER_VERSION_12
 from replog.apply.limits import REPLY_BYTES_MAX
 from replog.client import Client
 from replog.errors import Rejected
+from replog.recipes.clients.jobs_ahead import AHEAD_MAX
 from replog.recipes.clients.lease_link import Link
 from replog.recipes.clients.lease_requests import ERROR_LENGTH_MAX
 from replog.recipes.clients.queue_client import Deliveries
@@ -183,7 +184,7 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         mark = partial(mark_handler, part=self, event="on_dead", since=since)
         return mark if function is None else mark(function)
 
-    def jobs(self, client: Client | blocking.Client, *, name: str | None = None) -> Deliveries[T, R]:
+    def jobs(self, client: Client | blocking.Client, *, name: str | None = None, ahead: int = 0) -> Deliveries[T, R]:
         """Take jobs one after another, until ``Deliveries.stop``: ``async for job in ...: async with job: ...``.
 
         The iterator waits without polling, and continues through failovers. See ``Delivery`` for the block. A job whose
@@ -192,11 +193,13 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         Args:
             client: A client, an embedded replica or a sandbox. With a blocking client, use ``for`` and ``with``.
             name: Shown as ``Job.worker``. Defaults to ``HOST:PID``.
+            ahead: How many further jobs, up to 100, the command that acknowledges a job may take. That saves a command
+                for each job. ``stop`` and ``break`` give unstarted jobs back, but a crash costs each an attempt.
 
         Raises:
             ValueError: From the iterator, if ``lease`` or ``time_limit`` is too short for a round trip to the cluster.
         """
-        return Deliveries(self, Link(client), name)
+        return Deliveries(self, Link(client), name, ahead)
 
     @command
     @added_in(CLUSTER_VERSION_11, "key")
@@ -443,19 +446,37 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
         That is the oldest version of the service whose results have the worker's type.
         """
         allow_on_full_disk()
-        if result_since:
-            self._check_result_type(result_since)
+        self._check_worker(result_since)
+        grant = self._grant(taker, worker)
+        if grant is None and not self._counts.get("ready"):
+            self._idle.add(taker)
         else:
-            self._refuse_without_result()
+            self._idle.remove(taker)
+        return grant
+
+    @command
+    @added_in(CLUSTER_VERSION_12)
+    def _exchange(
+        self, id: int, attempt: int, takers: list[str], worker: str, *, result_since: int = 0, result: R | None = None
+    ) -> tuple[bool, list[Grant]]:
+        """Acknowledge a job, and lease one to each of ``takers`` as long as some are ready."""
+        self._check_worker(result_since)
+        is_ended = self.complete(id, attempt, cast("R", result)) if result_since else self.ack(id, attempt)
+        grants: list[Grant] = []
+        size = 0
+        for taker in takers[:AHEAD_MAX]:
+            if size >= BATCH_BYTES_MAX or (grant := self._grant(taker, worker)) is None:
+                break
+            grants.append(grant)
+            size += len(grant.row)
+        return is_ended, grants
+
+    def _grant(self, taker: str, worker: str) -> Grant | None:
         worker = worker[:WORKER_LENGTH_MAX]
         if type(self).take is Queue.take:
             job = self._take(taker, worker, restarts=True)
         elif job := self.take(taker):  # a subclass decides what its workers get
             job = self._jobs[job.id] = attrs.evolve(self._jobs[job.id], worker=worker)
-        if job is None and not self._counts.get("ready"):
-            self._idle.add(taker)
-        else:
-            self._idle.remove(taker)
         return None if job is None else Grant(job.id, job.attempt, self._term(job), self._row_for_worker(job))
 
     @command
@@ -526,8 +547,11 @@ class Queue(Schedules[T], ValuePart, Generic[T, R]):
                 "worker's replog and its service class, or use take(has_result=True) and complete"
             )
 
-    def _check_result_type(self, result_since: int) -> None:
-        """Refuse a worker whose result ``complete`` would refuse, which would be too late."""
+    def _check_worker(self, result_since: int) -> None:
+        """Refuse a worker whose acknowledgement would be refused, which would be too late."""
+        if not result_since:
+            self._refuse_without_result()
+            return
         frame = current_frame("a queue")
         oldest = compatible_since(frame.layout, f"{self._replog_path}complete", frame.version)
         if result_since > frame.version or 0 < frame.caller < oldest:

@@ -1,0 +1,118 @@
+"""A worker with ``ahead`` acknowledges and takes in one command, and gives back what it does not start."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+
+from replog.testing import Sandbox
+from tests.unit.node.in_process_cluster import running_cluster
+from tests.unit.service.cluster_versions import unfinalized
+
+from .sandbox_clients import LEASE_S, App, BlockingSandboxClient, SandboxClient, run
+from .test_handlers import Billing, Receipt, events
+
+both_libraries = pytest.mark.parametrize("library", ["trio", "asyncio"])
+
+
+def fill(app: Sandbox, count: int) -> None:
+    for _ in range(count):
+        app.call(App.mail.push, "more")
+
+
+def states(app: Sandbox) -> list[tuple[str, int]]:
+    return [(job.state, job.failures) for job in app.call(App.mail.scan)]
+
+
+@pytest.mark.parametrize(
+    ("ahead", "version", "sent"),
+    [
+        (1, 12, "_next _exchange _exchange _exchange ack"),
+        (2, 12, "_next _exchange ack _exchange ack"),
+        (2, 11, "_next _exchange ack _next ack _next ack _next ack"),
+    ],
+)
+def test_one_command_acknowledges_and_takes(ahead: int, version: int, sent: str) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 3)
+        jobs, done = App.mail.jobs(client, ahead=ahead), []
+        async for job in jobs:
+            async with job:
+                if job.id == 4:
+                    jobs.stop()
+            done.append((job.id, job.attempt, job.is_lost))
+        assert done == [(id, 1, False) for id in (1, 2, 3, 4)]
+        assert (client.sent, states(client.app)) == ([f"mail.{method}" for method in sent.split()], [])
+
+    run("trio", body, partial(unfinalized, cluster_version=version))
+
+
+@both_libraries
+@pytest.mark.parametrize("end", ["stop", "break", "a long job"])
+@pytest.mark.parametrize("is_reply_lost", [False, True])
+def test_unstarted_jobs_are_given_back_without_a_failure(library: str, end: str, is_reply_lost: bool) -> None:
+    async def body(client: SandboxClient, _: object) -> None:
+        fill(client.app, 4)
+        jobs = App.mail.jobs(client, ahead=3)
+        async for job in jobs:
+            async with job:
+                client.replies_to_lose = int(is_reply_lost and job.id == 1)
+                if job.id == 2 and end == "a long job":
+                    await anyio.sleep(1.5 * LEASE_S)
+                    assert states(client.app) == [("taken", 0), *[("ready", 0)] * 3]
+                    return
+            if job.id == 2 and end == "stop":
+                jobs.stop()
+            elif job.id == 2:
+                break
+        if end == "break":
+            await anyio.sleep(5 * client.latency_s)
+        assert states(client.app) == [("ready", 0)] * 3
+
+    run(library, body)
+
+
+async def test_a_client_that_closes_right_after_break_gives_back_first(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, machine=lambda _: App()) as cluster, cluster.client() as client:
+        await client.finalize_upgrade()
+        for value in "abc":
+            await client.call(App.mail.push, value)
+        async with cluster.client() as own:
+            async for job in App.mail.jobs(own, ahead=2):
+                async with job:
+                    break
+        jobs = await client.call(App.mail.scan)
+    assert [(job.state, job.attempt, job.failures) for job in jobs] == [("ready", 1, 0)] * 2
+
+
+def test_a_blocking_worker_gives_back_at_break() -> None:
+    client = BlockingSandboxClient()
+    fill(client.app, 3)
+    jobs = App.mail.jobs(client, ahead=5)
+    for job in jobs:
+        with job:
+            break
+    assert client.sent == ["mail._next", "mail._exchange", "mail.withdraw", "mail.withdraw"]
+    assert states(client.app) == [("ready", 0)] * 2
+
+
+def test_results_and_failures_travel_with_it() -> None:
+    app = Sandbox(Billing())
+    for value in "abcd":
+        app.call(Billing.charges.push, value)
+    with app.until_idle():
+        for job in Billing.charges.jobs(app, ahead=2):
+            with job:
+                job.result = Receipt(6 // (job.id - 2))
+    assert events(app) == [("done", 1, "-6"), ("done", 3, "6"), ("done", 4, "3")]
+    assert app.call(Billing.charges.get, 2).failures == 1
+
+
+@pytest.mark.parametrize("ahead", [-1, 101, True, None])
+def test_a_bad_number_is_refused(ahead: Any) -> None:
+    with pytest.raises(ValueError, match="ahead must be"):
+        App.mail.jobs(BlockingSandboxClient(), ahead=ahead)

@@ -187,6 +187,8 @@ class Layout:
             if not any(form.until or form.internal for form in method.forms())
         }
         """The methods that have no ``until`` form and are not internal, so that a call needs no search for its form."""
+        forms = (form for method in self.methods.values() for form in method.forms())
+        self._commands = frozenset(form.name for form in forms if form.is_command)
         self.by_table = {name: [i for i in self.indexes if i._table.name == name] for name in self.tables}
         self.unindexed = {name for name, indexes in self.by_table.items() if not indexes}
         for name, table in self.tables.items():
@@ -313,10 +315,9 @@ class Layout:
         """Return the layout of the class that runs while ``version`` is active: this class or a previous one."""
         return self if self.previous is None or version > self.previous.version else self.previous.at(version)
 
-    def command_names(self) -> set[str]:
+    def command_names(self) -> frozenset[str]:
         """Return the names of the commands of this class and of its previous classes."""
-        own = {name for name, method in self.methods.items() if any(form.is_command for form in method.forms())}
-        return own if self.previous is None else own | self.previous.command_names()
+        return self._commands if self.previous is None else self._commands | self.previous.command_names()
 
     def method(self, name: str, version: int, caller: int = 0) -> Method:
         """Return the method that a client's request names, like ``form``. Raise ``LookupError`` if it is internal."""

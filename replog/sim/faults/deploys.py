@@ -91,6 +91,9 @@ class Deploys:
     def watch(self, healed: Collection[NodeId]) -> None:
         """After the faults end, follow the advice of ``replog status`` whenever the cluster has stopped."""
         states = [self._hosts[node] for node in self._targets.membership.states if node in healed]
+        for host in states:
+            if not host.is_up and host.code is not host.running_code:  # it refused a snapshot, and got the new code
+                self._targets.restart(host)
         hosts = [host for host in states if host.is_up and not host.faults.is_state_full]
         is_stuck = all(host.driver.applier.is_refuted for host in hosts)
         if is_stuck and self._was_stuck:

@@ -58,8 +58,11 @@ class DataBackend(Protocol):
     def push(self, value: bytes) -> Awaitable[object]:
         """Add a job."""
 
-    async def work(self, on_done: Callable[[bytes], None]) -> None:
-        """Take and acknowledge jobs until cancelled. Call ``on_done`` with the value after each acknowledgement."""
+    async def work(self, on_done: Callable[[bytes], None], ahead: int) -> None:
+        """Take and acknowledge jobs until cancelled. Call ``on_done`` with the value after each acknowledgement.
+
+        replog's worker may take ``ahead`` further jobs with an acknowledgement.
+        """
 
     async def unfinished_jobs(self) -> int:
         """Return the number of jobs in the queue, in any state."""

@@ -32,6 +32,7 @@ _WORKLOADS: dict[str, Callable[[LoadPlan], Workload[Any]]] = {
     "count": Counts,
     "transfer": Transfers,
     "job": Jobs,
+    "job_ahead": Jobs,
     "lock": Handovers,
 }
 

@@ -123,7 +123,7 @@ class PostgresqlBackend:
         await self._run("INSERT INTO jobs (value) VALUES ($1)", value)
         self._pushed.release()
 
-    async def work(self, on_done: Callable[[bytes], None]) -> None:
+    async def work(self, on_done: Callable[[bytes], None], ahead: int) -> None:
         while True:
             await self._pushed.acquire()
             while not (taken := await self._run(_TAKE)):

@@ -24,6 +24,7 @@ from .service import OPENING_BALANCE, PAGE_ROWS, make_user
 _Backend = TypeVar("_Backend")
 
 WORKERS = 16
+JOBS_AHEAD = 1
 _KEPT_READS = 100
 _JOB_BYTES = 100
 
@@ -185,7 +186,7 @@ class Jobs(Workload[DataBackend]):
 
     async def _work(self, backend: DataBackend) -> None:
         try:
-            await backend.work(self._on_done)
+            await backend.work(self._on_done, JOBS_AHEAD if self._plan.work == "job_ahead" else 0)
         except Exception as error:
             for done in self._pending.values():  # Their callers could otherwise wait for ever.
                 done.set_exception(error)

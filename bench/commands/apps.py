@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from bench.apps.idle_workers import IDLE_WORKERS, commands_per_job
-from bench.apps.workloads import WORKERS
+from bench.apps.workloads import JOBS_AHEAD, WORKERS
 from bench.cluster_pool import Setup
 from bench.confidence_intervals import CONFIDENCE, Ratio, estimate_ratio, paired, throughput
 from bench.errors import BenchError
@@ -73,6 +73,7 @@ _ROWS = {
     "count": _Row("Count 10,000 index entries, 1 caller", "count", 1),
     "blocking": _Row("Transfer, 8 blocking processes", "blocking_transfer", 8),
     "jobs": _Row(f"Push, take and finish a job, {WORKERS} workers", "job", 2 * WORKERS),
+    "jobs-ahead": _Row(f"The same jobs, if replog's workers have `ahead={JOBS_AHEAD}`", "job_ahead", 2 * WORKERS),
     **{f"lock-{count}": _Row(f"Lock handover, {count} contenders", "lock", count) for count in (4, 16, 64)},
 }
 _IDLE_ROW = "idle-workers"

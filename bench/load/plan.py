@@ -9,7 +9,19 @@ from attrs.validators import ge, gt, in_
 
 WORKS = ("put", "submit_many", "order", "linearizable", "stale", "mixed", "typed_put", "typed_rows")
 """The operation types of replog's load generator. ``System.works`` lists those of other systems."""
-APP_WORKS = ("save", "row", "scan", "page", "page_objects", "count", "transfer", "blocking_transfer", "job", "lock")
+APP_WORKS = (
+    "save",
+    "row",
+    "scan",
+    "page",
+    "page_objects",
+    "count",
+    "transfer",
+    "blocking_transfer",
+    "job",
+    "job_ahead",
+    "lock",
+)
 """The operation types of the load generators in ``bench.apps``, which verify their results."""
 
 

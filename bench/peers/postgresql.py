@@ -86,7 +86,18 @@ class Postgresql(System):
     name = "postgresql"
     durability = "fsync on the primary and on one standby before the answer"
     asked = "the primary only"
-    works = ("save", "row", "scan", "page", "page_objects", "count", "transfer", "blocking_transfer", "job")
+    works = (
+        "save",
+        "row",
+        "scan",
+        "page",
+        "page_objects",
+        "count",
+        "transfer",
+        "blocking_transfer",
+        "job",
+        "job_ahead",
+    )
 
     def __init__(self, home: Path, tree: Path, user: pwd.struct_passwd | None) -> None:
         self._home = home

@@ -75,7 +75,7 @@ class MemoryBackend:
         for _ in range(2 if self._fault == "runs twice" else 1):
             self._jobs.put_nowait(value)
 
-    async def work(self, on_done: Callable[[bytes], None]) -> None:
+    async def work(self, on_done: Callable[[bytes], None], ahead: int) -> None:
         while True:
             value = await self._jobs.get()
             if self._fault == "worker fails":
